@@ -25,6 +25,9 @@ class Hlc(NamedTuple):
     logical: int
 
 
+Span: TypeAlias = tuple[Hlc, Hlc]
+"""A device's clock before and after it signed some events."""
+
 ZERO: Final = Hlc(0, 0)
 LAST: Final = Hlc(U64_MAX, U64_MAX)
 

@@ -213,8 +213,9 @@ class Node(LocalNode):
         from meshnode.node.database import database, opening
 
         declared = arguments.parse(local, synced, merge)
-        adopted = await opening.adopt(self, path_of(file, "file").absolute(), name, declared, profile)
-        return database.Database(self, adopted)
+        path = path_of(file, "file").absolute()
+        adopted = await opening.adopt(self._runtime, self._services, path, name, declared, profile)
+        return database.Database(adopted, self._services)
 
     def on_status(
         self, callback: Callable[[SyncStatus], object], *, failed: ErrorCallback | None = None

@@ -128,6 +128,7 @@ class SharedState:
     def __init__(self) -> None:
         self.written = Counter[str]()  # by table, how many captures and checkouts have changed it
         self.block: object | None = None  # identifies the migration block that is running
+        self.undoing = asyncio.Lock()
         self.warned: set[tuple[str, str, str]] | None = None  # None until the file's own program has opened it
 
 

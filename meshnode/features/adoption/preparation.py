@@ -25,7 +25,7 @@ from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.schema import schema_changes
 from meshnode.features.adoption import store_move, undeclared_references
 from meshnode.features.adoption.declarations import findings
-from meshnode.features.adoption.file import app_file, checkout_schema, id_blocks, ledgers, schema, setup
+from meshnode.features.adoption.file import app_file, checkout_schema, commits, id_blocks, ledgers, schema, setup
 from meshnode.features.adoption.file.app_file import Stamp
 from meshnode.features.adoption.file.setup import Catalog, Traces
 from meshnode.features.adoption.file.tables import AppTable, Values
@@ -156,11 +156,16 @@ class Preparation:
             session.update(partial(missed_deletes.note_gap, unwatched, stamp.at_ms))
         if has_base:
             unwatched += session.record.rebuilt if session.record else []
+            if session.options.own and (known := session.state.table_names) is not None:
+                # A connection gives triggers to every new table, although one may be a rebuild of a former table.
+                unwatched += [table.name for table in tables if table.name not in known]
             self._bind(tables, unwatched, local, setup.renamed_columns(catalog))
         else:  # every row will be matched anyway
             self._bind(tables, [], local, {})
         numbered = [each.app for each in session.numbered if id_blocks.can_number(id_blocks.largest_id(db, each.app))]
-        if has_base and setup.is_installed(catalog, tables, numbered) and not self._has_wrong_sequence(db, numbered):
+        lacks_boundaries = session.options.own and not session.has_boundaries
+        is_installed = setup.is_installed(catalog, tables, numbered) and not lacks_boundaries
+        if has_base and is_installed and not self._has_wrong_sequence(db, numbered):
             self._lost_problem = session.update(partial(_lost_problem, catalog))
             self._prepared = (catalog, session.options)
             self._just_raised_sequences = False
@@ -484,6 +489,8 @@ class Preparation:
             if app_file.read_catalog(db) != catalog:  # migrated meanwhile; the next round starts again
                 return
             setup.install(db, catalog, tables, numbered)
+            if session.options.own:
+                db.execute(commits.CREATE)
             store_move.remove_old_store(db, tables, session.state)
             for dense in self._dense_tables_with_blocks(db):
                 id_blocks.reset_sequence(db, dense)

@@ -46,8 +46,8 @@ def describe(host: Host, path: Path, proposal: Proposal, *, dry_run: bool) -> Ad
         local = {name: why for name, why in local.items() if why in _ALWAYS_LOCAL}
     with app_file.open_file(path, BUSY_MS / 1000) as db, app_file.transaction(db):
         warnings += _stale_indexes(db, profile)
-        if dry_run and proposal.is_new:
-            warnings += _risks(db, proposal, schema.describe(db, options.tables, profile)[0])
+        if proposal.is_new:
+            warnings += _risks(db, proposal, schema.describe(db, options.tables, profile)[0], dry_run=dry_run)
     return AdoptedView(
         database=str(path),
         tables=proposal.tables,
@@ -77,7 +77,7 @@ def _stale_indexes(db: sqlite3.Connection, profile: Profile) -> Iterator[str]:
             )
 
 
-def _risks(db: sqlite3.Connection, proposal: Proposal, tables: Sequence[AppTable]) -> Iterator[str]:
+def _risks(db: sqlite3.Connection, proposal: Proposal, tables: Sequence[AppTable], *, dry_run: bool) -> Iterator[str]:
     """Warn of ids that will grow or change, and of a SQLite that is unsafe beside the application."""
     profile = proposal.options.profile
     numbered = [each for each in tables if each.rowid_key and profile.table(each.name).ids is not Ids.OWN]
@@ -87,6 +87,8 @@ def _risks(db: sqlite3.Connection, proposal: Proposal, tables: Sequence[AppTable
             f"ids in {first_names(small)} will pass 32 bits within 20 inserts on alternating devices: if the "
             "application cannot hold such ids, keep ids small (`--id-block 1024`) on every device"
         )
+    if not dry_run:
+        return
     may_merge = proposal.is_undecided or proposal.state.existing is Existing.MERGE
     if may_merge and (used := [each.name for each in numbered if app_file.has_rows(db, each)]):
         yield (

@@ -24,8 +24,9 @@ from msgspec.structs import replace
 
 from meshnode.features.adoption import backups, questions
 from meshnode.features.adoption.declarations import findings
-from meshnode.features.adoption.file import app_file, id_blocks, repeated_keys, setup
+from meshnode.features.adoption.file import app_file, commits, id_blocks, repeated_keys, setup
 from meshnode.features.adoption.file.app_file import FileRow, Key
+from meshnode.features.adoption.file.commits import Part
 from meshnode.features.adoption.file.undeclared import Suspects
 from meshnode.features.adoption.migrations import announce, starter_images
 from meshnode.features.adoption.migrations.created_tables import check_moved_ids
@@ -53,13 +54,28 @@ POSTPONED_BYTES: Final = 64 * KIB  # smaller changes to a table share the next t
 UNCONFIRMED_DELETES: Final = 100  # a rebuild may leave out this many rows, or half of the table, without a question
 
 
-class FileReader:
-    """Captures what one transaction of the file sees. Nothing is signed until the whole snapshot has been read."""
+def parts_of_snapshot(session: Session, db: sqlite3.Connection, most: int) -> Iterable[Part]:
+    """Return up to `most` parts to capture in turn. The commits that follow a migration are left for the next round."""
+    state, scans, new_tables = session.state, session.scans, session.new_tables
+    has_all_notes = all(scan is Scan.COMPARE or no in new_tables for no, scan in scans.items())
+    if not (session.has_boundaries and has_all_notes) or session.finished_migration or state.existing is Existing.NEW:
+        return [Part(app_file.last_note(db))]
+    tables = {table.app.number: table.app for table in session.tables}
+    if session.is_announced and not scans:
+        return commits.split(db, tables, state.captured_to, most)
+    scanned = {table.app.number for table in session.tables if table.no in scans}
+    return [commits.migration_part(db, tables, state.captured_to, commits.fingerprint(db, session.options), scanned)]
 
-    def __init__(self, session: Session, db: sqlite3.Connection) -> None:
+
+class FileReader:
+    """Captures one part of a snapshot of the file. Nothing is signed until the whole part has been read."""
+
+    def __init__(self, session: Session, db: sqlite3.Connection, part: Part) -> None:
         self.changed: list[BoundTable] = []  # the tables that may have new rows
         self._session = session
         self._db = db
+        self._part = part
+        self._recount = set(session.state.recount)  # the tables that may have lost rows without a note
         self._migrated: VersionChanged | None = None
         self._starters: Mapping[int, NewRows] = {}  # the tables that may have starter rows without a base
         # A released file's writes have no notes to date them.
@@ -67,12 +83,9 @@ class FileReader:
         self._suspects = Suspects(db, session.options.profile)
         self._images = {each.no: starter_images.of_edited_rows(db, session.record, each.app) for each in session.tables}
 
-    def capture(self, newest: tuple[int, float] | None) -> bool:
-        """Capture the notes up to the `newest`, and run the scans. Return whether there were any.
-
-        `newest` is the number and time of the file's last note, or None if it has none. Raises QuestionError.
-        """
-        session, db = self._session, self._db
+    def capture(self) -> bool:
+        """Capture the part's notes, and run the scans. Return whether there were any. Raises QuestionError."""
+        session, db, newest = self._session, self._db, self._part.end
         scans = session.scans
         if newest == session.state.note and not scans and not session.state.recount and session.is_announced:
             return False
@@ -145,7 +158,7 @@ class FileReader:
             # Matching starts without a base, but needs the signing queue to tell which noted writes are events already.
             session.run(lambda workspace: file_rows.clear_base(workspace.tx, *matched, keep_queue=True))
         after, recount = session.state.captured_to, []
-        noted = app_file.noted_tables(db, after)
+        noted = app_file.noted_tables(db, after, self._part.until)
         self.changed = [each for each in session.tables if each.app.number in noted or each.no in scans]
         for table in self.changed:
             self._report_repeated_key(table, None if table.no in scans else after)
@@ -166,11 +179,28 @@ class FileReader:
         return recount
 
     def _read_notes(self, table: BoundTable, after: int) -> None:
-        changes = app_file.key_changes(self._db, table.app, after)
+        changes = app_file.key_changes(self._db, table.app, after, self._part.until)
         moved = {key for each in changes for key in (each.key, *each.former)}
-        self.capture_rows(table, app_file.noted_rows(self._db, table.app, after), moved)
+        self.capture_rows(table, self._noted_rows(table, after), moved)
         if changes:
             self._session.run(partial(key_changes.record, table=table, changes=changes))
+
+    def _noted_rows(self, table: BoundTable, after: int) -> Iterator[FileRow]:
+        """Yield the rows that the part has written, as it left them."""
+        part = self._part
+        stale = commits.stale_cells(self._db, after, part.until) if self._session.has_boundaries else {}
+        for key, values, note in app_file.noted_rows(self._db, table.app, after, part.until):
+            row = table.app.number, key
+            is_replaced = values is None and part.images.get(row) and not part.is_written_later(row)
+            if is_replaced:  # by a later part's REPLACE, which leaves no note for it
+                self._recount.add(table.no)
+            as_left = part.images[row] if is_replaced or part.is_written_later(row) else values
+            yield FileRow(key, as_left, note._replace(stale=stale[row]) if note and row in stale else note)
+
+    def _all_rows(self, table: BoundTable) -> Iterator[FileRow]:
+        """Yield a table's rows, without those that later parts insert."""
+        rows = app_file.all_rows(self._db, table.app)
+        return (row for row in rows if not self._part.is_written_later((table.app.number, row.key)))
 
     def _scan(self, table: BoundTable, reason: Scan) -> None:
         self._follow_new_roots(table)
@@ -178,7 +208,7 @@ class FileReader:
             for page in self._pages(app_file.all_rows(self._db, table.app, last_first=True)):
                 if not self._session.run(lambda workspace: self._capture(workspace, table).read_reused_ids(page)):  # noqa: B023
                     break
-        self.capture_rows(table, app_file.all_rows(self._db, table.app))
+        self.capture_rows(table, self._all_rows(table))
         # A rebuild drops rows without triggers. In any other scan, a missing row without a note is no delete.
         if reason is Scan.REBUILT and self._session.state.missing is not Missing.RESTORE:
             self._delete_missing(table)
@@ -217,7 +247,8 @@ class FileReader:
                     raise questions.about_missing_rows(table.app.name, missing, shown)
 
     def _capture(self, workspace: Workspace, table: BoundTable) -> Capture:
-        return Capture(workspace, table, self._migrated, self._released_edits_ms, self._starters.get(table.no))
+        starters, is_own = self._starters.get(table.no), self._session.options.own
+        return Capture(workspace, table, self._migrated, self._released_edits_ms, starters, is_own)
 
     def capture_rows(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
         """Capture rows, and then the deletion of those that REPLACE has removed to make room for them."""
@@ -237,8 +268,14 @@ class FileReader:
                 self._session.postponed.append(partial(read_later, page))
             else:
                 displaced += self._session.run(partial(read, rows=page))
-        if gone := [row for row in displaced if self._is_gone(table, row.key)]:
+        if gone := [row for row in displaced if self._is_displaced(table, row.key)]:
             self._session.run(partial(read, rows=gone))
+
+    def _is_displaced(self, table: BoundTable, key: Key) -> bool:
+        """Return whether a row that had a unique value which another has now was gone at the end of the part."""
+        if (row := (table.app.number, key)) in self._part.images:
+            return self._part.images[row] is None
+        return self._part.is_written_later(row) or self._is_gone(table, key)
 
     def _may_have_lost_rows(self, table: BoundTable, after: int, noted: set[int]) -> bool:
         """Return whether REPLACE may have deleted a row unnoticed, so that the table's rows must be counted.
@@ -247,7 +284,7 @@ class FileReader:
         new one took, but cannot if the new one has changed again. `noted` has the tables with notes after `after`, by
         their number in the file's notes (`app.number`), not their number in the store (`no`).
         """
-        if table.no in self._session.state.recount:  # an earlier count was put off
+        if table.no in self._recount:
             return True
         # `app.rowid` is set only if the profile states the key. Rows can then also clash on their rowid, which the
         # base does not record.
@@ -255,12 +292,12 @@ class FileReader:
             return True
         # Under NOCASE, the key 'B' replaces the row 'b', which no note names either.
         replaceable = bool(table.app.indexes or table.app.uniques[0].collated_columns) and table.app.number in noted
-        return replaceable and app_file.has_repeated_notes(self._db, table.app, after)
+        return replaceable and app_file.has_repeated_notes(self._db, table.app, after, self._part.until)
 
     def _capture_replaced(self, table: BoundTable) -> bool:
-        """Capture the deletion of rows that left no note. Return False if the table was counted too recently."""
+        """Capture the deletion of rows that left no note. Return False if counting them must wait."""
         session = self._session
-        if session.now_ms < session.next_count_ms.get(table.no, 0):
+        if self._part.last_notes or session.now_ms < session.next_count_ms.get(table.no, 0):
             return False
         rows = app_file.count_rows(self._db, table.app)
         # Counting reads the whole table, so the larger it is, the longer the pause.
@@ -298,7 +335,7 @@ class FileReader:
 
     def _match(self, table: BoundTable, root_id: Any) -> None:
         """Match a table that has no base with the store's rows. Raises QuestionError."""
-        session, db = self._session, self._db
+        session, db, until = self._session, self._db, self._part.until
         stamp = app_file.read_stamp(db)  # has the time of the last checkout; None if the file lacks the node's tables
         largest = 0
         if table.has_blocks and app_file.has_rows(db, table.app):
@@ -311,11 +348,11 @@ class FileReader:
         state = replace(session.state, existing=Existing.MERGE) if table.no in self._starters else session.state
         matcher = Matcher(table, state, stamp.at_ms if stamp else 0, captured, new_ids, root_id)
         matcher.starters = self._starters.get(table.no)
-        matcher.former_keys = {each.key: each.former for each in app_file.key_changes(db, table.app, 0)}
-        notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0)}
+        matcher.former_keys = {each.key: each.former for each in app_file.key_changes(db, table.app, 0, until)}
+        notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0, until)}
 
         def rows() -> Iterator[FileRow]:
-            for row in app_file.all_rows(db, table.app):
+            for row in self._all_rows(table):
                 noted = notes.pop(row.key, None)
                 yield row._replace(note=noted.note) if noted else row
             yield from notes.values()  # the deleted rows

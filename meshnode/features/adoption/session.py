@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, Protocol, TypeAlias, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError
@@ -38,10 +38,6 @@ T = TypeVar("T")
 
 _RANDOM_BYTES: Final = 8
 _SIGNED_KEPT: Final = 64
-Span: TypeAlias = tuple[Hlc, Hlc]
-"""This device's clock before and after it signed a commit."""
-
-_COMMITS_KEPT: Final = 100
 
 
 class Host(Protocol):
@@ -136,6 +132,10 @@ class Session:
         return {
             each.no for each in matched if (each.app.name in created if known is None else each.app.name not in known)
         }
+
+    @property
+    def has_boundaries(self) -> bool:
+        return app_file.COMMITS in self.present
 
     @property
     def is_matching(self) -> bool:
@@ -242,30 +242,3 @@ class Session:
     def largest_ids(self, workspace: Workspace) -> dict[int, int]:
         """Return the largest id in the store of each numbered table, hidden rows included."""
         return {table.no: table.largest_id(workspace.tx) for table in self.numbered}
-
-
-class RecentCommits:
-    """Which events each of the application's commits became, so that it can undo them.
-
-    They go back to the last capture that was not exactly one commit: a migration, a scan, or several at once.
-    """
-
-    def __init__(self) -> None:
-        self.spans: deque[Span] = deque(maxlen=_COMMITS_KEPT)  # oldest first
-        self._may_be_several = False  # the next capture may have more than one commit
-        self._is_one = False  # the last capture has one, which is not signed yet
-
-    def overtaken(self) -> None:
-        """Note that a transaction is starting although the commit before it has not been captured."""
-        self._may_be_several = True
-
-    def captured(self, *, is_ordinary: bool) -> None:
-        """Note a capture. An ordinary one has read only noted rows, in a file whose schema has not changed."""
-        self._is_one, self._may_be_several = is_ordinary and not self._may_be_several, False
-        if not self._is_one:
-            self.spans.clear()
-
-    def signed(self, span: Span) -> None:
-        if self._is_one:
-            self.spans.append(span)
-        self._is_one = False

@@ -46,21 +46,23 @@ from meshnode.features.adoption.file import (
 )
 from meshnode.features.adoption.file.access import IN_USE, InUseError
 from meshnode.features.adoption.file.app_file import FileRow, Note, Stamp
+from meshnode.features.adoption.file.commits import Part
 from meshnode.features.adoption.migrations import announce, blocks, follow_up, late_versions
 from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_problem
 from meshnode.features.adoption.migrations.migration import RECENT_MS, version_delay_s
 from meshnode.features.adoption.migrations.runtime_tables import RuntimeTables
 from meshnode.features.adoption.preparation import Preparation
 from meshnode.features.adoption.questions import QuestionError
-from meshnode.features.adoption.reading import FileReader
+from meshnode.features.adoption.reading import FileReader, parts_of_snapshot
 from meshnode.features.adoption.root_changes import RootChanges
-from meshnode.features.adoption.session import FileChangedError, Host, RecentCommits, Session
+from meshnode.features.adoption.session import FileChangedError, Host, Session
 from meshnode.features.adoption.sync.authoring import signing
 from meshnode.features.adoption.sync.authoring.signing import Signed
 from meshnode.features.adoption.sync.bindings import BoundTable
 from meshnode.features.adoption.sync.showing import checkout
 from meshnode.features.adoption.sync.showing.checkout import Plan
 from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.undo_stack import UndoStack
 from meshnode.features.retention import erasure
 from meshnode.limits import QUIET_WATERMARKS_MS
 from meshnode.model.collations import define_collations
@@ -88,6 +90,9 @@ NOTES_KEPT: Final = 100_000  # more notes are cleared without a checkout, once t
 NOTES_LIMIT: Final = 1_000_000  # and this many even if it is not
 QUIET_MS: Final = 30_000
 _CAPTURED_UNDER_LOCK: Final = 1000  # more new notes are captured without the lock, and the checkout starts again
+_PARTS: Final = 1000  # in a longer backlog, the oldest commits are signed together
+_PATIENT_PLANS: Final = 5  # how often a checkout gives way to the application's commits, before it hurries
+_HURRIED_PARTS: Final = 16
 
 
 class Step(NamedTuple):
@@ -138,7 +143,7 @@ class WorkingCopy:
     def __init__(self, file_no: int, path: Path, host: Host) -> None:
         self.signed = 0  # events created so far
         self.written: set[str] = set()  # the tables that captures and checkouts have changed; the caller clears it
-        self.commits = RecentCommits()
+        self.undo_stack = UndoStack()
         self.has_signed_writes = False  # the last round got as far as checkout
         self._path = path
         self.session = Session(file_no, path, host)
@@ -150,6 +155,7 @@ class WorkingCopy:
         self._question: tuple[object, QuestionError] | None = None  # the open question, and the state that raised it
         self._checked_order: object = None  # the schema version and stand-ins with which every index has been checked
         self._may_have_unsigned = True  # the store may have captured rows to sign
+        self._overtaken = 0  # how many plans the application's commits have spoiled since the file was last current
 
     @property
     def warnings(self) -> list[str]:
@@ -180,7 +186,9 @@ class WorkingCopy:
             is_locked = isinstance(error, BusyError) and isinstance(error.__cause__, sqlite3.Error)
             step = Step(cause=as_problem(error), retry=True, is_error=True, wait=Wait.LOCK if is_locked else Wait.NONE)
         finally:
-            self.session.postponed.clear()  # after a failure; the notes are still there for the next round
+            if self.session.postponed:  # after a failure; the notes are still there for the next round
+                self.session.postponed.clear()
+                self.undo_stack.signed(None)
         with suppress(MeshError):  # the store may be what failed
             self.session.record_problem(step.cause, step.wait, asked)
         return step
@@ -218,6 +226,9 @@ class WorkingCopy:
             # Django, for example, inserts its permissions afterwards.
             session.wait_until_quiet(db, RECENT_MS / 1000)
             return Step(more=True)
+        if not session.postponed and newest != session.state.note:  # the commits after a migration are still unread
+            self._sign_all()
+            return Step(more=True)
         if session.schema_generation != session.state.schema_generation:  # a member has published a schema change
             session.run(late_versions.keep_first_results)
             self._may_have_unsigned |= session.update(follow_up.retry_waiting)
@@ -239,7 +250,8 @@ class WorkingCopy:
         if not only_writes:
             runtime_tables.follow(db)
         force = force or runtime_tables.needs_new_position or self._must_clear_notes()
-        plan = self._check_out(db, force=force, only_writes=only_writes)
+        plan = self._check_out(db, force=force or self._overtaken > 0, only_writes=only_writes)
+        self._overtaken = self._overtaken if plan.more else 0
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)  # only after the last checkout, when the forgotten rows have left the file
         if plan.delayed:  # some rows wait for the rest of their changeset
@@ -299,17 +311,22 @@ class WorkingCopy:
         if self._question is not None and self._question[0] == question_inputs:
             raise self._question[1].with_traceback(None)
         self._check_index_order(db)
-        reader, is_ordinary = FileReader(session, db), session.is_announced and not session.scans
-        try:
-            captured = reader.capture(newest)
-        except QuestionError as question:
-            self._question = (question_inputs, question)
-            raise
-        self._may_have_unsigned |= captured
-        self.written.update(table.app.name for table in reader.changed)
-        if reader.changed:
-            self.commits.captured(is_ordinary=is_ordinary)
-        return reader.changed if captured else None
+        is_ordinary, captured, changed = session.is_announced and not session.scans, False, dict[int, BoundTable]()
+        for part in parts_of_snapshot(session, db, _PARTS if self._overtaken < _PATIENT_PLANS else _HURRIED_PARTS):
+            if captured or (session.has_boundaries and self.undo_stack.is_signing):  # the part before this one
+                self._sign_all()
+            reader = FileReader(session, db, part)
+            try:
+                captured |= reader.capture()
+            except QuestionError as question:
+                self._question = (question_inputs, question)
+                raise
+            self._may_have_unsigned |= captured
+            changed.update((table.no, table) for table in reader.changed)
+            self.written.update(table.app.name for table in reader.changed)
+            if reader.changed:
+                self.undo_stack.captured(is_ordinary=is_ordinary)
+        return list(changed.values()) if captured else None
 
     def _check_index_order(self, db: sqlite3.Connection) -> None:
         """Raise StoreError if the node's replacement for an application's collation sorts an index differently."""
@@ -339,7 +356,9 @@ class WorkingCopy:
 
         If the file's version changes soon afterwards, these writes may be part of that migration.
         """
-        clock, signed = workspace.context.clock, signing.sign(workspace)
+        clock, is_commit = workspace.context.clock, self.session.has_boundaries and self.undo_stack.is_signing
+        # History would list single writes to one table in one millisecond as one transaction.
+        signed = signing.sign(workspace, clock.physical + 1 if is_commit else 0)
         if signed.events and not signed.more:
             self.session.signed.append((clock, workspace.context.env.wall_ms()))
             return signed._replace(span=(clock, workspace.context.clock))
@@ -348,8 +367,8 @@ class WorkingCopy:
     def _count_signed(self, signed: Signed) -> None:
         self._may_have_unsigned = signed.more
         self.signed += signed.events
-        if signed.span is not None:
-            self.commits.signed(signed.span)
+        if not signed.more:
+            self.undo_stack.signed(signed.span)
         self.session.host.progress("signing", signed.rows, None)
 
     def _sign_migration(self, db: sqlite3.Connection) -> None:
@@ -378,9 +397,12 @@ class WorkingCopy:
         with session.verified(db, write=True):
             newest = app_file.last_note(db)
             if newest != session.state.note:  # the application wrote after the plan was made, so plan again
+                self._overtaken += session.has_boundaries
+                if 0 < self._overtaken <= _PATIENT_PLANS:  # without the lock, so that no save waits for the store
+                    db.rollback()
                 session.resolve_plan(committed=False)
                 new_notes = (newest[0] if newest else 0) - session.state.captured_to
-                if new_notes > _CAPTURED_UNDER_LOCK:  # capturing them now would block the application for too long
+                if new_notes > _CAPTURED_UNDER_LOCK or not db.in_transaction:
                     return Plan(more=True)
                 self._capture(db, newest)
                 self._sign_all()
@@ -407,7 +429,7 @@ class WorkingCopy:
             raise StoreError(f"a row of {self._path} has changes that cannot be captured: {REPAIR_ADVICE}")
         captured |= keys
         self.session.resolve_plan(committed=False)
-        reader, stamp = FileReader(self.session, db), app_file.read_stamp(db)
+        reader, stamp = FileReader(self.session, db, Part(None)), app_file.read_stamp(db)
         note = Note(stamp.at_ms if stamp else 0)  # an undated write must not beat an edit that has arrived since
         for table in self.session.tables:
             reader.capture_rows(table, (row._replace(note=note) for table_no, row in rows if table_no == table.no))
@@ -488,6 +510,8 @@ class WorkingCopy:
             if largest[table.no] == id_blocks.LAST_ID:
                 setup.remove_autoincrement(db, table.app)  # or every insert would fail
         db.execute("DELETE FROM meshnode_notes")
+        if session.has_boundaries:
+            db.execute("DELETE FROM meshnode_commits")
         # If a key repeats in the file, only its first row syncs. Once that is removed, the next must be captured.
         plan.more |= repeated_keys.note_successors(db, plan.edits, session.now_ms)
         app_file.write_stamp(db, Stamp(session.mesh_id, session.state.planned, session.now_ms))

@@ -86,6 +86,8 @@ class MergedCells:
                 if may_lose and any(each.rank not in winner.included(name) for each in unwanted):
                     raise UnmergeableError("it is in a conflict, or is still being merged")
                 value, undone = cell.without(winner, undoes.__contains__, reading((cutoff.at_ms + 1, 0)))
+                if only and not undone.bounds and all(map(cell.is_root, unwanted)):
+                    continue  # a value that was set is no edit to take out, so the cell's values decide
                 if not isinstance(value, LargeValue):
                     found.undoes[name] = undone
                     if value is not None or name in past.values:  # an unwritten cell goes back to its default

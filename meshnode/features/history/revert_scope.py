@@ -41,7 +41,7 @@ class RevertRequest(NamedTuple):
     to_ms: int | None
     by: str | None  # revert only this device's changes
     file: str | Path | None
-    transaction: str | None
+    transaction: str | transactions.LoggedTransaction | None
     previewed: int | None = None  # the log position of the preview; rows that changed after it are skipped
 
 
@@ -69,7 +69,9 @@ class RevertScope:
             histories = [TableHistory(tx, name, membership) for name in names]
             self._plans = [RevertPlan(each, Cutoff(self.to_ms, site), request.previewed) for each in histories]
         else:
-            transaction, usable = transactions.find(tx, request.transaction), usable_tables(tx)
+            transaction, usable = request.transaction, usable_tables(tx)
+            if not isinstance(transaction, transactions.LoggedTransaction):
+                transaction = transactions.find(tx, transaction)
             self.to_ms = max(transaction.start.physical - 1, 0)
             names = [name for no, name in usable.items() if no in transaction.table_nos]
             histories = [TableHistory(tx, name, membership) for name in names]
@@ -104,6 +106,8 @@ def _check_arguments(request: RevertRequest) -> None:
 
 
 def _plan_whole_files(tx: Tx, home: Path, request: RevertRequest) -> list[whole_history.FileRevert]:
+    if isinstance(request.transaction, transactions.LoggedTransaction):
+        return []
     if request.transaction is not None:
         return whole_history.plan_bringing_back(tx, request.transaction, request.previewed)
     path = None if request.file is None else path_of(request.file, "file").absolute()

@@ -15,15 +15,18 @@ from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
+from meshnode.errors import UsageError
 from meshnode.features.adoption.sync.limits import payloads
 from meshnode.features.history.revert_plan import CHANGED_SINCE, RevertStep
 from meshnode.features.history.revert_scope import FIRST_ROW, RevertRequest, RevertScope, Tally
+from meshnode.features.history.transactions import in_span
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.features.whole_files import decisions
 from meshnode.features.whole_files.history import with_reverts
 from meshnode.limits import MIB
 from meshnode.model.formatting import pluralize
+from meshnode.model.hlc import Span
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.sqlite.database import Tx
@@ -83,9 +86,41 @@ class RevertService:
                 break
             last = (batch[-1][-1].table_no, batch[-1][-1].key_bytes)
             _, batch, more = await runtime.storage.read_isolated(partial(next_batch, last, tally))
-        hidden = await runtime.storage.read(_count_hidden_rows) - hidden
+        return with_reverts(await self._report(tally, hidden), await decisions.revert(runtime, whole_files))
+
+    async def revert_commit(self, span: Span) -> tuple[RevertReport, Span]:
+        """Revert this device's events in a span, and return the span of the new ones too.
+
+        The application wrote its rows to hold together, so this raises UsageError rather than skip one.
+        """
+        self._transactions.check_outside()
+        runtime = self._runtime
+
+        def plan(tx: Tx) -> tuple[Tally, list[list[RevertStep]]]:
+            commit = in_span(tx, runtime.storage.engine.context.site, span)
+            scope = RevertScope(tx, runtime, RevertRequest(None, None, None, None, None, commit))
+            tally, steps = Tally(scope), list(scope.steps())
+            tally.add_warnings(scope.warnings())
+            return tally, steps
+
+        def write(context: Context, tx: Tx) -> Span:
+            before = context.clock
+            for row in _write_batch(steps, context, tx):
+                if row.action == "skip":
+                    raise UsageError(f"the commit cannot be reverted: {row.table} {row.label}: {row.reason}")
+                tally.add(row)
+            return before, context.clock
+
+        await runtime.finish_merges()
+        hidden = await runtime.storage.read(_count_hidden_rows)
+        tally, steps = await runtime.storage.read_isolated(plan)
+        written = await runtime.transact(write)
+        return await self._report(tally, hidden), written
+
+    async def _report(self, tally: Tally, hidden_before: int) -> RevertReport:
+        hidden = await self._runtime.storage.read(_count_hidden_rows) - hidden_before
         warning = f"an adopted file now hides {pluralize(hidden, 'more row')}; `meshnode conflicts` says why"
-        return with_reverts(tally.report([warning] if hidden > 0 else []), await decisions.revert(runtime, whole_files))
+        return tally.report([warning] if hidden > 0 else [])
 
 
 def _write_batch(batch: Sequence[Sequence[RevertStep]], context: Context, tx: Tx) -> list[RevertedRow]:

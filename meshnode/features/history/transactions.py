@@ -4,8 +4,8 @@ A transaction is a run of one device's events, in the order of its clock. They h
 one table and millisecond, as the rows of an imported batch do. Its id is the start of its first event's, and so is the
 same on every device.
 
-An adopted file does not record its commits, and all that was written while the node could not read it becomes one
-changeset. Its events keep their times, so it is split wherever the application paused.
+Another application's file does not record its commits, and all that was written while the node could not read it
+becomes one changeset. Its events keep their times, so it is split wherever the application paused.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from meshnode.errors import NotFoundError
 from meshnode.model.changeset import mark_of
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import quoted
-from meshnode.model.hlc import LAST, Hlc, Rank, hlc_of_rank
+from meshnode.model.hlc import LAST, Hlc, Rank, Span, hlc_of_rank
 from meshnode.model.problems import Problem, Remedy
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
@@ -102,6 +102,14 @@ def find(tx: Tx, transaction_id: str) -> LoggedTransaction:
             return next(each for each in _split_at_pauses(_run_of(tx, entry)) if each.end >= entry.hlc)
     text = f"this device has no transaction {quoted(str(transaction_id))}"
     raise NotFoundError(Problem("no-transaction", text, Remedy("history", "", "lists them")))
+
+
+def in_span(tx: Tx, site: bytes, span: Span) -> LoggedTransaction:
+    """Return a site's events in a span as one transaction. Raises NotFoundError if some have left the log."""
+    entries = list(takewhile(lambda each: each.hlc <= span[1], _walk(tx, site, span[0], backward=False)))
+    if not entries or _split_at_pauses(entries)[0].is_partial:
+        raise NotFoundError("the commit cannot be reverted, because it has left the history")
+    return LoggedTransaction(entries, is_partial=False)
 
 
 def newest_first(tx: Tx, before: LoggedTransaction | None) -> Iterator[LoggedTransaction]:

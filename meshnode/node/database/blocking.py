@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from meshnode.api.views.history import RevertReport
 from meshnode.features.tables.live_query import Params
+from meshnode.features.tables.row_types import DICT, RowT
 from meshnode.node.callbacks import ErrorCallback, Subscription
 from meshnode.node.threaded import BlockingIterator, Threaded
 
@@ -61,26 +62,44 @@ class BlockingDatabase:
         changes = self._database.changes()  # now, so that no write is missed while the subscription starts
         return self._node.subscribe(lambda _: changes, callback, failed)
 
-    def query(self, sql: str, params: Params = (), *, row: type[Any] = dict) -> list[Any]:
+    def query(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> list[RowT]:
         """Run a SELECT on the file and return its rows."""
-        return self._node.run(lambda _: self._database.query(sql, params, row=row))
+        return self._database._file.readers.query(sql, params, row)
 
-    def live(self, sql: str, params: Params = (), *, row: type[Any] = dict) -> BlockingIterator[list[Any]]:
+    def live(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> BlockingIterator[list[RowT]]:
         """Iterate over the results of a SELECT on the file: the current one, then a new one whenever it changes."""
         return self._node.follow(lambda _: self._database.live(sql, params, row=row))
 
     def on_live(
         self,
-        callback: Callable[[list[Any]], object],
+        callback: Callable[[list[RowT]], object],
         sql: str,
         params: Params = (),
         *,
-        row: type[Any] = dict,
+        row: type[RowT] = DICT,
         failed: ErrorCallback | None = None,
-    ) -> Subscription[list[Any]]:
+    ) -> Subscription[list[RowT]]:
         """Call `callback` with the result of a SELECT on the file, now and whenever it changes."""
         return self._node.subscribe(lambda _: self._database.live(sql, params, row=row), callback, failed)
+
+    def save(self, table: str, row: object, *, base: object) -> None:
+        """Save an editor's row in one commit, without overwriting what has changed since it read the row as `base`."""
+        self._node.run(lambda _: self._database.save(table, row, base=base))
+
+    @property
+    def can_undo(self) -> bool:
+        """Whether `undo` has a commit to try."""
+        return self._database.can_undo
+
+    @property
+    def can_redo(self) -> bool:
+        """Whether `redo` has a commit to try."""
+        return self._database.can_redo
 
     def undo(self) -> RevertReport:
         """Revert the last commit to the file's synced tables that is not undone yet."""
         return self._node.run(lambda _: self._database.undo())
+
+    def redo(self) -> RevertReport:
+        """Repeat the commit that was undone last."""
+        return self._node.run(lambda _: self._database.redo())

@@ -1,72 +1,60 @@
-"""An SQLite connection that lets the node capture the file between two write transactions.
+"""An SQLite connection that records the boundary of each commit in the file, and otherwise acts like sqlite3's.
 
-The file records no commits, so the node takes all that it finds in one capture for one transaction, and the rows that
-it finds in a new table for a migration's. Starting each transaction on a captured file keeps both true.
+It never waits for the node. It steps in at two points:
+
+- Before a transaction, it buffers its unfinished reads and prepares any new table. A read holds a snapshot, on which
+  SQLite refuses to write once the node has written another device's change.
+- Before a commit, it adds the boundary. A statement that would commit by itself gets a transaction for that.
 """
 
 from __future__ import annotations
 
-import re
 import sqlite3
-from collections.abc import Iterable
-from contextlib import closing
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
 from functools import lru_cache, partial
+from itertools import islice
 from typing import Any, ClassVar, Final, Self
+from weakref import WeakSet
 
-from meshnode.features.adoption.file.sql_text import split_script
+from meshnode.errors import MeshError
+from meshnode.features.adoption.file import sql_text
+from meshnode.features.adoption.file.commits import Recorder
 from meshnode.model.collations import define_collations
-from meshnode.node.database.drops import MAY_DROP, run_drop
+from meshnode.node.database.drops import run_drop
 from meshnode.node.database.own_file import OwnFile
 from meshnode.store.sqlite.connection import flush_fully
 
-_COMMENTS: Final = r"(?:\s|--[^\n]*|/\*.*?\*/)*+"
-_MAY_START_WRITING: Final = re.compile(
-    rf"{_COMMENTS}(?:BEGIN|SAVEPOINT|INSERT|REPLACE|UPDATE|DELETE|WITH)\b", re.IGNORECASE | re.DOTALL
-)
-# A table rebuild fills its new table this way, and must not be captured before the old one is gone.
-_COPIES_ROWS: Final = re.compile(
-    rf"{_COMMENTS}INSERT\s+INTO\s+[^\s(]++\s*+(?:\([^)]*+\)\s*+)?SELECT\b", re.IGNORECASE | re.DOTALL
-)
-
-
-# Django may record a migration after committing it. Captured in between, its writes would pass for ordinary edits.
-_RECORDS_MIGRATION: Final = 'INSERT INTO "django_migrations"'
+BUFFERED_ROWS: Final = 250_000  # a cursor with more rows left keeps its snapshot
+_WRITES: Final = ("INSERT", "UPDATE", "DELETE", "REPLACE")  # sqlite3 begins an implicit transaction for these
+_LEGACY: Final = -1  # the `autocommit` mode in which `isolation_level` applies, and the only one before Python 3.12
 
 
 class Connection(sqlite3.Connection):
-    """Has the node capture `file`, which a subclass sets, ahead of each statement that may start a write transaction.
-
-    A script counts as one statement, so that it can create a table and seed it.
-    """
+    """A connection to `file`, which a subclass sets."""
 
     file: ClassVar[OwnFile]
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
+        self._lock = threading.RLock()  # keeps other threads' statements out of the steps that are added here
+        self._reading: WeakSet[_Cursor] = WeakSet()
+        self._recorder: Recorder | None = None
+        self._begun_by = ""  # the verb of the transaction's first statement; empty until there is one
+        self._earlier_changes = 0  # `total_changes` when it began
         self._block: object | None = None  # the migration block that was running at the last statement
         self._had_foreign_keys = True  # before that block
-        sqlite3.Cursor(self).execute("PRAGMA foreign_keys = ON")
+        with self._outside_transaction() as plain:
+            flush_fully(plain).execute("PRAGMA foreign_keys = ON")
         self.file.add_connection(self)
-        define_collations(flush_fully(self), self.file.for_reading().collations)
-
-    def _follow_block(self) -> None:
-        """Turn foreign keys off in a migration block, and restore them after it. No transaction may be open.
-
-        Each connection does this at its next statement, because the block's thread may not be allowed to use it.
-        """
-        block = self.file.shared.block
-        if block is self._block:
-            return
-        with closing(sqlite3.Cursor(self)) as plain:
-            if self._block is None:
-                self._had_foreign_keys = plain.execute("PRAGMA foreign_keys").fetchall() == [(1,)]
-            plain.execute(f"PRAGMA foreign_keys = {block is None and self._had_foreign_keys:d}")
-        self._block = block
+        define_collations(self, self.file.for_reading().collations)
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
-        return super().cursor(_capturing(factory) if isinstance(factory, type) else factory)
+        return super().cursor(_recording(factory) if isinstance(factory, type) else factory)
 
-    # The inherited shortcuts would bypass `cursor`.
+    # The inherited methods would bypass `cursor` and `commit`.
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
         return super().cursor(_Cursor).execute(sql, parameters)
@@ -77,47 +65,212 @@ class Connection(sqlite3.Connection):
     def executescript(self, sql: str, /) -> sqlite3.Cursor:
         return super().cursor(_Cursor).executescript(sql)
 
+    def __exit__(self, *error: Any) -> Any:
+        with self._ending(commits=error[0] is None):
+            return super().__exit__(*error)
+
+    def commit(self) -> None:
+        with self._ending(commits=True):
+            super().commit()
+
+    def rollback(self) -> None:
+        with self._ending(commits=False):
+            super().rollback()
+
+    def blobopen(self, *args: Any, **options: Any) -> sqlite3.Blob:
+        self._prepare_for("UPDATE")
+        return super().blobopen(*args, **options)
+
+    def close(self) -> None:
+        self.file.readers.close()  # the application may be about to move the file
+        with suppress(sqlite3.Error):  # a cursor in a traceback would keep the transaction and its lock
+            sqlite3.Cursor(self).execute("ROLLBACK")
+        super().close()
+
+    @property
+    def _mode(self) -> int:
+        return getattr(self, "autocommit", _LEGACY)
+
+    @contextmanager
+    def _outside_transaction(self) -> Iterator[sqlite3.Cursor]:
+        """Leave the unused transaction that `autocommit=False` keeps open. Yield a cursor without a row factory."""
+        plain = sqlite3.Cursor(self)
+        if was_open := self.in_transaction:
+            plain.execute("COMMIT")
+        try:
+            yield plain
+        finally:
+            if was_open:
+                plain.execute("BEGIN")
+
+    def _prepare_for(self, verb: str, *, watch: bool = True) -> None:
+        """Get ready for a statement, if it is the first of its transaction. `watch` is as for `OwnFile.begin`."""
+        is_open = self.in_transaction
+        if is_open and (self._mode is not False or self._begun_by or self.total_changes != self._earlier_changes):
+            return
+        self._recorder, self._begun_by, self._earlier_changes = None, verb or "SELECT", self.total_changes
+        if verb == "SELECT" and not is_open:
+            return
+        with self._outside_transaction() as plain:
+            while self._reading:
+                self._reading.pop()._buffer(BUFFERED_ROWS)
+            self._follow_block(plain)
+            if is_open or verb in (*_WRITES, "WITH", "BEGIN", "SAVEPOINT"):
+                with suppress(MeshError, sqlite3.Error):  # the node reports its own problems with the file
+                    self._recorder = self.file.begin(plain, watch=watch)
+
+    def _follow_block(self, plain: sqlite3.Cursor) -> None:
+        """Turn foreign keys off in a migration block, and restore them after it.
+
+        Each connection does this at its next statement, because the block's thread may not be allowed to use it.
+        """
+        block = self.file.shared.block
+        if block is self._block:
+            return
+        if self._block is None:
+            self._had_foreign_keys = plain.execute("PRAGMA foreign_keys").fetchall() == [(1,)]
+        plain.execute(f"PRAGMA foreign_keys = {block is None and self._had_foreign_keys:d}")
+        self._block = block
+
+    @contextmanager
+    def _ending(self, *, commits: bool) -> Iterator[None]:
+        with self._lock:
+            if commits:
+                self._record_boundary()
+            yield
+            if self._mode is False:  # the next transaction has begun
+                self._recorder, self._begun_by, self._earlier_changes = None, "", self.total_changes
+
+    def _record_boundary(self) -> None:
+        recorder, follower = self._recorder, self.file.follower
+        if not (recorder and follower and self.in_transaction and self.total_changes != self._earlier_changes):
+            return
+        text_factory, self.text_factory = self.text_factory, str
+        try:
+            recorder.record(sqlite3.Cursor(self), follower.copy.session.state.note)
+        except sqlite3.Error:
+            if recorder.stale or not self.in_transaction:  # otherwise the commit can do without a boundary
+                raise
+        finally:
+            self.text_factory = text_factory
+
 
 class _Cursor(sqlite3.Cursor):
+    connection: Connection
+    _buffered: deque[Any] | None = None  # the rows that were read ahead
+    _read_error: Exception | None = None  # raised after them
+    _is_in_script = False
+
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        self._prepare_for(sql)
-        if MAY_DROP.search(sql):
-            return run_drop(self.connection, sql, partial(super().execute, sql, parameters))
-        return super().execute(sql, parameters)
-
-    def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
-        self._prepare_for(sql)
-        return super().executemany(sql, parameters)
-
-    def executescript(self, sql: str, /) -> sqlite3.Cursor:
-        self.connection.commit()  # as `executescript` itself does first
-        self._prepare_for(sql)
-        return self._run_guarded(sql) if MAY_DROP.search(sql) else super().executescript(sql)
-
-    def _run_guarded(self, script: str) -> Self:
-        """Run a script one statement at a time, so that `run_drop` sees each."""
-        db, level = self.connection, self.connection.isolation_level
-        db.isolation_level = None  # a script opens no implicit transaction
-        try:
-            for statement in split_script(script):
-                run_drop(db, statement, partial(super().execute, statement)).fetchall()
-        finally:
-            if level is not None:  # setting None again would commit
-                db.isolation_level = level
+        db, run = self.connection, partial(super().execute, sql, parameters)
+        with db._lock:
+            verb = self._prepare_for(sql)
+            if verb in ("COMMIT", "END") or (verb == "RELEASE" and db._begun_by == "SAVEPOINT"):
+                db._record_boundary()
+            if verb in ("DROP", "ALTER"):
+                return run_drop(db, sql, run)
+            commits_itself = verb == "WITH" or (verb in _WRITES and (db.isolation_level is None or db._mode != _LEGACY))
+            if commits_itself and db._recorder and not db.in_transaction:
+                return self._run_in_transaction(run)
+            if run().description:
+                db._reading.add(self)
         return self
 
-    def _prepare_for(self, sql: str) -> None:
+    def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
+        with self.connection._lock:
+            self._prepare_for(sql)
+            return super().executemany(sql, parameters)
+
+    def executescript(self, sql: str, /) -> sqlite3.Cursor:
+        """Run the statements singly. New tables are prepared only before the first, so that it can seed its own."""
+        db, level = self.connection, self.connection.isolation_level
+        if not isinstance(sql, str) or "\0" in sql:
+            return super().executescript(sql)  # raises
+        with db._lock, closing(_Cursor(db)) as cursor:
+            if db._mode == _LEGACY:  # a script commits first, and opens no implicit transaction
+                db.commit()
+                db.isolation_level = None
+            try:
+                db._prepare_for("BEGIN")
+                cursor._is_in_script = True
+                for statement in sql_text.split_script(sql):
+                    deque(cursor.execute(statement), maxlen=0)
+            finally:
+                if level is not None:  # setting None again would commit
+                    db.isolation_level = level
+        return self
+
+    def _prepare_for(self, sql: str) -> str:
+        """Get ready for a statement, and return its verb. WITH stands for a write."""
+        db, verb = self.connection, sql_text.verb(sql)
+        if verb == "WITH" and not sql_text.is_write(sql):
+            verb = "SELECT"
+        self._discard_rows()
+        db._prepare_for(verb, watch=not self._is_in_script)
+        if verb != "SELECT":
+            db.file.notice_statement(sql)
+        return verb
+
+    def _run_in_transaction(self, run: Callable[[], object]) -> Self:
         db = self.connection
-        assert isinstance(db, Connection)
-        if db.in_transaction:
-            return
-        db._follow_block()
-        if _MAY_START_WRITING.match(sql) and not (_COPIES_ROWS.match(sql) or sql.startswith(_RECORDS_MIGRATION)):
-            with closing(sqlite3.Cursor(db)) as plain:  # without the application's row factory
-                db.file.capture(plain)
+        plain = sqlite3.Cursor(db).execute("BEGIN")
+        try:
+            run()
+            self._buffer(None)  # the rows of RETURNING
+        finally:
+            try:
+                if db.in_transaction:  # even after an error, because OR FAIL keeps the rows before it
+                    db._record_boundary()
+                    plain.execute("COMMIT")
+            finally:
+                if db.in_transaction:  # as when a deferred foreign key has failed
+                    with suppress(sqlite3.Error):
+                        plain.execute("DELETE FROM main.meshnode_commits WHERE 0")  # resets `changes()`
+                    plain.execute("ROLLBACK")
+        return self
+
+    # --- Buffered reads
+
+    def _buffer(self, most: int | None) -> None:
+        self._buffered = deque()
+        try:
+            self._buffered.extend(islice(iter(super().__next__, self), most))  # no row equals the cursor
+        except Exception as error:
+            self._read_error = error
+
+    def _discard_rows(self) -> None:
+        self._buffered = self._read_error = None
+        if self in self.connection._reading:
+            self.connection._reading.discard(self)
+            super().execute("")  # ends the read, which holds a snapshot
+
+    def __next__(self) -> Any:
+        if self._buffered:
+            return self._buffered.popleft()
+        if error := self._read_error:
+            self._read_error = None
+            raise error
+        return super().__next__()
+
+    def fetchone(self) -> Any:
+        return next(self._rows(), None) if self._buffered is not None else super().fetchone()
+
+    def fetchmany(self, size: int | None = None) -> list[Any]:
+        size = self.arraysize if size is None else size
+        return list(islice(self._rows(), size)) if self._buffered is not None else super().fetchmany(size)
+
+    def fetchall(self) -> list[Any]:
+        return list(self._rows()) if self._buffered is not None else super().fetchall()
+
+    def _rows(self) -> Iterator[Any]:
+        return iter(partial(_Cursor.__next__, self), self)  # a subclass may define `__next__` by `fetchone`
+
+    def close(self) -> None:
+        self._buffered = None
+        super().close()
 
 
 @lru_cache(maxsize=16)
-def _capturing(cursor: type) -> type:
+def _recording(cursor: type) -> type:
     """Return a cursor class, such as Django's, with `_Cursor` between it and `sqlite3.Cursor`."""
     return _Cursor if issubclass(_Cursor, cursor) else type(cursor.__name__, (cursor, _Cursor), {})

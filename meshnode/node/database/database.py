@@ -7,34 +7,27 @@ import sqlite3
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
-
-import msgspec
 
 from meshnode.api.views.history import RevertReport
-from meshnode.errors import BusyError, MeshError, NotFoundError, UsageError
-from meshnode.features.adoption.session import Span
-from meshnode.features.history import transactions
-from meshnode.features.tables.live_query import Params, live_rows, query_rows
+from meshnode.features.tables.live_query import Params, live_rows
+from meshnode.features.tables.row_types import DICT, RowT
 from meshnode.node.callbacks import ErrorCallback, Subscription, subscribe_on_loop
+from meshnode.node.database import editing, undo
 from meshnode.node.database.connection import Connection
 from meshnode.node.database.migration import MigrationBlock
 from meshnode.node.database.own_file import OwnFile
-from meshnode.store.sqlite.database import BUSY_MS, Tx
-from meshnode.store.tables.adopted_files import Wait
+from meshnode.node.database.readers import check_params
+from meshnode.node.services import Services
+from meshnode.store.sqlite.database import BUSY_MS
 from meshnode.util.sqlite_uri import sqlite_uri
-
-if TYPE_CHECKING:
-    from meshnode.node.node import Node
 
 
 class Database:
     """An application's own SQLite file, from `node.database`. Write to it with SQL, on connections from `connect`."""
 
-    def __init__(self, node: Node, file: OwnFile) -> None:
-        self._node = node
+    def __init__(self, file: OwnFile, services: Services) -> None:
+        self._services = services
         self._file = file
         self._connection_class = type("Connection", (Connection,), {"file": file})
 
@@ -51,9 +44,8 @@ class Database:
     def connect(self) -> sqlite3.Connection:
         """Open a connection with foreign keys on and a busy timeout of 10 seconds. It may move between threads.
 
-        Its implicit transactions begin IMMEDIATE, at their first write. Before a transaction, it waits up to 5 seconds
-        for the node to capture the previous one and any new table. Write on a worker thread, as with
-        `asyncio.to_thread`: while a statement waits on the node's event loop, the node cannot release its lock.
+        Its implicit transactions begin IMMEDIATE, at their first write. Write on a worker thread, as with
+        `asyncio.to_thread`, because a statement may have to wait for the file's lock.
         """
         return sqlite3.connect(
             sqlite_uri(self._file.path, "rw"),
@@ -97,66 +89,58 @@ class Database:
         """Call `callback` on the event loop with each item of `changes`."""
         return subscribe_on_loop(self.changes(), callback, failed)
 
-    async def query(self, sql: str, params: Params = (), *, row: type[Any] = dict) -> list[Any]:
-        """Run a SELECT on the file, with the rules of `Node.query`."""
-        return await query_rows(self._file, sql, params, row)
+    async def query(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> list[RowT]:
+        """Run a SELECT on the file, with the rules of `Node.query`. Pass a time in the form that its column has."""
+        is_over = False
+        try:
+            return await asyncio.to_thread(self._file.readers.query, sql, params, row, lambda: is_over)
+        finally:
+            is_over = True  # stops a cancelled query
 
-    def live(self, sql: str, params: Params = (), *, row: type[Any] = dict) -> AsyncIterator[list[Any]]:
+    def live(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> AsyncIterator[list[RowT]]:
         """Yield the result of a SELECT on the file now and whenever it changes, with the rules of `Node.live`."""
+        check_params(params)
         return live_rows(self._file, sql, params, row)
+
+    async def save(self, table: str, row: object, *, base: object) -> None:
+        """Save an editor's row in one commit, without overwriting what has changed since it read the row as `base`.
+
+        Both are mappings, or objects with an attribute for each column. `base` needs the key and the columns of `row`.
+        Only the columns that differ are written. If one has changed meanwhile, its merge rule combines the two edits,
+        or else the other becomes a conflict. Raises NotFoundError if the row is gone, and sqlite3's errors.
+        """
+        await editing.save(self._file, self.connect, table, row, base)
+
+    @property
+    def can_undo(self) -> bool:
+        """Whether `undo` has a commit to try. This does not wait for the node."""
+        return undo.has_step(self._file, redo=False)
+
+    @property
+    def can_redo(self) -> bool:
+        """Whether `redo` has a commit to try. This does not wait for the node."""
+        return undo.has_step(self._file, redo=True)
 
     async def undo(self) -> RevertReport:
         """Revert the last commit to the file's synced tables that is not undone yet. Later changes are kept.
 
-        Raises NotFoundError if there is none since the node started, joined a mesh, or saw the schema change,
-        BusyError if the file is paused, and UsageError if only some of the commit's rows could be reverted.
+        Raises NotFoundError if there is none since the node started, joined a mesh, or saw the schema change, and
+        BusyError if the file is paused. Raises UsageError if only some of the commit's rows could be reverted. If that
+        is still so at the next call, it goes on to the commit before.
         """
-        self._node.refuse_ended()
-        follower = await self._file.settle()
-        problem = follower.last_step.problem if follower else ""
-        if follower and follower.last_step.wait is Wait.MIGRATION:
-            raise BusyError(f"nothing can be undone in {self.path} now: {problem}")
-        if follower and problem and not await asyncio.to_thread(self._file.is_captured, follower.copy.session):
-            raise BusyError(f"the last commit cannot be undone until the node has read it: {problem}")
-        if follower is None or not follower.copy.commits.spans:
-            raise NotFoundError("there is no commit to undo")
-        spans, site = follower.copy.commits.spans, self._node.storage.engine.context.site
-        span = spans.pop()
-        try:
-            ids = await self._node.storage.read(lambda tx: _transaction_ids(tx, site, span))
-            for each in ids:
-                _refuse_partial(await self._node.preview_revert(transaction=each))
-            reports = [await self._node.revert(transaction=each) for each in ids]
-        except MeshError:
-            spans.append(span)  # so that the next call does not undo an earlier commit instead
-            raise
-        counts = ("restored", "updated", "deleted", "skipped")
-        totals = {name: sum(getattr(report, name) for report in reports) for name in counts}
-        return msgspec.structs.replace(reports[-1], **totals)
+        return await undo.revert_step(self._file, self._services, redo=False)
+
+    async def redo(self) -> RevertReport:
+        """Repeat the commit that was undone last, unless there has been another since. Raises as `undo` does."""
+        return await undo.revert_step(self._file, self._services, redo=True)
 
     def _migration_block(self, version: int | None) -> MigrationBlock:
         return MigrationBlock(self._file, version)
 
     async def _changes_since(self, seen: Counter[str]) -> AsyncIterator[frozenset[str]]:
-        while not self._node._ended():
-            notified = self._node.storage.changed.listen()
+        while not self._file._ended():
+            notified = self._file.storage.changed.listen()
             if changed := self._file.shared.written - seen:
                 seen += changed
                 yield frozenset(changed)
             await notified.wait()
-
-
-def _refuse_partial(preview: RevertReport) -> None:
-    """Refuse an undo that would skip rows, because the application wrote them to hold together with the others."""
-    if preview.skipped:
-        reasons = (f"{row.table} {row.label}: {row.reason}" for row in preview.rows if row.action == "skip")
-        raise UsageError(f"the last commit cannot be undone: {next(reasons, 'some of its rows cannot be reverted')}")
-
-
-def _transaction_ids(tx: Tx, site: bytes, span: Span) -> list[str]:
-    """Return the ids under which history lists a commit, newest first. It splits one in which the program paused."""
-    after, until = span
-    recent = takewhile(lambda each: each.end > after, transactions.newest_first(tx, None))
-    if ids := [each.id for each in recent if each.site == site and each.end <= until]:
-        return ids
-    raise NotFoundError("the last commit cannot be undone, because it has left the history")

@@ -18,7 +18,6 @@ from meshnode.store.tables.definition import quote
 
 T = TypeVar("T")
 
-MAY_DROP: Final = re.compile(r"\bDROP\b", re.IGNORECASE)
 _NODES_OBJECT: Final = re.compile(r"error in ((?:trigger|index) meshnode_\w+) after drop column")
 _REFERENCES: Final = (
     'SELECT t.name, k."from"'

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -17,19 +16,23 @@ from meshnode.home.database_file import create_private
 from meshnode.model.declarations import Declarations
 from meshnode.model.profiles import Profile
 from meshnode.node.database.own_file import OwnFile
+from meshnode.node.services import Services
+from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 
-if TYPE_CHECKING:
-    from meshnode.node.node import Node
-
 
 async def adopt(
-    node: Node, path: Path, name: str | None, declared: Declarations, profile: str | os.PathLike[str] | None
+    runtime: Runtime,
+    services: Services,
+    path: Path,
+    name: str | None,
+    declared: Declarations,
+    profile: str | os.PathLike[str] | None,
 ) -> OwnFile:
     """Adopt a file, or update what has changed since the program last opened it."""
-    storage, home, adoption = node.storage, node.home.path, node._services.adoption
+    storage, home, adoption = runtime.storage, runtime.home.path, services.adoption
     source = profile if profile is None or isinstance(profile, str) else Path(profile)
     passed = None if source is None else (await asyncio.to_thread(catalog.load, source))[0]
     known = await storage.read(lambda tx: adopted_files.find(tx, home, path))
@@ -37,7 +40,7 @@ async def adopt(
         name = known.options.schema if known else "main"
     arguments.check_name(name, known)
     declared = arguments.with_earlier(declared, known)
-    await node._services.files.check_by_rows(path, name)
+    await services.files.check_by_rows(path, name)
     await asyncio.to_thread(create_private, path)
 
     if known is not None:
@@ -53,7 +56,7 @@ async def adopt(
         raise NotFoundError(f"{path} was released meanwhile")
     if follower := adoption.follower_of(file.no):
         follower.warn()
-    return OwnFile(node, adoption, file.no, path)
+    return OwnFile(runtime, adoption, file.no, path)
 
 
 def _released_profile(tx: Tx, file_no: int) -> Profile | None:

@@ -1,46 +1,51 @@
-"""Keep the node's view of an application's own file current for connections and queries."""
+"""The node's side of an application's own file, as its connections and queries need it. Any thread may use it."""
 
 from __future__ import annotations
 
-import asyncio
 import sqlite3
 import threading
-import time
-from concurrent.futures import CancelledError
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 from weakref import WeakSet
 
-from meshnode.errors import MeshError
 from meshnode.features.adoption.declarations.sections import with_sections
-from meshnode.features.adoption.file import app_file, schema, setup
+from meshnode.features.adoption.file import app_file, commits, id_blocks, ledgers, schema, setup
+from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.follower import Follower
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.working_copy import Step
 from meshnode.home.database_file import DatabaseFile
-from meshnode.runtime.files import FLUSH_S
+from meshnode.model.profiles import Ids, Profile
+from meshnode.node.database.readers import Readers
+from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage
 from meshnode.store.tables.adopted_files import Wait
+from meshnode.store.tables.definition import quote
 
-if TYPE_CHECKING:
-    from meshnode.node.node import Node
+
+class _Schema(NamedTuple):
+    """The file's schema as the connections last read it. The node may not have got that far."""
+
+    version: int
+    fingerprint: int
+    tables: commits.Tables
+    version_names: tuple[str, ...]  # a statement that has one of these may change the file's version
 
 
 class OwnFile:
     """The node's side of a `Database`. It is also the host of the file's queries."""
 
-    def __init__(self, node: Node, adoption: AdoptionService, file_no: int, path: Path) -> None:
-        self._node = node
+    def __init__(self, runtime: Runtime, adoption: AdoptionService, file_no: int, path: Path) -> None:
+        self._runtime = runtime
         self._adoption = adoption
         self._file_no = file_no
         self.path = path
         self.shared = adoption.shared[file_no]
         self._connections: WeakSet[sqlite3.Connection] = WeakSet()
         self._connections_lock = threading.Lock()
-        self._loop, self._loop_thread = asyncio.get_running_loop(), threading.get_ident()
-        self._watched_version: int | None = None  # a schema version that has no unwatched table
+        self.readers = Readers(runtime, self.for_reading)
+        self._schema = _Schema(-1, 0, {}, ())
 
     @property
     def follower(self) -> Follower | None:
@@ -61,58 +66,38 @@ class OwnFile:
                         found.append(connection)
         return found
 
-    def capture(self, db: sqlite3.Cursor) -> None:
-        """Have the node capture the file, if it has a commit or a table that is not captured yet. This blocks.
+    def begin(self, db: sqlite3.Cursor, *, watch: bool) -> commits.Recorder | None:
+        """Return the recorder for a connection's next transaction, or None if the file is not being synced.
 
-        It reads through the application's connection, because a new one would have to parse the schema.
+        With `watch`, new tables first get their triggers and ids, so that their rows do not pass for a migration's.
         """
         follower = self.follower
         if follower is None or self._ended() or self.shared.block or follower.last_step.wait is Wait.MIGRATION:
-            return
-        # The node reports its own problems with the file, which must not fail the application's statement.
-        with suppress(MeshError, sqlite3.Error):
-            session, version = follower.copy.session, app_file.schema_version(db)
-            if version != self._watched_version:
-                with app_file.open_file(self.path) as own:
-                    self._watched_version = None if _unwatched_tables(own, session) else version
-            is_watched, note = version == self._watched_version, app_file.last_note(db)
-            if is_watched and note in (None, session.state.note):
-                return
-            if threading.get_ident() != self._loop_thread:  # where waiting would block the node itself
-                with suppress(TimeoutError, CancelledError, RuntimeError):  # it is busy, or has just been closed
-                    work = _capture_note(follower, note) if is_watched else self.settle()
-                    asyncio.run_coroutine_threadsafe(work, self._loop).result(FLUSH_S)
-            if _has_uncaptured_commit(db, session):
-                follower.copy.commits.overtaken()
-            if not is_watched:
-                with app_file.open_file(self.path) as own:
-                    _watch_new_tables(own, session)
+            return None
+        if watch and app_file.schema_version(db) != self._schema.version:
+            ((timeout_ms,),) = db.execute("PRAGMA busy_timeout").fetchall()
+            with app_file.open_file(self.path, timeout_ms / 1000) as own:
+                self._schema = _prepare(own, follower.copy.session)
+        return commits.Recorder(db, self._schema.tables, self._schema.fingerprint)
 
-    def is_captured(self, session: Session) -> bool:
-        """Return whether the node has read every commit. This blocks."""
-        with app_file.open_file(self.path) as db:
-            return not _has_uncaptured_commit(db, session)
-
-    async def settle(self) -> Follower | None:
-        """Bring the file and the store up to date with each other. Return None if the file has been released."""
-        if (follower := self.follower) is not None:
-            await follower.settle(time.monotonic() + FLUSH_S, thorough=False)
-        return follower
+    def notice_statement(self, sql: str) -> None:
+        """Have the next transaction read the file's version again, if this statement may change it."""
+        if any(map(sql.lower().__contains__, self._schema.version_names)):
+            self._schema = self._schema._replace(version=-1)
 
     # --- What queries need from their host
 
     @property
     def storage(self) -> Storage:
-        return self._node.storage
+        return self._runtime.storage
 
     def refuse_ended(self) -> None:
-        self._node.refuse_ended()
+        self._runtime.check_open()
 
     def _ended(self) -> bool:
-        return self._node._ended()
+        return self._runtime.closed
 
     async def _query_files(self) -> list[DatabaseFile]:
-        await self.settle()
         return [self.for_reading()]
 
     def for_reading(self) -> DatabaseFile:
@@ -121,28 +106,30 @@ class OwnFile:
         return DatabaseFile(self.path, collations=follower.copy.session.options.profile.collations if follower else {})
 
 
-async def _capture_note(follower: Follower, note: tuple[int, float] | None) -> None:
-    """Capture and sign the file up to a note. The round that its commit has started often does, which saves one."""
-    async with follower.lock:
-        if follower.copy.session.state.note == note and follower.last_step == Step():
-            return
-    await follower.settle(time.monotonic() + FLUSH_S, thorough=False)
+def _prepare(db: sqlite3.Connection, session: Session, *, is_locked: bool = False) -> _Schema:
+    """Read the schema, and set up its new tables for capture. Only that takes the write lock."""
+    with app_file.transaction(db, write=is_locked):
+        options = ledgers.with_new_ledgers(db, with_sections(db, session.options))
+        present, queries = schema.application_tables(db), " ".join(ledgers.find_queries(db, options))
+        tools = [name for name in present if ledgers.is_tool_table(name, options) or quote(name) in queries]
+        names = [name for name in present if not (options.profile.is_local(name) or ledgers.is_scratch(name))]
+        tables, _ = schema.describe(db, set(names).difference(tools, session.state.local), options.profile)
+        # A table that was rebuilt must stay without triggers, by which the node knows to scan it.
+        known = options.tables if session.state.table_names is None else session.state.table_names
+        unwatched = setup.unwatched_tables(db).difference(known) if app_file.read_stamp(db) else ()
+        new = [table for table in tables if table.name in unwatched]
+        if is_locked:
+            setup.watch(db, new)
+            numbered = [table for table in new if _has_id_blocks(table, options.profile)]
+            setup.add_autoincrement(db, numbered)
+            for table in numbered:
+                id_blocks.raise_sequence(db, table, session.blocks, 0)
+        if is_locked or not new:
+            by_number, version_names = {each.number: each for each in tables}, ("user_version", *map(str.lower, tools))
+            return _Schema(app_file.schema_version(db), commits.fingerprint(db, options), by_number, version_names)
+    return _prepare(db, session, is_locked=True)
 
 
-def _has_uncaptured_commit(db: sqlite3.Connection | sqlite3.Cursor, session: Session) -> bool:
-    return app_file.last_note(db) not in (None, session.state.note)
-
-
-def _unwatched_tables(db: sqlite3.Connection, session: Session) -> set[str]:
-    """Return the tables that lack capture triggers, and are not known to be local."""
-    return setup.unwatched_tables(db).difference(session.state.local)
-
-
-def _watch_new_tables(db: sqlite3.Connection, session: Session) -> None:
-    """Add the triggers that the node could not add in time, so that new rows will not pass for a migration's."""
-    synced = set(session.options.tables)
-    names = _unwatched_tables(db, session) - synced
-    # A table that was rebuilt, under any name, must stay without triggers, by which the node knows to scan it.
-    if names and synced.issubset(schema.application_tables(db)):
-        with app_file.transaction(db, write=True):
-            setup.watch(db, schema.describe(db, names, with_sections(db, session.options).profile)[0])
+def _has_id_blocks(table: AppTable, profile: Profile) -> bool:
+    has_parents_id = any(each.columns == table.key_names for each in table.references)
+    return table.rowid_key and not (has_parents_id or table.renumbers_key or profile.table(table.name).ids is Ids.OWN)

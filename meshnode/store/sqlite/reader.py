@@ -60,7 +60,8 @@ class _Snapshot:
 class Reader:
     """A read-only connection for one thread at a time. Raises StoreError if the file cannot be read.
 
-    Pass `immutable` for a standalone file with no writers, to bypass the WAL.
+    Pass `immutable` for a standalone file with no writers, to bypass the WAL. With the `mode` "rw", it empties the WAL
+    if it is the last connection to close.
     """
 
     def __init__(
@@ -70,6 +71,7 @@ class Reader:
         sqlite: ModuleType,
         key: bytes | None = None,
         immutable: bool = False,
+        mode: str = "ro",
         collations: Mapping[str, Collation] | None = None,
     ) -> None:
         if not path.exists():
@@ -78,7 +80,7 @@ class Reader:
         self._path = path
         self._key = key
         try:
-            uri = sqlite_uri(path, "ro", immutable=immutable)
+            uri = sqlite_uri(path, mode, immutable=immutable)
             self._connection = open_connection(sqlite, uri, key, uri=True, cached_statements=STATEMENT_CACHE)
             define_collations(self._connection, collations or {})
             self._connection.execute("PRAGMA query_only = ON")

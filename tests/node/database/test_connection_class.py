@@ -24,17 +24,10 @@ with BlockingLocalMesh("desk") as (node,):
     settings.configure(DATABASES={"default": default})
     django.setup()
 
-    captured_before, capture = [], db.connection_class.file.capture
-    db.connection_class.file.capture = lambda cursor: captured_before.append(statements[-1]) or capture(cursor)
-    statements = []
-    connection.execute_wrappers.append(lambda run, sql, *rest: statements.append(sql) or run(sql, *rest))
-
     first = migrations.Migration("0001", "led")
     fields = [("id", models.AutoField(primary_key=True)), ("memo", models.TextField(db_index=True))]
     first.operations = [migrations.CreateModel("Entry", fields)]  # with an index, Django records it after the commit
     Entry = MigrationExecutor(connection).apply_migration(ProjectState(), first).apps.get_model("led", "Entry")
-    assert [each for each in statements if each.startswith('INSERT INTO "django_migrations"')]
-    assert not [each for each in captured_before if "django_migrations" in each]
 
     Entry.objects.create(memo="Bus")
     for memo in "Rent", "Oops":

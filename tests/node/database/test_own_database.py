@@ -13,7 +13,7 @@ from uuid import UUID
 
 import pytest
 from support.nodes import PATIENCE_S
-from support.own_database import ENTRIES, insert, ledger, memos, sql
+from support.own_database import ENTRIES, insert, ledger, memos, sql, until
 
 from meshnode import BusyError, NotFoundError, RowError, UsageError
 from meshnode.features.adoption.file import app_file
@@ -185,6 +185,7 @@ def test_undo_does_not_skip_a_commit_that_the_node_has_not_read(desk, tmp_path):
     sql(db, "WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 101) INSERT INTO entries SELECT i, i FROM n")
     desk.wait_synced()
     sql(db, "BEGIN", "DROP TABLE entries", ENTRIES)  # pauses the file, with a question about the missing rows
+    until(lambda: desk.adopted_files()[0].problem)
     sql(db, insert("Bus"))
     with pytest.raises(BusyError):
         db.undo()
@@ -197,12 +198,15 @@ def test_a_deleted_file_is_filled_again(mesh, desk, tmp_path):
     for file in tmp_path.glob("a.db*"):
         file.unlink()
     desk = mesh.restart(desk)
-    assert ledger(desk, tmp_path / "a.db").query("SELECT memo FROM entries") == [{"memo": "Bus"}]
+    db = ledger(desk, tmp_path / "a.db")
+    desk.wait_synced()
+    assert db.query("SELECT memo FROM entries") == [{"memo": "Bus"}]
 
 
 def test_a_table_rebuild_is_not_captured_halfway(desk, tmp_path):
     db = ledger(desk, tmp_path / "a.db")
     sql(db, insert("Bus"))
+    desk.wait_synced()
     sql(
         db,
         "CREATE TABLE rebuilt (id INTEGER PRIMARY KEY, memo TEXT NOT NULL)",
@@ -210,6 +214,7 @@ def test_a_table_rebuild_is_not_captured_halfway(desk, tmp_path):
         "DROP TABLE entries",
         "ALTER TABLE rebuilt RENAME TO entries",
     )
+    desk.wait_synced()
     assert db.query("SELECT memo FROM entries") == [{"memo": "Bus"}]
     assert [(each.table, each.rows) for each in desk.tables()] == [("entries", 1), ("legs", 0)]
 
@@ -235,8 +240,8 @@ async def test_an_async_node_keeps_rows_that_are_written_on_its_event_loop(tmp_p
 
         sql(here, insert("One"))
         sql(here, insert("Two"))  # the node has had no chance to capture the first
-        with pytest.raises(NotFoundError):
-            await here.undo()
+        await here.undo()
+        assert memos(here) == ["Bus", "Bus", "One"]
 
         sql(here, "DROP TABLE entries", ENTRIES)  # only a scan shows that its rows are gone
         sql(here, insert("Rebuilt"))

@@ -1,6 +1,6 @@
 """A short-lived connection to an application's file, and the reads that capture needs.
 
-Notes are numbered, and an argument `after` is the number of the last one already read.
+Notes are numbered, and an argument `after` is the number of the last one already read. `until` is the last to read.
 
 File paths in keys and rows are passed and returned in the mesh's form.
 """
@@ -26,9 +26,12 @@ from meshnode.util.sqlite_uri import sqlite_uri
 
 NOTES: Final = "meshnode_notes"
 POSITION: Final = "meshnode_position"
+COMMITS: Final = "meshnode_commits"
+NO_END: Final = 2**63 - 1
 WRITTEN, INSERTED, DELETED = range(3)  # the kinds of note
 _IN_BLOCK: Final = 4  # added to the kind of a note that was left inside a migration block
 _KIND: Final = f"kind % {_IN_BLOCK}"
+_RANGE: Final = "meshnode_notes WHERE seq > ? AND seq <= ?"
 BUSY_S: Final = 1.0  # how long one attempt waits for the application's lock
 
 QUIET_S: Final = 0.25  # the usual longest pause between the transactions of a migration
@@ -38,6 +41,7 @@ _BULK_NOTES: Final = 20
 _EPOCH_JULIAN_DAY: Final = 2440587.5
 _DAY_MS: Final = 86_400_000
 Key: TypeAlias = tuple[Any, ...]
+NoteId: TypeAlias = tuple[int, float]  # its number and time
 
 
 class Note(NamedTuple):
@@ -50,6 +54,7 @@ class Note(NamedTuple):
     first_ms: int | None = None  # the first note
     is_edit: bool = False  # some note is from outside every migration block
     is_seeded: bool = False  # a migration block has inserted the key
+    stale: Values | None = None  # what an editor had read, in the cells that had changed when it saved them
 
 
 class FileRow(NamedTuple):
@@ -200,11 +205,10 @@ def write_stamp(db: sqlite3.Connection, stamp: Stamp) -> None:
     )
 
 
-def last_note(db: sqlite3.Connection | sqlite3.Cursor, up_to: int = 2**63 - 1) -> tuple[int, float] | None:
+def last_note(db: sqlite3.Connection | sqlite3.Cursor, up_to: int = NO_END) -> NoteId | None:
     """Return the number and time of the newest note. The time tells it from a lost note with the same number."""
-    rows = db.execute(
-        "SELECT seq, at FROM meshnode_notes WHERE seq <= ? ORDER BY seq DESC LIMIT 1", (up_to,)
-    ).fetchall()
+    sql = "SELECT +seq, +at FROM main.meshnode_notes WHERE seq <= ? ORDER BY seq DESC LIMIT 1"
+    rows = db.execute(sql, (up_to,)).fetchall()
     return (rows[0][0], rows[0][1]) if rows else None
 
 
@@ -221,25 +225,26 @@ def has_bulk_update(db: sqlite3.Connection, after: int) -> bool:
     return len(updates) == _BULK_NOTES or len(set(updates)) < len(updates)  # the notes of one statement share a time
 
 
-def noted_tables(db: sqlite3.Connection, after: int) -> set[int]:
-    return {number for (number,) in db.execute("SELECT DISTINCT tbl FROM meshnode_notes WHERE seq > ?", (after,))}
+def noted_tables(db: sqlite3.Connection, after: int, until: int = NO_END) -> set[int]:
+    sql = f"SELECT DISTINCT tbl FROM {_RANGE}"  # noqa: S608
+    return {number for (number,) in db.execute(sql, (after, until))}
 
 
-def has_repeated_notes(db: sqlite3.Connection, table: AppTable, after: int) -> bool:
+def has_repeated_notes(db: sqlite3.Connection, table: AppTable, after: int, until: int) -> bool:
     """Return whether a row was written more than once since this note, so that capture missed a version of it."""
     key = ", ".join(f"k{at}" for at in range(len(table.key)))
-    sql = f"SELECT 1 FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY {key} HAVING count(*) > 1 LIMIT 1"  # noqa: S608
-    return bool(db.execute(sql, (after, table.number)).fetchall())
+    sql = f"SELECT 1 FROM {_RANGE} AND tbl = ? GROUP BY {key} HAVING count(*) > 1 LIMIT 1"  # noqa: S608
+    return bool(db.execute(sql, (after, until, table.number)).fetchall())
 
 
-def noted_rows(db: sqlite3.Connection, table: AppTable, after: int) -> Iterator[FileRow]:
+def noted_rows(db: sqlite3.Connection, table: AppTable, after: int, until: int = NO_END) -> Iterator[FileRow]:
     """Yield each row that has notes after this one, once, in the order of their first notes."""
     key = ", ".join(f"k{at}" for at in range(len(table.key)))
     found = db.execute(
         f"SELECT max(at), min(CASE {_KIND} WHEN {INSERTED} THEN at END), max(CASE {_KIND} WHEN {DELETED} THEN at END),"  # noqa: S608
         f" max(seq), min(at), min(kind) < {_IN_BLOCK}, max(kind = {_IN_BLOCK + INSERTED}), {key}"
-        f" FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY {key} ORDER BY min(seq)",
-        (after, table.number),
+        f" FROM {_RANGE} AND tbl = ? GROUP BY {key} ORDER BY min(seq)",
+        (after, until, table.number),
     )
     for written, inserted, deleted, seq, first, is_edit, is_seeded, *values in found:
         times = inserted and note_ms(inserted), deleted and note_ms(deleted)
@@ -261,10 +266,10 @@ def add_note(db: sqlite3.Connection, table: AppTable, key: Sequence[Any], at_ms:
     db.execute(f"INSERT INTO meshnode_notes (tbl, kind, at{names}) VALUES (?, ?, ?{places})", values)  # noqa: S608
 
 
-def read_row(db: sqlite3.Connection, table: AppTable, key: Sequence[Any]) -> Values | None:
+def read_row(db: sqlite3.Connection | sqlite3.Cursor, table: AppTable, key: Sequence[Any]) -> Values | None:
     """Return the row with exactly this key, or None."""
     key = table.key_in_file(key)
-    rows = db.execute(f"{table.select} WHERE {table.key_condition}", key).fetchall()
+    rows = db.execute(table.select_by_key, key).fetchall()
     if not rows or rows[0][: len(key)] != key:  # with NOCASE, 'A' finds 'a'
         return None
     return table.paths.in_mesh(dict(zip(table.names, rows[0], strict=True)))
@@ -311,7 +316,7 @@ class KeyChange(NamedTuple):
     was_taken: bool  # the notes show another row under the key; one from before them leaves no trace here
 
 
-def key_changes(db: sqlite3.Connection, table: AppTable, after: int) -> list[KeyChange]:
+def key_changes(db: sqlite3.Connection, table: AppTable, after: int, until: int = NO_END) -> list[KeyChange]:
     """Return each row that may have changed its key since note number `after`, with its possible former keys.
 
     Updating a key leaves two notes in a row, with one time: the old key was deleted, and the new one was written. That
@@ -319,18 +324,18 @@ def key_changes(db: sqlite3.Connection, table: AppTable, after: int) -> list[Key
     """
     any_pair = (
         "SELECT 1 FROM meshnode_notes AS old JOIN meshnode_notes AS new ON new.seq = old.seq + 1 WHERE old.seq > ?"  # noqa: S608
-        f" AND (old.tbl, old.{_KIND}, new.tbl, new.{_KIND}, new.at) = (?, ?, old.tbl, ?, old.at) LIMIT 1"
+        f" AND old.seq < ? AND (old.tbl, old.{_KIND}, new.tbl, new.{_KIND}, new.at) = (?, ?, old.tbl, ?, old.at)"
     )
     # Usually no delete is followed at once by a write, and the notes need not be read.
-    if not db.execute(any_pair, (after, table.number, DELETED, WRITTEN)).fetchall():
+    if not db.execute(f"{any_pair} LIMIT 1", (after, until, table.number, DELETED, WRITTEN)).fetchall():
         return []
     columns = ", ".join(f"k{at}" for at in range(len(table.key)))
-    notes = f"SELECT seq, at, {_KIND}, {columns} FROM meshnode_notes WHERE seq > ? AND tbl = ? ORDER BY seq"  # noqa: S608
+    notes = f"SELECT seq, at, {_KIND}, {columns} FROM {_RANGE} AND tbl = ? ORDER BY seq"  # noqa: S608
     keys_of: dict[Key, list[Key] | None] = {}  # the keys that each row may have had at the start; None once deleted
     last_delete: tuple[int, float] | None = None  # its number and time
     deleted_keys: list[Key] = []  # the keys that its row may have had at the start
     taken: set[Key] = set()  # new keys that another row had at the time
-    for seq, at, kind, *values in db.execute(notes, (after, table.number)):
+    for seq, at, kind, *values in db.execute(notes, (after, until, table.number)):
         key = table.key_in_mesh(values)
         if kind == DELETED:
             last_delete = (seq, at)

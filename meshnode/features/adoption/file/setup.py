@@ -1,4 +1,4 @@
-"""What adoption adds to a file, and `meshnode release` removes: two tables, triggers, key indexes and AUTOINCREMENT.
+"""What adoption adds to a file, and `meshnode release` removes: tables, triggers, key indexes and AUTOINCREMENT.
 
 A trigger's note has only the table, the key and the time, and commits with the write. It names no other column, or
 DROP COLUMN would fail, and uses only syntax from SQLite 3.8, because every program that opens the file parses it.
@@ -125,6 +125,11 @@ def install(
         if name not in current:
             db.execute(sql)
     _set_key_indexes(db, catalog, tables)
+    add_autoincrement(db, numbered)
+
+
+def add_autoincrement(db: sqlite3.Connection, numbered: Collection[AppTable]) -> None:
+    """Make tables take their ids from `sqlite_sequence`. Needs the write lock."""
     if lacking := list(filter(lacks_autoincrement, numbered)):
         db.execute("CREATE TABLE meshnode_sequence (no INTEGER PRIMARY KEY AUTOINCREMENT)")  # creates sqlite_sequence
         db.execute("DROP TABLE meshnode_sequence")
@@ -181,7 +186,7 @@ def uninstall(db: sqlite3.Connection) -> None:
     drop_triggers(db)
     roots.record(db, {})  # drops the view that records the root folders of the file's paths
     _set_key_indexes(db, app_file.read_catalog(db), ())
-    for name in (*_OWN_TABLES, migration_record.TABLE):
+    for name in (*_OWN_TABLES, app_file.COMMITS, migration_record.TABLE):
         db.execute(f"DROP TABLE IF EXISTS main.{name}")
     _remove_all_autoincrement(db)
 

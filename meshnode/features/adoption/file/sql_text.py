@@ -53,6 +53,16 @@ def names_in(sql: str) -> set[str]:
     return {token.name for token in _tokens(sql)}
 
 
+def verb(statement: str) -> str:
+    """Return the first keyword of a statement in upper case, or an empty string."""
+    return next((each[0].upper() for each in _TOKEN.finditer(statement) if not each["skip"] and each[0] != ";"), "")
+
+
+def is_write(statement: str) -> bool:
+    """Return whether a statement that starts with WITH inserts, updates or deletes."""
+    return any(token.word in ("INTO", "UPDATE", "DELETE") for token in _tokens(statement))
+
+
 def dropped_table(statement: str) -> str | None:
     """Return the folded name of the table that a DROP TABLE removes, or None for any other statement."""
     tokens = [token for token in _tokens(statement) if token.word != ";"]

@@ -175,6 +175,12 @@ class AppTable:
         return f"SELECT {', '.join(map(quote, self.names))} FROM {self.quoted}"  # noqa: S608
 
     @cached_property
+    def select_by_key(self) -> str:
+        """The query for one row, without the types and names by which a connection would convert its values."""
+        columns = ", ".join(f"+{quote(name)} AS value" for name in self.names)
+        return f"SELECT {columns} FROM {self.quoted} WHERE {self.key_condition}"  # noqa: S608
+
+    @cached_property
     def number(self) -> int:
         return table_number(self.name)
 

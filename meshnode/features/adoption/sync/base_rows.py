@@ -56,6 +56,7 @@ class Unsigned(msgspec.Struct, array_like=True):
     new_key: bytes | None = None  # for a delete that was a key change: the row that continues this one
     was_postponed: bool = False  # an earlier part of this change was postponed, so checkouts have run without the row
     cleared: list[str] = []  # null cells of a found row that the application has written, so it may have cleared them
+    may_be_other_row: bool = False  # so even unchanged cells are signed, and any concurrent edit is a conflict
 
 
 class Role(IntEnum):

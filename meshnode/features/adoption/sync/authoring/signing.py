@@ -42,7 +42,7 @@ from meshnode.features.adoption.sync.showing import cycles
 from meshnode.features.adoption.sync.store_rows import StoreRow, has_edited_dropped, written_ms
 from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.limits import MIB
-from meshnode.model.hlc import CLOCK_BYTES, Hlc
+from meshnode.model.hlc import CLOCK_BYTES, Span
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.log import held
 from meshnode.store.tables import pending_rows, row_states
@@ -67,10 +67,10 @@ class Signed(NamedTuple):
     rows: int
     events: int
     more: bool  # rows may remain
-    span: tuple[Hlc, Hlc] | None = None  # the clock before and after a changeset of captured writes
+    span: Span | None = None  # that of a changeset of captured writes
 
 
-def sign(workspace: Workspace) -> Signed:
+def sign(workspace: Workspace, not_before_ms: int = 0) -> Signed:
     """Sign one page of found rows. If none is left, sign all captured writes, which must form one changeset."""
     tx, context = workspace.tx, workspace.context
     may_sign = may_write(context)
@@ -104,7 +104,7 @@ def sign(workspace: Workspace) -> Signed:
             rows += len(page.rows)
             file_cycles.examine(page)
             for row, at_ms in page.rows.items():
-                signed_ms = min(max(at_ms, earliest_ms(row[0])), workspace.now_ms)
+                signed_ms = min(max(at_ms, not_before_ms, earliest_ms(row[0])), workspace.now_ms)
                 for change in _sign_row(workspace, page, row, at_ms, may_sign):
                     yield signed_ms, file_cycles.mark(row, change)
             page.flush()
@@ -435,6 +435,7 @@ class _RowSigner:
         without_event = {*unsigned.written, *self._table.checks.defaults} - stored.values.keys()
         to_merge = self._edits_to_merge(unsigned, stored)
         changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
+        changed.update(unsigned.written if unsigned.may_be_other_row else ())
         changed.difference_update(self._record_sum_conflicts(unsigned, stored, own))
         payload = self._repeated_by_insert(unsigned, stored, own, syncable)
         for cells in (*self._edited_groups(unsigned, own), *self._added_groups(unsigned, stored, own)):

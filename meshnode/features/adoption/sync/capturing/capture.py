@@ -62,7 +62,7 @@ class Capture:
     """Captures rows of one table.
 
     `migration` is given if the snapshot has one, which may explain any change. `at_ms` dates writes without a note.
-    With `starters`, the inserted rows are starter rows.
+    With `starters`, the inserted rows are starter rows. `is_own` says that the file is from `node.database`.
     """
 
     def __init__(
@@ -72,7 +72,10 @@ class Capture:
         migration: VersionChanged | None = None,
         at_ms: int | None = None,
         starters: NewRows | None = None,
+        is_own: bool = False,
     ) -> None:
+        self._is_own = is_own
+        self._in_doubt: set[Key] = set()  # the reinserted keys that pass for edits, but may be other rows
         self._starters = starters
         self._unnoted = Note(at_ms or workspace.now_ms)
         self._workspace = workspace
@@ -164,6 +167,7 @@ class Capture:
         if changed:
             likeness = Likeness(self._tx, table, former_rows)
             reused.update(key for key, old, new in changed if not likeness.is_same_row(old, new))
+            self._in_doubt = {key for key, old, new in changed if self._is_own and likeness.is_in_doubt(old, new)}
         return reused
 
     def _capture_key(self, key: Sequence[Any], values: Values | None, note: Note, *, is_replaced: bool) -> None:
@@ -178,6 +182,8 @@ class Capture:
             # `seq` is 0 if no trigger noted the write, as in a scan.
             if note.seq and table.is_numbered and id_clashes.has_just_taken_id(self._workspace, table, base):
                 base = self._as_unseen(stored_key, base)
+            if note.stale:
+                base = _as_read_by_editor(base, note.stale)
             same_key = table.app.key_of(base.file_row) == tuple(key)  # not so if NOCASE equates two keys
             if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
                 note = Note(note.written_ms)  # so forget the delete and the insert
@@ -247,12 +253,15 @@ class Capture:
         if binding.shared:  # columns that have just stopped being local count as written, if they were ever set
             unset = self._never_set(key, values)
             written = [name for name in (*written, *binding.shared) if name not in unset]
+        if is_in_doubt := not is_replaced and table.app.key_of(values) in self._in_doubt:
+            written = [name for name in table.app.columns if name not in unproven]
         earlier = before.unsigned or Unsigned(Action.UPDATE)
         recreated = is_replaced and earlier.action is Action.UPDATE
         has_new_rule = any(each.claim_in(after.claims) != each.claim_in(before.claims) for each in table.app.undeclared)
         # Even without a changed value, signing may have to exempt the row from a unique rule, or name another parent.
         if written or unproven or recreated or has_new_rule or set(after.parents) != set(before.parents):
             after.unsigned = self._combine(earlier, changed, written, unproven)
+            after.unsigned.may_be_other_row = is_in_doubt or earlier.may_be_other_row
             if recreated:
                 after.unsigned.action = Action.RECREATE
         if changed or after != before:
@@ -342,6 +351,14 @@ class Capture:
         elif base.unsigned is None:  # a child now refers to another row, or to none
             base_rows.replace(self._tx, row, base, replace(base, unsigned=Unsigned(Action.UPDATE)))
             self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
+
+
+def _as_read_by_editor(base: BaseRow, stale: Values) -> BaseRow:
+    """Return a base in which some cells have the values that an editor had read, so that later writes are unseen."""
+    kept = {name: base.mesh_row.get(name) for name in stale}
+    as_read = replace(base, values=base.values | stale, kept=base.kept | kept)
+    as_read.set_clocks({name: clock for name, clock in base.clocks.items() if name not in stale})
+    return as_read
 
 
 def is_trackable(workspace: Workspace, table: BoundTable, row: FileRow) -> bool:

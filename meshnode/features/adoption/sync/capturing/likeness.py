@@ -43,15 +43,27 @@ class Likeness:
 
     def is_same_row(self, old: Values, new: Values) -> bool:
         """Return whether `new` is a version of `old`, which must be one of the given rows."""
-        table = self._table.app
         changed = differing(old, new, self._table.app.columns)
         taken = [name for name in changed if self._identifies(name, new.get(name))]  # from other rows
         kept = self.shared(old, new)
         if kept == len(taken):  # comparing texts is slow, so it only breaks a tie
             kept += sum(self._is_edit(name, old.get(name), new.get(name)) for name in changed if name not in taken)
+        return not changed or kept > len(taken) or (kept == len(taken) and not self._has_integer_key(old))
+
+    def is_in_doubt(self, old: Values, new: Values) -> bool:
+        """Return whether a row that seems the same has an unrelated value now, and only an integer to vouch for it."""
+        table = self._table.app
+        changed = differing(old, new, table.columns)
+        unique = (each.columns for each in table.indexes if each.columns)
+        if any(all(old.get(name) is not None and name not in changed for name in each) for each in unique):
+            return False
+        replaced = (name for name in changed if may_identify(self._table, name, old.get(name)))
+        return self._has_integer_key(old) and not all(self._is_edit(name, old[name], new[name]) for name in replaced)
+
+    def _has_integer_key(self, row: Values) -> bool:
+        table = self._table.app
         referring = {name for each in table.references for name in each.columns}
-        has_integer_key = any(type(old[name]) is int for name in table.key_names if name not in referring)
-        return not changed or kept > len(taken) or (kept == len(taken) and not has_integer_key)
+        return any(type(row[name]) is int for name in table.key_names if name not in referring)
 
     def shared(self, known: Values, other: Values) -> int:
         """Count the identifying values of one of the given rows that another has too."""

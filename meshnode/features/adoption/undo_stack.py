@@ -1,0 +1,34 @@
+"""Remember which events each of the application's commits became, so that it can undo them."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from meshnode.model.hlc import Span
+
+_STEPS: Final = 100
+
+
+class UndoStack:
+    """The steps since the last migration or scan, oldest first. A step to redo has the events of its undo."""
+
+    def __init__(self) -> None:
+        self.undo: deque[Span] = deque(maxlen=_STEPS)
+        self.redo: deque[Span] = deque()
+        self.refused: Span | None = None  # the last step that could not be reverted
+        self.is_signing = False  # a commit has been captured, and becomes a step if it has changed anything
+
+    def captured(self, *, is_ordinary: bool) -> None:
+        """Note a capture. An ordinary one has read only noted rows, in a file whose schema has not changed."""
+        self.is_signing = is_ordinary
+        if not is_ordinary:
+            self.undo.clear()
+            self.redo.clear()
+
+    def signed(self, span: Span | None) -> None:
+        """Note that all captured rows are signed. `span` is None if they needed no event."""
+        if self.is_signing and span:
+            self.undo.append(span)
+            self.redo.clear()
+        self.is_signing = False
