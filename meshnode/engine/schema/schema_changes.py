@@ -122,6 +122,12 @@ def _schedule_update(
     if stored == shape and not changed:
         return
     to_refill = [] if stored is None else shapes.changed_columns(stored, shape)  # None for all
+    # Only the node writes an adopted table. If no event has had its new columns, there is nothing to fill or compare.
+    if stored and to_refill and progress is None and destination.no in tx.adopted:
+        has_only_grown = stored.columns.items() <= shape.columns.items() and stored.aliases == shape.aliases
+        if has_only_grown and not shapes.has_ignored(tx, destination.no):
+            shapes.write_shape(tx, destination.no, shape)
+            return
     # Reset the counts of values that were ignored because these columns were missing.
     shapes.forget_ignored(tx, destination.no, to_refill)
     # Keep what a pending update still needs: recomputing the row states, or replaying all columns.

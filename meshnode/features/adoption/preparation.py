@@ -352,7 +352,7 @@ class Preparation:
     def _notice_new_inode(self, workspace: Workspace, state: FileState) -> None:
         """Scan a file that was moved into place. One that was rebuilt from a dump may have edits without notes."""
         if state.inode not in (0, self._session.inode):  # 0 if none has been recorded
-            for no in (no for no, binding in workspace.bindings.items() if not binding.scan):
+            for no in (no for no, binding in workspace.bindings.items() if binding.only_grew or not binding.scan):
                 bindings.set_scan(workspace.tx, workspace.file_no, Scan.COMPARE, only=no)
         state.inode = self._session.inode
 

@@ -28,7 +28,7 @@ from meshnode.features.adoption.file import app_file, commits, id_blocks, repeat
 from meshnode.features.adoption.file.app_file import FileRow, Key
 from meshnode.features.adoption.file.commits import Part
 from meshnode.features.adoption.file.undeclared import Suspects
-from meshnode.features.adoption.migrations import announce, starter_images
+from meshnode.features.adoption.migrations import added_columns, announce, starter_images
 from meshnode.features.adoption.migrations.created_tables import check_moved_ids
 from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.root_rows import RootRows
@@ -63,8 +63,13 @@ def parts_of_snapshot(session: Session, db: sqlite3.Connection, most: int) -> It
     tables = {table.app.number: table.app for table in session.tables}
     if session.is_announced and not scans:
         return commits.split(db, tables, state.captured_to, most)
-    scanned = {table.app.number for table in session.tables if table.no in scans}
+    table_nos = scans.keys() - {table.no for table in _only_extended(session, db)}
+    scanned = {table.app.number for table in session.tables if table.no in table_nos}
     return [commits.migration_part(db, tables, state.captured_to, commits.fingerprint(db, session.options), scanned)]
+
+
+def _only_extended(session: Session, db: sqlite3.Connection) -> list[BoundTable]:
+    return [table for table in session.tables if added_columns.needs_no_scan(session, db, table)]
 
 
 class FileReader:
@@ -99,10 +104,15 @@ class FileReader:
             elif migration.changes_version:
                 self._migrated = VersionChanged(migration.is_watched, Seeds())
         starters = self._expect_starter_rows(migration) if migration and session.options.own else None
+        extended = _only_extended(session, db) if scans else []
+        for table in extended:
+            session.run(partial(added_columns.extend_bases, table))
+            del scans[table.no]
         rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
         if scans:
             session.host.progress("reading", 0, rows)
         recount = self._read_tables(scans)
+        self.changed += extended
         written_ms = app_file.first_note_ms(db, session.state.captured_to)
 
         def finish(workspace: Workspace, state: FileState) -> None:
@@ -115,7 +125,7 @@ class FileReader:
                 if starters is not None:
                     starters.finish(workspace)
                 state.missing = Missing.ASK  # the user's answer about missing rows applies only once
-                bindings.finish_scans(workspace.tx, session.file_no, scans)
+                bindings.finish_scans(workspace.tx, session.file_no, scans, {table.no for table in extended})
             state.note, state.recount = newest, recount
             if self._released_edits_ms and state.gap:  # a kept base has shown the deletes
                 compared = {table.app.name for table in session.tables if scans.get(table.no) is Scan.REBUILT}

@@ -116,6 +116,11 @@ def unfinished(tx: Tx) -> list[int]:
     return [no for (no,) in tx.execute("SELECT no FROM meshnode_tables WHERE progress IS NOT NULL ORDER BY no")]
 
 
+def has_ignored(tx: Tx, table_no: int) -> bool:
+    """Return whether an event has had a column that the table did not accept."""
+    return tx.execute("SELECT 1 FROM meshnode_ignored WHERE table_no = ?", (table_no,)).fetchone() is not None
+
+
 def forget_ignored(tx: Tx, table_no: int, names: Sequence[str] | None) -> None:
     """Clear the ignored-column counts for columns that now exist, or for all columns if `names` is None."""
     if names is None:

@@ -235,6 +235,8 @@ def _record_fillers(workspace: Workspace, table: BoundTable, until_ms: int) -> N
     fillers = {name: value for name, value in binding.fillers.items() if name in binding.added}
     rows, filled = Counter[bool](), Counter[tuple[bool, str]]()
     bases = (base for page in base_rows.pages(workspace.tx, table.no, _PAGE_ROWS) for _, base in page)
+    if binding.only_grew and not any(base_rows.unsigned_rows(workspace.tx, table.no)):  # all rows are alike
+        bases = (base for _, base in base_rows.page(workspace.tx, table.no, b"", _PAGE_ROWS))
     for base in (each for each in bases if not each.hidden) if fillers else ():
         change, file_row = base.unsigned or Unsigned(Action.UPDATE), base.file_row
         if change.action is Action.UPDATE:  # an inserted or deleted row says nothing about the filler

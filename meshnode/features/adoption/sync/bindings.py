@@ -95,6 +95,7 @@ class Binding(msgspec.Struct, frozen=True):
     once_renamed: dict[str, str] = {}  # as `renamed`, for the columns that have been renamed again or dropped
     unchecked_renames: dict[str, str] = {}  # traced while no base could show whether the values were converted too
     former_key: FormerKey | None = None
+    only_grew: bool = False  # the scan is due only to `added` columns, which have no past and no constraint
 
     def has_had(self, column: str) -> bool:
         """Return whether the table has a column, or is known to have had it."""
@@ -186,15 +187,16 @@ def read_binding(tx: Tx, table_no: int) -> Binding:
 def set_scan(tx: Tx, file_no: int, scan: Scan, *, only: int | None = None) -> None:
     for no, binding in read_bindings(tx, file_no).items():
         if only in (None, no):
-            save(tx, no, file_no, replace(binding, scan=scan))
+            save(tx, no, file_no, replace(binding, scan=scan, only_grew=False))
 
 
-def finish_scans(tx: Tx, file_no: int, table_nos: Collection[int]) -> None:
-    """Record that these tables were scanned, and queue all their rows for checkout."""
+def finish_scans(tx: Tx, file_no: int, table_nos: Collection[int], skipped: Collection[int]) -> None:
+    """Record that some tables were scanned, and queue all their rows for checkout. Others' scans were `skipped`."""
     for no, binding in read_bindings(tx, file_no).items():
-        if no in table_nos:
+        if no in table_nos or no in skipped:
             scanned = replace(binding, scan=Scan.NONE, added=[], dropped=[], traced={}, shared=[], has_new_roots=False)
-            save(tx, no, file_no, scanned)
+            save(tx, no, file_no, replace(scanned, only_grew=False))
+        if no in table_nos:
             pending_rows.add_table(tx, no)
 
 
@@ -308,6 +310,7 @@ def bind(
         binding = _new_binding(table, earlier)
         if has_base and earlier is not None:
             binding = _with_differences(binding, earlier, trace, unwatched=table.name in unwatched)
+            binding = replace(binding, only_grew=_only_grew(table, binding, earlier))
         else:
             # Without base rows, it is unknown whether these renames also converted the values.
             binding = replace(binding, unchecked_renames={**binding.unchecked_renames, **trace})
@@ -394,15 +397,27 @@ def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, t
     return ""
 
 
-def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
-    """Return a binding for a table's present definition, with what an earlier one knows about its columns' past."""
-    types = [(column.name, column.declared, column.not_null) for column in (*table.key, *table.columns.values())]
+def _definition(table: AppTable, columns: Collection[str]) -> str:
+    """Return `Binding.definition` for a table with only these of its columns."""
+    present = (*table.key, *(column for name, column in table.columns.items() if name in columns))
+    types = [(column.name, column.declared, column.not_null) for column in present]
     definition = repr((types, table.uniques, table.references, sorted(table.checked)))
     # Stand-ins replace the application's own collations, so they also decide which values are equal.
-    definition += "".join(repr(each.stand_ins) for each in table.uniques if each.stand_ins)
+    return definition + "".join(repr(each.stand_ins) for each in table.uniques if each.stand_ins)
+
+
+def _only_grew(table: AppTable, new: Binding, old: Binding) -> bool:
+    if new.scan is not Scan.COMPARE or (old.scan and not old.only_grew) or new.shared or new.has_new_roots:
+        return False
+    has_past = any(name in new.once_dropped or name in new.roots for name in new.added)
+    return bool(new.added) and not has_past and _definition(table, old.columns) == old.definition
+
+
+def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
+    """Return a binding for a table's present definition, with what an earlier one knows about its columns' past."""
     binding = Binding(
         table.name,
-        definition,
+        _definition(table, table.columns),
         [*table.key_names],
         [*table.columns],
         Scan.MATCH,
@@ -453,7 +468,7 @@ def _with_stated(binding: Binding, stated: Mapping[str, str]) -> Binding:
     renamed.update({new: old for old, new in carried_out.items() if new in binding.columns})
     if renamed == binding.renamed:
         return binding
-    return replace(binding, renamed=renamed, scan=binding.scan or Scan.COMPARE)
+    return replace(binding, renamed=renamed, scan=binding.scan or Scan.COMPARE, only_grew=False)
 
 
 def save(tx: Tx, table_no: int, file_no: int, binding: Binding) -> None:
@@ -496,6 +511,11 @@ def create_store_table(tx: Tx, name: str, key: Mapping[str, str], columns: Mappi
     has_columns = all(each in before and _affinity(before[each]) is _affinity(columns[each]) for each in columns)
     if same_key and has_columns:
         return False
+    new = [column for column in columns if fold_case(column) not in map(fold_case, before)]
+    if same_key and all(column in new or before.get(column) == declared for column, declared in columns.items()):
+        for column in new:
+            tx.execute(f"ALTER TABLE main.{quote(name)} ADD COLUMN {quote(column)} {columns[column]}")
+        return True
     # SQLite cannot alter a key or a type, so the table is rebuilt. Rows under another key cannot be kept.
     wanted = {fold_case(column) for column in (*key, *columns)}
     # An old column is lost only if its name differs from a new one just in case, which SQLite does not allow.
