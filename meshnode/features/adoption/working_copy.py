@@ -47,6 +47,7 @@ from meshnode.features.adoption.file import (
 from meshnode.features.adoption.file.access import IN_USE, InUseError
 from meshnode.features.adoption.file.app_file import FileRow, Note, Stamp
 from meshnode.features.adoption.file.commits import Part
+from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.migrations import announce, blocks, follow_up, late_versions
 from meshnode.features.adoption.migrations.created_tables import TableWaits, waiting_problem
 from meshnode.features.adoption.migrations.migration import RECENT_MS, version_delay_s
@@ -408,15 +409,15 @@ class WorkingCopy:
                 self._sign_all()
                 plan, largest = self._plan(db, force=True)
             captured = set[tuple[int, object]]()
-            while unnoted := list(file_only_values.unnoted_writes(db, plan.edits)):
+            while unnoted := [row for page in plan.edits.pages() for row in file_only_values.unnoted_writes(db, page)]:
                 self._capture_unnoted(db, unnoted, captured)
                 plan, largest = self._plan(db, force=True)
             if not self._write(db, plan, largest):
                 db.rollback()
                 return Plan(more=True)
-        self.written.update(edit.table.name for edit in plan.edits)
+        self.written.update(plan.edits.tables)
         session.resolve_plan(committed=True)
-        findings.check_reported_rows(session, db, {edit.table.name for edit in plan.edits})
+        findings.check_reported_rows(session, db, set(plan.edits.tables))
         self._rejected.clear()
         return plan
 
@@ -489,19 +490,8 @@ class WorkingCopy:
             index_order.check(db, session.options.profile.collations, skip={table.name for table in tables})
             # Turn off capture on this connection, so that the edits are not noted as the application's.
             checkout_schema.load(db, tables)
-        file_only_values.keep(session, db, plan.edits)
-        edits = [edit.in_file() for edit in plan.edits]
-        with local_children.following_parents(db, edits, tables, session.options.profile) as unlinked:
-            rejected = writer.write_edits(db, edits)
-        if rejected:
-            if rejected.keys() <= self._rejected.keys():  # leaving them out has not helped
-                raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
-            self._rejected.update(rejected)
+        if not all(self._write_page(db, page, tables) for page in plan.edits.pages()):
             return False
-        companion.follow_ids(db, edits, tables, session.options.profile)
-        self._roots.report_missing(plan.edits)
-        if unlinked:
-            session.run(partial(_report_unlinked, sorted(unlinked)))
         # This connection has the write lock, so only the checkout's own writes can have added a note.
         if app_file.last_note(db) != session.state.note:
             raise StoreError(f"the triggers of {self._path} could not be turned off for a checkout")
@@ -513,8 +503,26 @@ class WorkingCopy:
         if session.has_boundaries:
             db.execute("DELETE FROM meshnode_commits")
         # If a key repeats in the file, only its first row syncs. Once that is removed, the next must be captured.
-        plan.more |= repeated_keys.note_successors(db, plan.edits, session.now_ms)
+        for page in plan.edits.pages():
+            plan.more |= repeated_keys.note_successors(db, page, session.now_ms)
         app_file.write_stamp(db, Stamp(session.mesh_id, session.state.planned, session.now_ms))
+        return True
+
+    def _write_page(self, db: sqlite3.Connection, page: list[writer.Edit], tables: list[AppTable]) -> bool:
+        session = self.session
+        file_only_values.keep(session, db, page)
+        edits = [edit.in_file() for edit in page]
+        with local_children.following_parents(db, edits, tables, session.options.profile) as unlinked:
+            rejected = writer.write_edits(db, edits)
+        if rejected:
+            if rejected.keys() <= self._rejected.keys():  # leaving them out has not helped
+                raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
+            self._rejected.update(rejected)
+            return False
+        companion.follow_ids(db, edits, tables, session.options.profile)
+        self._roots.report_missing(page)
+        if unlinked:
+            session.run(partial(_report_unlinked, sorted(unlinked)))
         return True
 
     def _must_clear_notes(self) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, TypeAlias
 
 from meshnode.store.log import schema_records
@@ -77,6 +77,12 @@ def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:
 
 def exist(tx: Tx, file_no: int) -> bool:
     return tx.execute(f"SELECT 1 FROM meshnode_pending WHERE {OF_FILE} LIMIT 1", (file_no,)).fetchone() is not None  # noqa: S608
+
+
+def all_belong_to(tx: Tx, changesets: Collection[bytes]) -> bool:
+    """Return whether the queue has nothing but these changesets."""
+    sql = f"SELECT 1 FROM meshnode_pending WHERE changeset NOT IN ({','.join('?' * len(changesets))}) LIMIT 1"  # noqa: S608
+    return tx.execute(sql, tuple(changesets)).fetchone() is None
 
 
 def any_changeset(tx: Tx) -> bool:

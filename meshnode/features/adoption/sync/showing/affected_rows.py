@@ -68,6 +68,11 @@ class AffectedRows:
                     to_decide.setdefault(table_no, []).extend(keys)
         return decided
 
+    def only_adds_rows(self) -> bool:
+        """Return whether every row so far is new, and is shown with all its parents."""
+        is_plain = not any(each.unmet or each.base.hidden or each.base.mapped for each in self.verdicts.values())
+        return is_plain and not any(self.before.values())
+
     def _save_region(self, region: _Region, incoming: Collection[RowId]) -> list[RowId]:
         """Save the region's base rows, and return those that the checkout must look at.
 

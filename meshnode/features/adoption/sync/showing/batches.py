@@ -40,6 +40,10 @@ def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
     tx = workspace.tx
     visited_changesets: set[bytes] = set()
     incomplete = end_hopeless(workspace.context, tx)
+    # While one large changeset arrives, no round needs to load its rows.
+    if 0 < len(incomplete) <= BATCH_ROWS and pending_rows.all_belong_to(tx, incomplete):
+        delayed_tables = (table_no for table_no, _ in pending_rows.of_file(tx, workspace.file_no))
+        return Batch([], more=False, delayed=any(table_no in workspace.tables for table_no in delayed_tables))
     delayed = _connected(workspace, waiting_rows.in_transit(tx), incomplete, visited_changesets)
     if FIRST in visited_changesets:
         return Batch([], more=False, delayed=True)
@@ -67,6 +71,15 @@ def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
     stalled = _without_content(workspace) if has_blobs else ()
     ready = [row for row in rows if row[0] in workspace.tables and row not in stalled]
     return Batch(ready, more=is_full, delayed=any(table_no in workspace.tables for table_no, _ in delayed))
+
+
+def pages(workspace: Workspace, rows: list[RowId]) -> list[list[RowId]]:
+    """Split a large batch into pages, parents first, if all its rows are new to the file. There is at least one."""
+    if len(rows) <= BATCH_ROWS or any(base_rows.get(workspace.tx, row) for row in rows):
+        return [rows]
+    place = {table_no: at for at, table_no in enumerate(workspace.tables)}
+    rows = sorted(rows, key=lambda row: place[row[0]])
+    return [rows[at : at + BATCH_ROWS] for at in range(0, len(rows), BATCH_ROWS)]
 
 
 def _dequeue(workspace: Workspace, rows: Iterable[RowId]) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -16,7 +17,6 @@ import msgspec
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.file.tables import Reference
-from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.file_conflicts import Detail, Version
 from meshnode.features.adoption.migrations import former_keys, unconverted
 from meshnode.features.adoption.migrations.created_tables import TableWaits
@@ -27,8 +27,8 @@ from meshnode.features.adoption.sync.repairing import id_clashes, merged_rows
 from meshnode.features.adoption.sync.repairing.repairs import Repairs, parent_key
 from meshnode.features.adoption.sync.showing import cycles, unique_choices, visibility
 from meshnode.features.adoption.sync.showing.affected_rows import AffectedRows
-from meshnode.features.adoption.sync.showing.batches import next_batch
-from meshnode.features.adoption.sync.showing.edits import FileEdits
+from meshnode.features.adoption.sync.showing.batches import next_batch, pages
+from meshnode.features.adoption.sync.showing.edits import EditPages, FileEdits
 from meshnode.features.adoption.sync.showing.incoming import Incoming
 from meshnode.features.adoption.sync.store_rows import StoreRow
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -61,7 +61,7 @@ _TEXTS: Final = {
 class Plan(msgspec.Struct):
     """What one checkout writes to the file."""
 
-    edits: list[Edit] = []
+    edits: EditPages = msgspec.field(default_factory=EditPages)
     more: bool = False  # further rows are ready
     delayed: bool = False  # other rows wait for the rest of a changeset
     awaits_repair: bool = False  # this device has a row to repair, and cannot do it yet
@@ -83,30 +83,38 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
     batch = next_batch(workspace, tables)
     former_keys.correct_copies(workspace, batch.rows)
     incoming = Incoming(workspace, rejected)
-    affected = AffectedRows(workspace)
-    repairs = Repairs(workspace, affected.before, affected.verdicts)
     postponed = [row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables]
     # A row that is hidden over its id can be renumbered once a neighboring id shows that the ids are a counter.
     rows = list(dict.fromkeys([*batch.rows, *postponed, *id_clashes.hidden_neighbors(workspace, batch.rows)]))
-    # A repair writes events, so its rows are decided again until no repair is left.
-    while changes := repairs.find(affected.update(incoming.take(rows))):
+    result = Plan(more=batch.more, delayed=batch.delayed, unmigrated=incoming.unmigrated, awaited=tables.awaited)
+    remaining = pages(workspace, rows)
+    while remaining:
+        _plan_page(workspace, incoming, remaining, gap, result)
+    return result
+
+
+def _plan_page(
+    workspace: Workspace, incoming: Incoming, remaining: list[list[RowId]], gap: CaptureGap | None, result: Plan
+) -> None:
+    """Move the first of the `remaining` pages into the plan. If its outcome may depend on the others, move them too."""
+    tx, rows, affected = workspace.tx, remaining.pop(0), AffectedRows(workspace)
+    repairs = Repairs(workspace, affected.before, affected.verdicts)
+    while True:  # a repair writes events, so its rows are decided again until no repair is left
+        decided = affected.update(incoming.take(rows))
+        if remaining and not affected.only_adds_rows():
+            decided = list(dict.fromkeys(decided + affected.update(incoming.take(chain(*remaining)))))
+            remaining.clear()
+        if not (changes := repairs.find(decided)):
+            break
         unconverted.write_keeping_track(workspace, [each for row in changes for each in changes[row]])
         rows = list(changes)
     edits = FileEdits(workspace, affected.before, affected.after)
-    result = Plan(
-        edits.all(),
-        more=batch.more,
-        delayed=batch.delayed,
-        awaits_repair=bool(repairs.postponed),
-        awaited_deletes=repairs.awaited_deletes,
-        unmigrated=incoming.unmigrated,
-        awaited=tables.awaited,
-        moved=repairs.moved,
-    )
-    undo = ((row, affected.before[row]) for row in edits.rows)
-    tx.executemany(
-        "INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo]
-    )
+    result.edits.add(edits.all())
+    result.awaits_repair |= bool(repairs.postponed)
+    result.awaited_deletes |= repairs.awaited_deletes
+    result.moved += repairs.moved
+    undo = [(*row, (base := affected.before[row]) and base_rows.pack(base)) for row in edits.rows]
+    tx.executemany("INSERT OR IGNORE INTO meshnode_undo VALUES (?, ?, ?)", undo)  # an earlier page may have the row
     _record_hidden(workspace, affected, repairs.postponed, result)
     _report_visibility(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
     cycles.record(workspace, affected.before, affected.after)
@@ -114,7 +122,6 @@ def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits
         # A row that now enters the file may be one that the application deleted during the gap.
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)
         missed_deletes.record(workspace, gap, (row for row in shown if affected.before[row] is None))
-    return result
 
 
 def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Collection[RowId], result: Plan) -> None:

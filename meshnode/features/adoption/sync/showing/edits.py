@@ -6,12 +6,14 @@ to that row, so they are *parked* under an unused negative id until it returns.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import pickle
+import zlib
+from collections.abc import Iterator, Mapping
 from functools import cached_property
 from typing import Any, Final
 
 from meshnode.codec import cbor
-from meshnode.features.adoption.file.tables import Values, differing
+from meshnode.features.adoption.file.tables import AppTable, Values, differing
 from meshnode.features.adoption.file.writer import Edit
 from meshnode.features.adoption.sync import base_rows, key_changes
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
@@ -23,6 +25,34 @@ from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
 
 _UNUSED_IDS: Final = 2**61
+
+
+class EditPages:
+    """A checkout's edits, in pages that are written in turn. All but the last are kept compressed."""
+
+    def __init__(self) -> None:
+        self.tables: dict[str, AppTable] = {}  # those that have edits, by name
+        self._packed: list[bytes] = []
+        self._last: list[Edit] = []
+
+    def __bool__(self) -> bool:
+        return bool(self.tables)
+
+    def __iter__(self) -> Iterator[Edit]:
+        return (edit for page in self.pages() for edit in page)
+
+    def add(self, page: list[Edit]) -> None:
+        if self._last:
+            edits = [(row, table.name, rest) for row, table, *rest in self._last]
+            self._packed.append(zlib.compress(pickle.dumps(edits), level=1))
+        self.tables.update((edit.table.name, edit.table) for edit in page)
+        self._last = page
+
+    def pages(self) -> Iterator[list[Edit]]:
+        for packed in self._packed:
+            edits = pickle.loads(zlib.decompress(packed))  # noqa: S301  # these bytes never leave the object
+            yield [Edit(row, self.tables[name], *rest) for row, name, rest in edits]
+        yield self._last
 
 
 class FileEdits:
