@@ -1,7 +1,7 @@
 """Helpers for the tests of `node.database`."""
 
 import time
-from contextlib import closing
+from contextlib import closing, contextmanager
 
 from support.nodes import PATIENCE_S
 
@@ -46,3 +46,18 @@ def sync_status(node):
 
 def warned(node):
     return [(each.code, each.table) for each in sync_status(node).warnings]
+
+
+@contextmanager
+def held_back(node, db):
+    """Keep the node from starting a round on the file, as a long import would."""
+    lock = db.connection_class.file.follower.lock
+
+    async def release(_node):
+        lock.release()
+
+    node.run(lambda _node: lock.acquire())
+    try:
+        yield
+    finally:
+        node.run(release)

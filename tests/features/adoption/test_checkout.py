@@ -9,6 +9,7 @@ from meshnode.engine.apply.changesets import GIVE_UP_MS
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.features.adoption.sync.showing import batches
+from meshnode.features.adoption.sync.showing.edits import EditPages
 from meshnode.features.adoption.working_copy import WAIT_TEXTS
 from meshnode.model.changeset import ChangesetClock, mark_of, without_mark
 from meshnode.model.hlc import Hlc, observe, tick
@@ -169,3 +170,19 @@ def test_a_kill_between_any_two_commits_loses_and_repeats_nothing(tmp_path):
         if survived:
             break
     assert moment > 8
+
+
+@pytest.mark.parametrize(("parent", "sizes"), [("NULL", [2, 2, 2, 1]), ("'g'", [2, 5])])
+def test_new_rows_are_planned_in_pages_until_one_needs_a_later_page(tmp_path, monkeypatch, parent, sizes):
+    a, b = adopted(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, v REFERENCES t)")
+    rows = ", ".join(f"('{key}', {parent if key == 'c' else 'NULL'})" for key in "abcdefg")
+    events = commit(a, f"INSERT INTO t VALUES {rows}")
+    pages, add = [], EditPages.add
+    monkeypatch.setattr(batches, "BATCH_ROWS", 2)
+    monkeypatch.setattr(EditPages, "add", lambda self, page: pages.append(len(page)) or add(self, page))
+    with monkeypatch.context() as waiting:
+        waiting.setattr(batches.pending_rows, "rows_of", lambda *_: pytest.fail("it loads an incomplete changeset"))
+        assert deliver(b, events[:-1]) is None
+    assert deliver(b, events[-1:]) == "abcdefg"
+    assert [each for each in pages if each] == sizes
+    assert b.query("SELECT * FROM t ORDER BY 1") == a.query("SELECT * FROM t ORDER BY 1")

@@ -41,6 +41,7 @@ def test_only_a_search_index_that_no_trigger_fills_is_named(device, dry_run):
 
 def test_ids_that_will_pass_32_bits_are_named(device):
     assert "ids in notes will pass 32 bits" in said(device)
+    assert "32 bits" in " ".join(view(device, dry_run=False).warnings)
     for request in {"id_block": 1024}, {"own_numbers": True}, {"profile": 'tables.notes.ids = "dense"'}:
         assert "32 bits" not in said(device, **request)
     device.do("INSERT INTO notes VALUES (1700000000000, 'large already')")

@@ -1,0 +1,75 @@
+"""Saves that meet another device's edit: from an open editor, and by deleting and inserting a row."""
+
+import sqlite3
+from dataclasses import make_dataclass, replace
+
+import pytest
+from support.own_database import held_back, sql
+
+from meshnode import NotFoundError, UsageError
+
+pytestmark = pytest.mark.slow
+
+CARDS = "CREATE TABLE cards (id INTEGER PRIMARY KEY, title TEXT NOT NULL, body TEXT, votes INTEGER, done INTEGER)"
+READ = "SELECT title, body, votes, done FROM cards"
+Card = make_dataclass("Card", [("id", int), ("title", str), ("body", str), ("votes", int), ("done", bool)])
+
+
+@pytest.fixture
+def files(mesh, tmp_path):
+    mesh.add("lap")
+    rules = {"cards.body": "text", "cards.votes": "sum"}
+    files = [node.database(tmp_path / f"{at}.db", merge=rules) for at, node in enumerate(mesh)]
+    for db in files:
+        with db.migration():
+            sql(db, CARDS)
+    sql(files[0], "INSERT INTO cards VALUES (1, 'Summer trip', 'Bus to town', 1, 0)")
+    mesh.wait_synced()
+    return files
+
+
+def test_a_save_merges_with_what_arrived_and_is_one_undo_step(mesh, desk, files):
+    here, there = files
+    (card,) = here.query("SELECT * FROM cards", row=Card)
+    sql(there, "UPDATE cards SET body = 'Bus to work', votes = 3, done = 1")
+    mesh.wait_synced()
+    edited = replace(card, body="Taxi to town", votes=2)
+    with held_back(desk, here):
+        with pytest.raises(sqlite3.IntegrityError):
+            here.save("cards", replace(edited, title=None), base=card)
+        for _ in range(2):
+            here.save("cards", edited, base=card)
+        assert sql(here, READ) == [("Summer trip", "Taxi to work", 4, 1)]
+    here.undo()
+    mesh.wait_synced()
+    assert sql(there, READ) == [("Summer trip", "Bus to work", 3, 1)]
+    assert not desk.conflicts()
+
+    with pytest.raises(UsageError, match="lacks 'title'"):
+        here.save("cards", {"title": "New"}, base={"id": 1})
+    with pytest.raises(NotFoundError, match="no longer has"):
+        here.save("cards", {"title": "New"}, base={"id": 2, "title": "Old"})
+
+
+@pytest.mark.parametrize("writer", [1, 0], ids=["another device", "another window"])
+def test_an_edit_that_a_save_overwrites_is_a_conflict(mesh, files, writer):
+    (card,) = files[0].query("SELECT * FROM cards")
+    sql(files[writer], "UPDATE cards SET title = 'Theirs', body = 'Tram to town'")
+    mesh.wait_synced()
+    files[0].save("cards", {"title": "Ours", "body": "Taxi to town"}, base=card)
+    mesh.wait_synced()
+    for node, db in zip(mesh, files, strict=True):
+        assert sql(db, READ) == [("Ours", "Taxi to town", 1, 0)]
+        assert sorted(each.column for each in node.conflicts()) == ["body", "title"]
+
+
+@pytest.mark.parametrize(("title", "conflicts"), [("Summer trips", []), ("Dentist", ["done"])])
+def test_an_edit_conflicts_with_a_reinserted_row_that_may_be_another(mesh, files, title, conflicts):
+    here, there = files
+    mesh.partition()
+    sql(here, "DELETE FROM cards", f"INSERT INTO cards VALUES (1, '{title}', 'Bus to town', 1, 0)")
+    sql(there, "UPDATE cards SET done = 1")
+    mesh.heal()
+    mesh.wait_synced()
+    assert sql(here, "SELECT title FROM cards") == [(title,)]
+    assert [[each.column for each in node.conflicts()] for node in mesh] == [conflicts] * 2
