@@ -139,6 +139,8 @@ class Window(QMainWindow):
         tools.addSeparator()
         undo = tools.addAction("Undo", lambda: self.start(self.ledger.db.undo, self.show_undone))
         undo.setShortcut(QKeySequence.StandardKey.Undo)
+        redo = tools.addAction("Redo", lambda: self.start(self.ledger.db.redo))
+        redo.setShortcut(QKeySequence.StandardKey.Redo)
         tools.addAction("Pair…", lambda: Pairing(self).open())
         self.lines.itemSelectionChanged.connect(self.enable_actions)
         self.enable_actions()
