@@ -74,7 +74,7 @@ def report(name: str, **figures: float) -> None:
 
 
 def add_column(node: BlockingNode, db: BlockingDatabase, table: str, definition: str) -> None:
-    with db.migration(), closing(db.connect()) as sql:
+    with closing(db.connect()) as sql:  # a migration block would add its check of all foreign keys to both sides
         sql.execute(f"ALTER TABLE {table} ADD COLUMN c{os.urandom(4).hex()} {definition}")
     node.wait_synced(timeout_s=TIMEOUT_S)
 

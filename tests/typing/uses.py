@@ -168,3 +168,9 @@ async def attached() -> None:
     with BlockingAttached.open("notes.db", schema="notes") as blocking:
         assert_type(blocking.table("notes", Note), BlockingTable[Note])
         assert_type(blocking.live("SELECT 1"), BlockingIterator[list[dict[str, Any]]])
+
+
+async def own_database(node: Node, blocking: BlockingNode) -> None:
+    assert_type(await (await node.database("a.db")).query("SELECT 1", row=Note), list[Note])
+    assert_type(blocking.database("a.db").query("SELECT 1", row=Note), list[Note])
+    assert_type(blocking.database("a.db").live("SELECT 1"), BlockingIterator[list[dict[str, Any]]])
