@@ -43,6 +43,7 @@ class Connection(sqlite3.Connection):
         self._reading: WeakSet[_Cursor] = WeakSet()
         self._recorder: Recorder | None = None
         self._begun_by = ""  # the verb of the transaction's first statement; empty until there is one
+        self._has_only_read = True
         self._earlier_changes = 0  # `total_changes` when it began
         self._block: object | None = None  # the migration block that was running at the last statement
         self._had_foreign_keys = True  # before that block
@@ -105,15 +106,20 @@ class Connection(sqlite3.Connection):
 
     def _prepare_for(self, verb: str, *, watch: bool = True) -> None:
         """Get ready for a statement, if it is the first of its transaction. `watch` is as for `OwnFile.begin`."""
-        is_open = self.in_transaction
-        if is_open and (self._mode is not False or self._begun_by or self.total_changes != self._earlier_changes):
+        is_open, is_same_block = self.in_transaction, self._block is self.file.shared.block
+        # With `autocommit=False`, a transaction that has only read must not reach into or out of a migration block.
+        is_unused = not self._begun_by or (self._has_only_read and not is_same_block)
+        if is_open and not (self._mode is False and is_unused and self.total_changes == self._earlier_changes):
+            self._has_only_read &= verb == "SELECT"
             return
-        self._recorder, self._begun_by, self._earlier_changes = None, verb or "SELECT", self.total_changes
-        if verb == "SELECT" and not is_open:
+        self._recorder, self._begun_by, self._earlier_changes = None, verb, self.total_changes
+        self._has_only_read = verb == "SELECT"
+        if self._has_only_read and is_same_block and not is_open:
             return
         with self._outside_transaction() as plain:
-            while self._reading:
-                self._reading.pop()._buffer(BUFFERED_ROWS)
+            for cursor in list(self._reading):
+                self._reading.discard(cursor)
+                cursor._buffer(BUFFERED_ROWS)
             self._follow_block(plain)
             if is_open or verb in (*_WRITES, "WITH", "BEGIN", "SAVEPOINT"):
                 with suppress(MeshError, sqlite3.Error):  # the node reports its own problems with the file
@@ -138,7 +144,7 @@ class Connection(sqlite3.Connection):
             if commits:
                 self._record_boundary()
             yield
-            if self._mode is False:  # the next transaction has begun
+            if self._mode is not True:  # in which `commit` and `rollback` do nothing
                 self._recorder, self._begun_by, self._earlier_changes = None, "", self.total_changes
 
     def _record_boundary(self) -> None:
@@ -179,7 +185,7 @@ class _Cursor(sqlite3.Cursor):
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         with self.connection._lock:
             self._prepare_for(sql)
-            return super().executemany(sql, parameters)
+        return super().executemany(sql, parameters)
 
     def executescript(self, sql: str, /) -> sqlite3.Cursor:
         """Run the statements singly. New tables are prepared only before the first, so that it can seed its own."""
@@ -201,9 +207,9 @@ class _Cursor(sqlite3.Cursor):
         return self
 
     def _prepare_for(self, sql: str) -> str:
-        """Get ready for a statement, and return its verb. WITH stands for a write."""
+        """Get ready for a statement, and return its verb. That is SELECT for any read, so WITH is a write."""
         db, verb = self.connection, sql_text.verb(sql)
-        if verb == "WITH" and not sql_text.is_write(sql):
+        if (verb == "WITH" and not sql_text.is_write(sql)) or (verb == "PRAGMA" and "=" not in sql):
             verb = "SELECT"
         self._discard_rows()
         db._prepare_for(verb, watch=not self._is_in_script)
@@ -232,11 +238,12 @@ class _Cursor(sqlite3.Cursor):
     # --- Buffered reads
 
     def _buffer(self, most: int | None) -> None:
-        self._buffered = deque()
+        rows = deque[Any]()
         try:
-            self._buffered.extend(islice(iter(super().__next__, self), most))  # no row equals the cursor
+            rows.extend(islice(self._rows(), most))
         except Exception as error:
             self._read_error = error
+        self._buffered = rows
 
     def _discard_rows(self) -> None:
         self._buffered = self._read_error = None
@@ -245,25 +252,30 @@ class _Cursor(sqlite3.Cursor):
             super().execute("")  # ends the read, which holds a snapshot
 
     def __next__(self) -> Any:
-        if self._buffered:
-            return self._buffered.popleft()
-        if error := self._read_error:
-            self._read_error = None
-            raise error
-        return super().__next__()
+        with self.connection._lock:
+            if self._buffered:
+                return self._buffered.popleft()
+            if error := self._read_error:
+                self._read_error = None
+                raise error
+            return super().__next__()
 
     def fetchone(self) -> Any:
-        return next(self._rows(), None) if self._buffered is not None else super().fetchone()
+        return next(self._rows(), None)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
         size = self.arraysize if size is None else size
-        return list(islice(self._rows(), size)) if self._buffered is not None else super().fetchmany(size)
+        with self.connection._lock:
+            return super().fetchmany(size) if self._buffered is None else list(islice(self._rows(), size))
 
     def fetchall(self) -> list[Any]:
-        return list(self._rows()) if self._buffered is not None else super().fetchall()
+        with self.connection._lock:
+            return super().fetchall() if self._buffered is None else list(self._rows())
 
     def _rows(self) -> Iterator[Any]:
-        return iter(partial(_Cursor.__next__, self), self)  # a subclass may define `__next__` by `fetchone`
+        with suppress(StopIteration):
+            while True:
+                yield _Cursor.__next__(self)  # a subclass may define its own by `fetchone`
 
     def close(self) -> None:
         self._buffered = None

@@ -23,6 +23,8 @@ from meshnode.node.database.own_file import OwnFile
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import quote
 
+# What each base object had when it was last used, and what was saved from it.
+_EARLIER_BASES: Final = EarlierSaves()
 _EARLIER_SAVES: Final = EarlierSaves()
 
 
@@ -45,33 +47,40 @@ def _save(db: Connection, name: str, row: object, base: object, rules: Mapping[s
     table = next((each for each in recorder.tables.values() if fold_case(each.name) == fold_case(name)), None)
     if table is None:
         raise NotFoundError(f"{db.file.path} has no synced table {name!r}")
-    wanted, read = _values(db, table, row), _values(db, table, base)
-    if missing := {*table.key_names, *wanted} - read.keys():
+    wanted, original = _values(table, row), _values(table, base)
+    if missing := {*table.key_names, *wanted} - original.keys():
         raise UsageError(f"`base` needs the key and every column of the row, but lacks {min(missing)!r}")
-    read |= _EARLIER_SAVES.add(base, read, {})  # saving twice from one base must not repeat the first edit
+    # Saving twice from one base must not repeat the first edit. The caller may have refreshed that object, though.
+    is_same_base = _EARLIER_BASES.add(base, {}, {}) == original
+    read = {**original, **(_EARLIER_SAVES.add(base, {}, {}) if is_same_base else {})}
     key, cells = table.key_of(read), {column: value for column, value in wanted.items() if value != read[column]}
-    for column, value in cells.items():
-        sql = f"SELECT {quote(column)}, {quote(column)} IS ? COLLATE BINARY FROM {table.quoted}"  # noqa: S608
-        if not (found := db.execute(f"{sql} WHERE {table.key_condition}", (read[column], *key)).fetchall()):
+    stale: Values = {}
+    for column in cells:  # the values come back as sqlite3 has adapted them
+        sql = f"SELECT ?, ?, {quote(column)}, {quote(column)} IS ? COLLATE BINARY FROM {table.quoted}"  # noqa: S608
+        parameters = read[column], cells[column], read[column], *key
+        if not (found := db.execute(f"{sql} WHERE {table.key_condition}", parameters).fetchall()):
             raise NotFoundError(f"table {name!r} no longer has the row {table.named(key)}")
-        ((current, is_unchanged),) = found
+        ((ancestor, value, current, is_unchanged),) = found
         if is_unchanged or column not in table.columns or rules.get(column) is MergeRule.LATEST:
             continue
-        merged = merge_values(rules[column], read[column], value, current) if column in rules else CONFLICT
+        merged = merge_values(rules[column], ancestor, value, current) if column in rules else CONFLICT
         if merged is not CONFLICT:
             cells[column] = merged
         elif value != current:
-            recorder.stale.setdefault((table.number, table.key_in_mesh(key)), {})[column] = read[column]
+            stale[column] = ancestor
+    if stale:
+        stored_key = db.execute(table.select_by_key, key).fetchall()[0][: len(key)]
+        recorder.stale[table.number, table.key_in_mesh(stored_key)] = stale
     if assignments := ", ".join(f"{quote(column)} = ?" for column in cells):
         db.execute(f"UPDATE {table.quoted} SET {assignments} WHERE {table.key_condition}", (*cells.values(), *key))  # noqa: S608
     db.commit()
-    _EARLIER_SAVES.add(base, read, wanted)
+    _EARLIER_BASES.add(base, {}, original)
+    _EARLIER_SAVES.add(base, {}, read | wanted)
 
 
-def _values(db: sqlite3.Connection, table: AppTable, row: Any) -> Values:
-    """Return the columns of a mapping or an object, as sqlite3 adapts them."""
-    if not isinstance(row, Mapping | sqlite3.Row):
-        row = {name: getattr(row, name) for name in (*table.names, *table.local) if hasattr(row, name)}
-        if not row:
-            raise UsageError(f"a row to save must be a mapping, or have the columns of {table.name!r} as attributes")
-    return {name: db.execute("SELECT ?", (value,)).fetchall()[0][0] for name, value in dict(row).items()}
+def _values(table: AppTable, row: Any) -> Values:
+    if isinstance(row, Mapping | sqlite3.Row):
+        return dict(row)
+    if values := {name: getattr(row, name) for name in (*table.names, *table.local) if hasattr(row, name)}:
+        return values
+    raise UsageError(f"a row to save must be a mapping, or have the columns of {table.name!r} as attributes")

@@ -80,8 +80,9 @@ def exist(tx: Tx, file_no: int) -> bool:
 
 
 def all_belong_to(tx: Tx, changesets: Collection[bytes]) -> bool:
-    """Return whether the queue has nothing but these changesets."""
-    sql = f"SELECT 1 FROM meshnode_pending WHERE changeset NOT IN ({','.join('?' * len(changesets))}) LIMIT 1"  # noqa: S608
+    """Return whether every queued row is in one of these changesets."""
+    belongs = f"max(changeset IN ({','.join('?' * len(changesets))}))"
+    sql = f"SELECT 1 FROM meshnode_pending GROUP BY table_no, key HAVING NOT {belongs} LIMIT 1"  # noqa: S608
     return tx.execute(sql, tuple(changesets)).fetchone() is None
 
 

@@ -14,6 +14,8 @@ from meshnode.features.adoption.file import commits
 
 pytestmark = pytest.mark.slow
 
+MODES = [{}, {"isolation_level": None}, *([{"autocommit": False}] if sys.version_info >= (3, 12) else [])]
+
 
 def open_entries(node, file, **declared):
     db = node.database(file, **declared)
@@ -123,9 +125,19 @@ def test_a_rebuild_under_another_name_deletes_the_rows_that_it_leaves_out(desk, 
     assert [(each.table, each.rows) for each in desk.tables()] == [("entries", 7)]
 
 
-@pytest.mark.parametrize(
-    "mode", [{}, {"isolation_level": None}] + [{"autocommit": False}] * (sys.version_info >= (3, 12))
-)
+@pytest.mark.parametrize("mode", MODES, ids=str)
+def test_a_connection_can_write_after_a_migration_that_has_only_read(db, mode):
+    with closing(sqlite3.connect(db.path, factory=db.connection_class, **mode)) as connection:
+        with db.migration():
+            connection.execute("PRAGMA user_version").fetchall()
+            assert connection.execute("PRAGMA foreign_keys").fetchall() == [(0,)]
+        with connection:
+            connection.execute(insert("a"))
+            assert connection.execute("PRAGMA foreign_keys").fetchall() == [(1,)]
+    assert undo_all(db) == [""]
+
+
+@pytest.mark.parametrize("mode", MODES, ids=str)
 def test_a_loop_over_a_select_commits_while_the_node_writes(desk, db, mode):
     sql(db, *map(insert, "abcd"))
     desk.wait_synced()

@@ -45,6 +45,9 @@ def test_a_save_merges_with_what_arrived_and_is_one_undo_step(mesh, desk, files)
     assert sql(there, READ) == [("Summer trip", "Bus to work", 3, 1)]
     assert not desk.conflicts()
 
+    card.votes = 3  # the editor has read it again
+    here.save("cards", {"votes": 5}, base=card)
+    assert sql(here, "SELECT votes FROM cards") == [(5,)]
     with pytest.raises(UsageError, match="lacks 'title'"):
         here.save("cards", {"title": "New"}, base={"id": 1})
     with pytest.raises(NotFoundError, match="no longer has"):

@@ -38,7 +38,7 @@ CREATE: Final = (
     " (after INTEGER PRIMARY KEY, last INTEGER, at REAL, fingerprint INTEGER, stale BLOB, images BLOB) WITHOUT ROWID"
 )
 _decode = Decoder(Images).decode
-_NOTE: Final = "coalesce((SELECT seq FROM main.meshnode_notes WHERE seq = ?1 AND at = ?2), 0)"  # 0 once it is cleared
+_NOTE: Final = "coalesce((SELECT seq FROM main.meshnode_notes WHERE seq = ? AND at = ?), 0)"  # 0 once it is cleared
 _BOUNDARIES: Final = "meshnode_commits AS c JOIN meshnode_notes AS n ON (seq, n.at) = (last, c.at) WHERE last > ?"
 
 
@@ -85,7 +85,9 @@ class Recorder:
         if not (notes := db.execute(sql, (after, IMAGE_ROWS + 1)).fetchall()):
             return
         images = self._images(db, {(note[2], note[7:]) for note in notes}) if len(notes) <= IMAGE_ROWS else {}
-        db.execute(f"DELETE FROM main.meshnode_commits WHERE after < ?1 AND last <= {_NOTE}", captured or (0, 0.0))  # noqa: S608
+        if captured:
+            sql = f"DELETE FROM main.meshnode_commits WHERE after < ? AND last <= {_NOTE}"  # noqa: S608
+            db.execute(sql, (captured[0], *captured))
         boundary = after, *notes[0][:2], self._schema, encode(self.stale) if self.stale else None, encode(images)
         db.execute("REPLACE INTO main.meshnode_commits VALUES (?, ?, ?, ?, ?, ?)", boundary)
         if changes != 1:  # restore `changes()` by writing a dummy that often; `last_insert_rowid()` ignores this table
