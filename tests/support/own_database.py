@@ -61,3 +61,8 @@ def held_back(node, db):
         yield
     finally:
         node.run(release)
+
+
+def signed(node, db):
+    """Wait until the node has signed the file's writes, whether or not it can reach its peers."""
+    node.run(lambda _node: db.connection_class.file.follower.sign_writes())

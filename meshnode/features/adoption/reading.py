@@ -65,7 +65,9 @@ def parts_of_snapshot(session: Session, db: sqlite3.Connection, most: int) -> It
         return commits.split(db, tables, state.captured_to, most)
     table_nos = scans.keys() - {table.no for table in _only_extended(session, db)}
     scanned = {table.app.number for table in session.tables if table.no in table_nos}
-    return [commits.migration_part(db, tables, state.captured_to, commits.fingerprint(db, session.options), scanned)]
+    new = [table.app.number for table in session.tables if table.no in new_tables]
+    fingerprint = commits.fingerprint(db, session.options)
+    return [commits.migration_part(db, tables, state.captured_to, fingerprint, scanned, new)]
 
 
 def _only_extended(session: Session, db: sqlite3.Connection) -> list[BoundTable]:
@@ -208,9 +210,10 @@ class FileReader:
             yield FileRow(key, as_left, note._replace(stale=stale[row]) if note and row in stale else note)
 
     def _all_rows(self, table: BoundTable) -> Iterator[FileRow]:
-        """Yield a table's rows, without those that later parts insert."""
+        """Yield a table's rows as the part left them."""
         rows = app_file.all_rows(self._db, table.app)
-        return (row for row in rows if not self._part.is_written_later((table.app.number, row.key)))
+        yield from (FileRow(key, image) for (no, key), image in self._part.images.items() if no == table.app.number)
+        yield from (row for row in rows if not self._part.is_written_later((table.app.number, row.key)))
 
     def _scan(self, table: BoundTable, reason: Scan) -> None:
         self._follow_new_roots(table)

@@ -163,6 +163,10 @@ class EarlierSaves:
         self._by_base: dict[int, _Save] = {}  # oldest first
         self._size = 0
 
+    def get(self, base: object) -> Mapping[str, Scalar]:
+        """Return the values that were last saved from a base."""
+        return earlier.columns if (earlier := self._by_base.get(id(base))) else {}
+
     def add(
         self, base: object, base_values: Mapping[str, Scalar], columns: Mapping[str, Scalar]
     ) -> Mapping[str, Scalar]:

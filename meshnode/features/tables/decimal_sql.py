@@ -45,10 +45,10 @@ class _Term(NamedTuple):
         return self.text.lower()
 
 
-def mark_parameters(sql: str, params: Sequence[Any] | Mapping[str, Any]) -> str:
-    """Mark the placeholders whose values are Decimals."""
+def mark_parameters(sql: str, params: Sequence[Any] | Mapping[str, Any], kind: type = Decimal) -> str:
+    """Mark the placeholders whose values are Decimals, or of another `kind`."""
     values = params.items() if isinstance(params, Mapping) else enumerate(params, 1)
-    if not (decimals := {key for key, value in values if isinstance(value, Decimal)}):
+    if not (decimals := {key for key, value in values if isinstance(value, kind)}):
         return sql
     terms, numbers, highest = [], dict[str, int](), 0
     for term in _tokens(sql):
@@ -61,6 +61,11 @@ def mark_parameters(sql: str, params: Sequence[Any] | Mapping[str, Any]) -> str:
         is_decimal = number and (number in decimals or term.text[1:] in decimals)
         terms.append(term._replace(text=_BEFORE + term.text + _AFTER) if is_decimal else term)
     return _joined(terms)
+
+
+def texts_before(sql: str, params: Sequence[Any] | Mapping[str, Any], kind: type) -> list[str]:
+    """Return the SQL that leads up to each placeholder whose value is of this kind."""
+    return mark_parameters(sql, params, kind).split(_BEFORE)[:-1]
 
 
 def mark_expressions(sql: str, decimals: Collection[str], other_columns: Collection[str] = ()) -> str:

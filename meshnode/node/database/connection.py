@@ -106,24 +106,32 @@ class Connection(sqlite3.Connection):
 
     def _prepare_for(self, verb: str, *, watch: bool = True) -> None:
         """Get ready for a statement, if it is the first of its transaction. `watch` is as for `OwnFile.begin`."""
-        is_open, is_same_block = self.in_transaction, self._block is self.file.shared.block
-        # With `autocommit=False`, a transaction that has only read must not reach into or out of a migration block.
-        is_unused = not self._begun_by or (self._has_only_read and not is_same_block)
-        if is_open and not (self._mode is False and is_unused and self.total_changes == self._earlier_changes):
-            self._has_only_read &= verb == "SELECT"
+        is_read = verb == "SELECT"
+        if self.in_transaction and not self._may_begin_again():
+            self._has_only_read &= is_read
             return
         self._recorder, self._begun_by, self._earlier_changes = None, verb, self.total_changes
-        self._has_only_read = verb == "SELECT"
-        if self._has_only_read and is_same_block and not is_open:
+        self._has_only_read = is_read
+        may_write_rows = self.in_transaction or verb in (*_WRITES, "WITH", "BEGIN", "SAVEPOINT")
+        if is_read and not may_write_rows and self._block is self.file.shared.block:
             return
         with self._outside_transaction() as plain:
             for cursor in list(self._reading):
                 self._reading.discard(cursor)
                 cursor._buffer(BUFFERED_ROWS)
             self._follow_block(plain)
-            if is_open or verb in (*_WRITES, "WITH", "BEGIN", "SAVEPOINT"):
+            if may_write_rows:
                 with suppress(MeshError, sqlite3.Error):  # the node reports its own problems with the file
                     self._recorder = self.file.begin(plain, watch=watch)
+
+    def _may_begin_again(self) -> bool:
+        """Return whether the transaction is one that `autocommit=False` has opened, and that is still unused.
+
+        One that has only read counts too if it would reach into or out of a migration block.
+        """
+        if self._mode is not False or self.total_changes != self._earlier_changes:
+            return False
+        return not self._begun_by or (self._has_only_read and self._block is not self.file.shared.block)
 
     def _follow_block(self, plain: sqlite3.Cursor) -> None:
         """Turn foreign keys off in a migration block, and restore them after it.

@@ -17,7 +17,7 @@ from meshnode.node.database import editing, undo
 from meshnode.node.database.connection import Connection
 from meshnode.node.database.migration import MigrationBlock
 from meshnode.node.database.own_file import OwnFile
-from meshnode.node.database.readers import check_params
+from meshnode.node.database.readers import checked_query
 from meshnode.node.services import Services
 from meshnode.store.sqlite.database import BUSY_MS
 from meshnode.util.sqlite_uri import sqlite_uri
@@ -90,7 +90,7 @@ class Database:
         return subscribe_on_loop(self.changes(), callback, failed)
 
     async def query(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> list[RowT]:
-        """Run a SELECT on the file, with the rules of `Node.query`. Pass a time in the form that its column has."""
+        """Run a SELECT on the file, with the rules of `Node.query`. Only a date function can take a datetime."""
         is_over = False
         try:
             return await asyncio.to_thread(self._file.readers.query, sql, params, row, lambda: is_over)
@@ -99,7 +99,7 @@ class Database:
 
     def live(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> AsyncIterator[list[RowT]]:
         """Yield the result of a SELECT on the file now and whenever it changes, with the rules of `Node.live`."""
-        check_params(params)
+        checked_query(sql, params, row)
         return live_rows(self._file, sql, params, row)
 
     async def save(self, table: str, row: object, *, base: object) -> None:

@@ -13,6 +13,7 @@ from contextlib import closing
 from typing import Any, Final
 
 from meshnode.errors import BusyError, NotFoundError, UsageError
+from meshnode.features.adoption.file.commits import StaleCells
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.tables.base_edits import EarlierSaves
 from meshnode.merge.rules import CONFLICT, merge_values
@@ -50,32 +51,40 @@ def _save(db: Connection, name: str, row: object, base: object, rules: Mapping[s
     wanted, original = _values(table, row), _values(table, base)
     if missing := {*table.key_names, *wanted} - original.keys():
         raise UsageError(f"`base` needs the key and every column of the row, but lacks {min(missing)!r}")
-    # Saving twice from one base must not repeat the first edit. The caller may have refreshed that object, though.
-    is_same_base = _EARLIER_BASES.add(base, {}, {}) == original
-    read = {**original, **(_EARLIER_SAVES.add(base, {}, {}) if is_same_base else {})}
-    key, cells = table.key_of(read), {column: value for column, value in wanted.items() if value != read[column]}
-    stale: Values = {}
-    for column in cells:  # the values come back as sqlite3 has adapted them
-        sql = f"SELECT ?, ?, {quote(column)}, {quote(column)} IS ? COLLATE BINARY FROM {table.quoted}"  # noqa: S608
-        parameters = read[column], cells[column], read[column], *key
-        if not (found := db.execute(f"{sql} WHERE {table.key_condition}", parameters).fetchall()):
-            raise NotFoundError(f"table {name!r} no longer has the row {table.named(key)}")
-        ((ancestor, value, current, is_unchanged),) = found
-        if is_unchanged or column not in table.columns or rules.get(column) is MergeRule.LATEST:
-            continue
-        merged = merge_values(rules[column], ancestor, value, current) if column in rules else CONFLICT
-        if merged is not CONFLICT:
-            cells[column] = merged
-        elif value != current:
-            stale[column] = ancestor
-    if stale:
-        stored_key = db.execute(table.select_by_key, key).fetchall()[0][: len(key)]
-        recorder.stale[table.number, table.key_in_mesh(stored_key)] = stale
-    if assignments := ", ".join(f"{quote(column)} = ?" for column in cells):
-        db.execute(f"UPDATE {table.quoted} SET {assignments} WHERE {table.key_condition}", (*cells.values(), *key))  # noqa: S608
+    read = _as_last_saved(base, original)
+    if edits := {column: value for column, value in wanted.items() if value != read[column]}:
+        recorder.stale = _update(db, table, read, edits, rules)
     db.commit()
     _EARLIER_BASES.add(base, {}, original)
     _EARLIER_SAVES.add(base, {}, read | wanted)
+
+
+def _as_last_saved(base: object, values: Values) -> Values:
+    """Return a base's values after the earlier saves from it, so that the next does not repeat their edits."""
+    is_refreshed = _EARLIER_BASES.get(base) != values  # the caller has read the row again into the same object
+    return values if is_refreshed else {**values, **_EARLIER_SAVES.get(base)}
+
+
+def _update(db: Connection, table: AppTable, read: Values, edits: Values, rules: Mapping[str, MergeRule]) -> StaleCells:
+    """Write edits to the row that was `read`, and return the stale cells that could not be merged."""
+    if not (found := db.execute(table.select_by_key, table.key_of(read)).fetchall()):
+        raise NotFoundError(f"table {table.name!r} no longer has the row {table.named(table.key_of(read))}")
+    key, where = found[0][: len(table.key)], f"WHERE {table.key_condition}"
+    cells, stale = dict(edits), {}
+    for column in (name for name in edits if name in table.columns and rules.get(name) is not MergeRule.LATEST):
+        # SQL applies sqlite3's adapters and the column's affinity.
+        sql = f"SELECT ?, ?, {quote(column)}, {quote(column)} IS ? COLLATE BINARY FROM {table.quoted} {where}"  # noqa: S608
+        ((ancestor, ours, theirs, is_unchanged),) = db.execute(sql, (read[column], edits[column], read[column], *key))
+        if is_unchanged:
+            continue
+        merged = merge_values(rules[column], ancestor, ours, theirs) if column in rules else CONFLICT
+        if merged is not CONFLICT:
+            cells[column] = merged
+        elif ours != theirs:
+            stale[column] = ancestor
+    assignments = ", ".join(f"{quote(column)} = ?" for column in cells)
+    db.execute(f"UPDATE {table.quoted} SET {assignments} {where}", (*cells.values(), *key))  # noqa: S608
+    return {(table.number, table.key_in_mesh(key)): stale} if stale else {}
 
 
 def _values(table: AppTable, row: Any) -> Values:

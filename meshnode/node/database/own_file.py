@@ -106,28 +106,46 @@ class OwnFile:
         return DatabaseFile(self.path, collations=follower.copy.session.options.profile.collations if follower else {})
 
 
-def _prepare(db: sqlite3.Connection, session: Session, *, is_locked: bool = False) -> _Schema:
+def _prepare(db: sqlite3.Connection, session: Session) -> _Schema:
     """Read the schema, and set up its new tables for capture. Only that takes the write lock."""
-    with app_file.transaction(db, write=is_locked):
-        options = ledgers.with_new_ledgers(db, with_sections(db, session.options))
-        present, queries = schema.application_tables(db), " ".join(ledgers.find_queries(db, options))
-        tools = [name for name in present if ledgers.is_tool_table(name, options) or quote(name) in queries]
-        names = [name for name in present if not (options.profile.is_local(name) or ledgers.is_scratch(name))]
-        tables, _ = schema.describe(db, set(names).difference(tools, session.state.local), options.profile)
-        # A table that was rebuilt must stay without triggers, by which the node knows to scan it.
-        known = options.tables if session.state.table_names is None else session.state.table_names
-        unwatched = setup.unwatched_tables(db).difference(known) if app_file.read_stamp(db) else ()
-        new = [table for table in tables if table.name in unwatched]
-        if is_locked:
-            setup.watch(db, new)
-            numbered = [table for table in new if _has_id_blocks(table, options.profile)]
-            setup.add_autoincrement(db, numbered)
-            for table in numbered:
-                id_blocks.raise_sequence(db, table, session.blocks, 0)
-        if is_locked or not new:
-            by_number, version_names = {each.number: each for each in tables}, ("user_version", *map(str.lower, tools))
-            return _Schema(app_file.schema_version(db), commits.fingerprint(db, options), by_number, version_names)
-    return _prepare(db, session, is_locked=True)
+    with app_file.transaction(db):
+        found = _read_schema(db, session)
+        if not _unused_tables(db, session, found):
+            return found
+    with app_file.transaction(db, write=True):
+        found, unwatched = _read_schema(db, session), setup.unwatched_tables(db)
+        db.execute(commits.CREATE)
+        for table in _unused_tables(db, session, found):
+            commits.record_seeds(db, table)
+            if table.name in unwatched:
+                setup.watch(db, [table])
+                if _has_id_blocks(table, session.options.profile):
+                    setup.add_autoincrement(db, [table])
+                    id_blocks.raise_sequence(db, table, session.blocks, 0)
+        return found._replace(version=app_file.schema_version(db))
+
+
+def _read_schema(db: sqlite3.Connection, session: Session) -> _Schema:
+    options = ledgers.with_new_ledgers(db, with_sections(db, session.options))
+    present, queries = schema.application_tables(db), " ".join(ledgers.find_queries(db, options))
+    tools = [name for name in present if ledgers.is_tool_table(name, options) or quote(name) in queries]
+    names = {name for name in present if not (options.profile.is_local(name) or ledgers.is_scratch(name))}
+    tables, _ = schema.describe(db, names.difference(tools, session.state.local), options.profile)
+    by_number, version_names = {each.number: each for each in tables}, ("user_version", *map(str.lower, tools))
+    return _Schema(app_file.schema_version(db), commits.fingerprint(db, options), by_number, version_names)
+
+
+def _unused_tables(db: sqlite3.Connection, session: Session, found: _Schema) -> list[AppTable]:
+    """Return the tables that the node has never captured, and that have no triggers or no note yet.
+
+    A table that was rebuilt must stay without triggers, by which the node knows to scan it.
+    """
+    known = session.options.tables if session.state.table_names is None else session.state.table_names
+    new = [table for table in found.tables.values() if table.name not in known]
+    if not (new and app_file.read_stamp(db)):
+        return []
+    unwatched, noted = setup.unwatched_tables(db), app_file.noted_tables(db, 0)
+    return [table for table in new if table.name in unwatched or table.number not in noted]
 
 
 def _has_id_blocks(table: AppTable, profile: Profile) -> bool:

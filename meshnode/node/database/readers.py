@@ -6,13 +6,15 @@ They do not stay open for longer, so that an application that has closed its own
 from __future__ import annotations
 
 import asyncio
+import re
 import sqlite3
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final
 
 from meshnode.errors import UsageError
+from meshnode.features.tables.decimal_sql import texts_before
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.sql_query import Params, SqlQuery
 from meshnode.home.database_file import DatabaseFile
@@ -20,13 +22,17 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.reader import Reader
 
 _OPEN_S: Final = 0.5
+_IN_DATE_FUNCTION: Final = re.compile(
+    r"\b(date|time|datetime|julianday|unixepoch|strftime|timediff)\s*\([^()]*\Z", re.I
+)
 
 
-def check_params(params: Params) -> None:
-    """Refuse a datetime. Compared with a column that has another text form, it would select other rows."""
-    for value in params.values() if isinstance(params, Mapping) else params if isinstance(params, Iterable) else ():
-        if isinstance(value, datetime):
-            raise UsageError('pass a datetime in the form that its column has, such as f"{when:%Y-%m-%d %H:%M:%S}"')
+def checked_query(sql: str, params: Params, row: type[Any]) -> SqlQuery:
+    """Refuse a datetime outside a date function. Compared with text in another form, it would select other rows."""
+    query = SqlQuery(sql, params, row)
+    if not all(map(_IN_DATE_FUNCTION.search, texts_before(sql, params, datetime))):
+        raise UsageError("a datetime must be the argument of a date function, as in `julianday(at) >= julianday(?)`")
+    return query
 
 
 class Readers:
@@ -39,8 +45,7 @@ class Readers:
     def query(self, sql: str, params: Params, row: type[Any], is_over: Callable[[], bool] = bool) -> list[Any]:
         """Run a SELECT, which is aborted once it `is_over`. This blocks."""
         self._runtime.check_open()
-        check_params(params)
-        query, idle = SqlQuery(sql, params, row), self._idle
+        query, idle = checked_query(sql, params, row), self._idle
         try:
             reader = idle.pop()
         except IndexError:

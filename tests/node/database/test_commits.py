@@ -167,7 +167,18 @@ def test_edits_under_merge_rules_can_be_undone_and_redone_repeatedly(desk, tmp_p
         assert [db.redo() and memos(db) for _ in range(3)] == [["one"], ["one two"], ["one three"]]
 
 
-def test_a_datetime_parameter_is_refused(db):
+def test_only_a_date_function_takes_a_datetime(db):
+    params = {"day": datetime(2026, 3, 5, tzinfo=UTC)}
+    rows = db.query("SELECT datetime(:day) AS at, strftime('%d', :day) AS day", params)
+    assert rows == [{"at": "2026-03-05 00:00:00", "day": "05"}]
     for read in db.query, db.live:
-        with pytest.raises(UsageError, match="form that its column has"):
-            read("SELECT :day", {"day": datetime(2026, 3, 5, tzinfo=UTC)})
+        with pytest.raises(UsageError, match="date function"):
+            read("SELECT date(:day), datetime(memo) > :day FROM entries", params)
+
+
+def test_an_edit_stays_apart_from_the_script_that_has_just_seeded_its_row(desk, tmp_path):
+    db = desk.database(tmp_path / "a.db")
+    with held_back(desk, db), closing(db.connect()) as connection:
+        connection.executescript(f"{ENTRIES}; {insert('a')}; {insert('b')}")
+        sql(db, rename("a", "c"), "DELETE FROM entries WHERE memo = 'b'")
+    assert undo_all(db) == ["a b"]

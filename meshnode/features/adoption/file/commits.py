@@ -5,6 +5,8 @@ Just before it commits, a connection of `node.database` adds a *boundary*: the r
 normally one commit. But a bulk write has no images, and another program's has no boundary, so if one of their rows has
 been written again, the part extends to that write.
 
+The rows that a table had before its triggers are its *seeds*. They get images too, in case one is edited at once.
+
 The last write to a row is always read from the file. A missing boundary can therefore join commits, but loses nothing.
 """
 
@@ -12,8 +14,8 @@ from __future__ import annotations
 
 import sqlite3
 import zlib
-from collections.abc import Container, Iterator, Mapping
-from itertools import pairwise
+from collections.abc import Container, Iterable, Iterator, Mapping
+from itertools import islice, pairwise
 from operator import length_hint
 from typing import Final, NamedTuple, TypeAlias
 
@@ -37,6 +39,7 @@ CREATE: Final = (
     "CREATE TABLE IF NOT EXISTS meshnode_commits"
     " (after INTEGER PRIMARY KEY, last INTEGER, at REAL, fingerprint INTEGER, stale BLOB, images BLOB) WITHOUT ROWID"
 )
+_SEEDS: Final = -2  # minus a table's number, the `after` of its seeds; -1 is that of a dummy
 _decode = Decoder(Images).decode
 _NOTE: Final = "coalesce((SELECT seq FROM main.meshnode_notes WHERE seq = ? AND at = ?), 0)"  # 0 once it is cleared
 _BOUNDARIES: Final = "meshnode_commits AS c JOIN meshnode_notes AS n ON (seq, n.at) = (last, c.at) WHERE last > ?"
@@ -84,32 +87,51 @@ class Recorder:
         sql = "SELECT +seq, +at, +tbl, * FROM main.meshnode_notes WHERE seq > ? ORDER BY seq DESC LIMIT ?"
         if not (notes := db.execute(sql, (after, IMAGE_ROWS + 1)).fetchall()):
             return
-        images = self._images(db, {(note[2], note[7:]) for note in notes}) if len(notes) <= IMAGE_ROWS else {}
+        last, last_at, *_ = notes[0]
+        written = {(number, tuple(key)) for _, _, number, _seq, _tbl, _kind, _at, *key in notes}
+        images = self._images(db, written) if len(notes) <= IMAGE_ROWS else {}
         if captured:
             sql = f"DELETE FROM main.meshnode_commits WHERE after < ? AND last <= {_NOTE}"  # noqa: S608
             db.execute(sql, (captured[0], *captured))
-        boundary = after, *notes[0][:2], self._schema, encode(self.stale) if self.stale else None, encode(images)
+        boundary = after, last, last_at, self._schema, encode(self.stale) if self.stale else None, encode(images)
         db.execute("REPLACE INTO main.meshnode_commits VALUES (?, ?, ?, ?, ?, ?)", boundary)
         if changes != 1:  # restore `changes()` by writing a dummy that often; `last_insert_rowid()` ignores this table
             times = "WITH times AS (SELECT -1 UNION ALL SELECT -1 FROM times LIMIT ?)"
             db.execute(f"{times} REPLACE INTO main.meshnode_commits (after) SELECT * FROM times", (changes,))  # noqa: S608
 
-    def _images(self, db: sqlite3.Cursor, rows: set[NotedRow]) -> Images:
+    def _images(self, db: sqlite3.Cursor, written: set[NotedRow]) -> Images:
+        """Return the images of the written rows, or none if they are too large. Their keys are padded with nulls."""
         images: Images = {}
         connection, size = db.connection, 0
         limit = connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, IMAGE_BYTES)
         try:
-            for number, noted in rows:
+            for number, padded_key in written:
                 if table := self.tables.get(number):
-                    key = table.key_in_mesh(noted[: len(table.key)])
+                    key = table.key_in_mesh(padded_key[: len(table.key)])
                     images[number, key] = values = app_file.read_row(db, table, key)
-                    if (size := size + sum(map(length_hint, (values or {}).values()))) > IMAGE_BYTES:
+                    if (size := size + _size(values)) > IMAGE_BYTES:
                         return {}
         except (sqlite3.DataError, sqlite3.OperationalError):  # a value is too large or not UTF-8, or a column is gone
             return {}
         finally:
             connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
         return images
+
+
+def record_seeds(db: sqlite3.Connection, table: AppTable) -> None:
+    """Keep images of a new table's first rows. Needs the write lock."""
+    images: Images = {}
+    size = 0
+    for key, values, _ in islice(app_file.all_rows(db, table), IMAGE_ROWS):
+        if (size := size + _size(values)) > IMAGE_BYTES:
+            break
+        images[table.number, key] = values
+    seeds = _SEEDS - table.number, encode(images, enc_hook=bytes)
+    db.execute("REPLACE INTO meshnode_commits (after, images) VALUES (?, ?)", seeds)
+
+
+def _size(values: Values | None) -> int:
+    return sum(map(length_hint, (values or {}).values()))
 
 
 # --- Reading
@@ -125,12 +147,11 @@ def split(db: sqlite3.Connection, tables: Tables, after: int, most: int) -> Iter
     images: Images = {}
     unknown: set[NotedRow] = set()  # rows that have been overwritten, and have no image
     for index, (start, end) in enumerate(pairwise([after, *ends[:-1]])):
-        found = db.execute("SELECT images FROM meshnode_commits WHERE after = ?", (starts.get(end),)).fetchall()
-        recorded = _decode(found[0][0]) if found else {}
+        recorded = _read_images(db, tables, starts.get(end))
         for _, _, row in _notes(db, tables, start, end):
             unknown.discard(row)
             images.pop(row, None)
-            if row in recorded and _fits(recorded[row], tables[row[0]]):
+            if row in recorded:
                 images[row] = recorded[row]
             elif last_notes.get(row, 0) > end:
                 unknown.add(row)
@@ -140,7 +161,9 @@ def split(db: sqlite3.Connection, tables: Tables, after: int, most: int) -> Iter
     yield Part(newest)
 
 
-def migration_part(db: sqlite3.Connection, tables: Tables, after: int, schema: int, scanned: Container[int]) -> Part:
+def migration_part(
+    db: sqlite3.Connection, tables: Tables, after: int, schema: int, scanned: Container[int], new: Iterable[int]
+) -> Part:
     """Return the part that gave the file the fingerprint `schema`. It has every earlier row of the `scanned` tables."""
     whole = Part(app_file.last_note(db))
     end = whole.until
@@ -149,14 +172,15 @@ def migration_part(db: sqlite3.Connection, tables: Tables, after: int, schema: i
         if began_with != schema:
             break
         end = max(start, after)
+    seeds = {row: image for number in new for row, image in _read_images(db, tables, _SEEDS - number).items()}
     last_notes: dict[NotedRow, int] = {}
     for seq, kind, row in _notes(db, tables, end):
-        if row[0] in scanned and row not in last_notes and kind != app_file.INSERTED:
+        if row[0] in scanned and row not in last_notes and row not in seeds and kind != app_file.INSERTED:
             return whole
         last_notes[row] = seq
     if last_notes and any(row in last_notes for _, _, row in _notes(db, tables, after, end)):
         return whole
-    return Part(app_file.last_note(db, end), last_notes=last_notes)
+    return Part(app_file.last_note(db, end), {row: seeds[row] for row in seeds if row in last_notes}, last_notes)
 
 
 def stale_cells(db: sqlite3.Connection, after: int, until: int) -> StaleCells:
@@ -169,8 +193,14 @@ def stale_cells(db: sqlite3.Connection, after: int, until: int) -> StaleCells:
     return cells
 
 
-def _fits(image: Values | None, table: AppTable) -> bool:
-    return image is None or tuple(image) == table.names
+def _read_images(db: sqlite3.Connection, tables: Tables, after: int | None) -> Images:
+    """Return those images of a boundary that have their table's present columns."""
+    images: Images = {}
+    for (data,) in db.execute("SELECT images FROM meshnode_commits WHERE after = ?", (after,)).fetchall():
+        for (number, key), image in _decode(data).items():
+            if number in tables and (image is None or tuple(image) == tables[number].names):
+                images[number, key] = image
+    return images
 
 
 def _notes(
