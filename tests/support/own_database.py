@@ -63,6 +63,6 @@ def held_back(node, db):
         node.run(release)
 
 
-def signed(node, db):
+def signed(db):
     """Wait until the node has signed the file's writes, whether or not it can reach its peers."""
-    node.run(lambda _node: db.connection_class.file.follower.sign_writes())
+    db._node.run(lambda _node: db.connection_class.file.follower.sign_writes())

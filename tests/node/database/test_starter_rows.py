@@ -4,6 +4,7 @@ import zlib
 from contextlib import closing, nullcontext
 
 import pytest
+from support.own_database import signed
 
 from meshnode.features.adoption.sync.starters import lists
 from meshnode.features.adoption.sync.starters.originals import Original, digest
@@ -39,7 +40,6 @@ class App:
         self.version += len(releases)
         with self.db.migration(version=self.version) if declared else nullcontext():
             self.run(*releases)
-        self.db.query("SELECT 1")
         return self
 
     def run(self, *statements):
@@ -105,7 +105,7 @@ every_key = pytest.mark.parametrize(
 def test_untouched_rows_yield_to_a_compacted_rename_and_delete(devices, keys):
     desk = devices.desk.migrate(folders(keys))
     desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")
-    desk.db.query("SELECT 1")
+    signed(desk.db)
     desk.node.compact()
     devices.install(folders(keys))
     devices.meet({NAMES: ["Inbox", "Office", "Old"], NOTES: [("Hint", "Old"), ("Welcome", "Inbox")]})
@@ -267,6 +267,7 @@ def test_rows_that_no_device_lists_are_found_in_the_log(devices, monkeypatch):
     with monkeypatch.context() as patch:  # such rows are signed as by release 0.3.0
         patch.setattr("meshnode.features.adoption.sync.starters.capturing.LISTED_CELLS", 0)
         desk = devices.desk.migrate(folders(), declared=False)
+        signed(desk.db)
     desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")
     devices.install(folders(), declared=False)
     devices.meet({NAMES: ["Inbox", "Office", "Old"], NOTES: [("Hint", "Old"), ("Welcome", "Inbox")]})

@@ -1,7 +1,7 @@
 """Every table of a program's own file syncs, or the program is told."""
 
 import pytest
-from support.own_database import ENTRIES, insert, memos, sql, sync_status, warned
+from support.own_database import ENTRIES, insert, memos, signed, sql, sync_status, warned
 
 from meshnode import BlockingNode, SyncWarning
 
@@ -26,7 +26,7 @@ def tagged(node, memo=None, tag=None):
 def commit(db, *statements):
     """Run one transaction, and wait until the node has read it."""
     sql(db, "BEGIN IMMEDIATE", *statements)
-    db.query("SELECT 1")
+    signed(db)
 
 
 def test_links_without_a_key_follow_their_rows_through_late_pairing(mesh, desk):
