@@ -12,7 +12,7 @@ from __future__ import annotations
 import sqlite3
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import lru_cache, partial
 from itertools import islice
@@ -155,6 +155,27 @@ class Connection(sqlite3.Connection):
             if self._mode is not True:  # in which `commit` and `rollback` do nothing
                 self._recorder, self._begun_by, self._earlier_changes = None, "", self.total_changes
 
+    def _commits_by_itself(self, verb: str) -> bool:
+        """Return whether a statement needs a boundary, but would have no transaction in which to add it."""
+        begins_implicitly = verb != "WITH" and self._mode == _LEGACY and self.isolation_level is not None
+        return bool(self._recorder) and verb in (*_WRITES, "WITH") and not (self.in_transaction or begins_implicitly)
+
+    @contextmanager
+    def _own_transaction(self) -> Iterator[None]:
+        plain = sqlite3.Cursor(self).execute("BEGIN")
+        try:
+            yield
+        finally:
+            try:
+                if self.in_transaction:  # even after an error, because OR FAIL keeps the rows before it
+                    self._record_boundary()
+                    plain.execute("COMMIT")
+            finally:
+                if self.in_transaction:  # as when a deferred foreign key has failed
+                    with suppress(sqlite3.Error):
+                        plain.execute("DELETE FROM main.meshnode_commits WHERE 0")  # resets `changes()`
+                    plain.execute("ROLLBACK")
+
     def _record_boundary(self) -> None:
         recorder, follower = self._recorder, self.file.follower
         if not (recorder and follower and self.in_transaction and self.total_changes != self._earlier_changes):
@@ -183,17 +204,27 @@ class _Cursor(sqlite3.Cursor):
                 db._record_boundary()
             if verb in ("DROP", "ALTER"):
                 return run_drop(db, sql, run)
-            commits_itself = verb == "WITH" or (verb in _WRITES and (db.isolation_level is None or db._mode != _LEGACY))
-            if commits_itself and db._recorder and not db.in_transaction:
-                return self._run_in_transaction(run)
-            if run().description:
+            if db._commits_by_itself(verb):
+                with db._own_transaction():
+                    run()
+                    self._buffer(None)  # the rows of RETURNING
+            elif run().description:
                 db._reading.add(self)
         return self
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
-        with self.connection._lock:
-            self._prepare_for(sql)
-        return super().executemany(sql, parameters)
+        def each_in_transaction() -> Generator[Any]:
+            for each in parameters:
+                with db._lock:
+                    db._prepare_for(verb)
+                    with db._own_transaction():
+                        yield each
+
+        db = self.connection
+        with db._lock:
+            verb = self._prepare_for(sql)
+        with closing(each_in_transaction()) as singly:
+            return super().executemany(sql, singly if db._commits_by_itself(verb) else parameters)
 
     def executescript(self, sql: str, /) -> sqlite3.Cursor:
         """Run the statements singly. New tables are prepared only before the first, so that it can seed its own."""
@@ -224,24 +255,6 @@ class _Cursor(sqlite3.Cursor):
         if verb != "SELECT":
             db.file.notice_statement(sql)
         return verb
-
-    def _run_in_transaction(self, run: Callable[[], object]) -> Self:
-        db = self.connection
-        plain = sqlite3.Cursor(db).execute("BEGIN")
-        try:
-            run()
-            self._buffer(None)  # the rows of RETURNING
-        finally:
-            try:
-                if db.in_transaction:  # even after an error, because OR FAIL keeps the rows before it
-                    db._record_boundary()
-                    plain.execute("COMMIT")
-            finally:
-                if db.in_transaction:  # as when a deferred foreign key has failed
-                    with suppress(sqlite3.Error):
-                        plain.execute("DELETE FROM main.meshnode_commits WHERE 0")  # resets `changes()`
-                    plain.execute("ROLLBACK")
-        return self
 
     # --- Buffered reads
 

@@ -59,7 +59,7 @@ def random_step(rng):
         (2, other, lambda db, _cursor: db.execute(other).fetchall()),
         (3, read, lambda _db, cursor: cursor.execute(read).fetchone()),
         (2, f"script: {script}", lambda db, _cursor: db.executescript(script).fetchall()),
-        (1, "many", lambda _db, cursor: cursor.executemany("UPDATE jars SET x = ?", [[write]]).fetchall()),
+        (1, "many", lambda _db, cursor: cursor.executemany("UPDATE jars SET x = ?", [[1], [write]]).fetchall()),
         (1, "next", lambda _db, cursor: next(cursor, "end")),
         (1, "fetchmany", lambda _db, cursor: cursor.fetchmany(2)),
         (1, "fetchall", lambda _db, cursor: cursor.fetchall()),
