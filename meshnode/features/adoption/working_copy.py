@@ -34,6 +34,7 @@ from typing import Any, Final, NamedTuple
 from meshnode.errors import REPAIR_ADVICE, BusyError, MeshError, StoreError
 from meshnode.features.adoption import companion, file_only_values, undeclared_references
 from meshnode.features.adoption.declarations import findings
+from meshnode.features.adoption.departed_rows import DepartedRows
 from meshnode.features.adoption.file import (
     app_file,
     checkout_schema,
@@ -145,6 +146,7 @@ class WorkingCopy:
         self.signed = 0  # events created so far
         self.written: set[str] = set()  # the tables that captures and checkouts have changed; the caller clears it
         self.undo_stack = UndoStack()
+        self.departed = DepartedRows()
         self.has_signed_writes = False  # the last round got as far as checkout
         self._path = path
         self.session = Session(file_no, path, host)
@@ -519,6 +521,8 @@ class WorkingCopy:
                 raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
             self._rejected.update(rejected)
             return False
+        if session.options.own:
+            self.departed.add(edits)
         companion.follow_ids(db, edits, tables, session.options.profile)
         self._roots.report_missing(page)
         if unlinked:

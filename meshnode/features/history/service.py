@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from functools import cache, partial
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +19,7 @@ from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.features.adoption.sync.limits import payloads
 from meshnode.features.history.revert_plan import CHANGED_SINCE, RevertStep
-from meshnode.features.history.revert_scope import FIRST_ROW, RevertRequest, RevertScope, Tally
+from meshnode.features.history.revert_scope import FIRST_ROW, Orphans, RevertRequest, RevertScope, Tally
 from meshnode.features.history.transactions import in_span
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.features.tables.transaction_scope import TransactionScope
@@ -99,15 +100,19 @@ class RevertService:
         def plan(tx: Tx) -> tuple[Tally, list[list[RevertStep]]]:
             commit = in_span(tx, runtime.storage.engine.context.site, span)
             scope = RevertScope(tx, runtime, RevertRequest(None, None, None, None, None, commit))
-            tally, steps = Tally(scope), list(scope.steps())
+            tally, steps, orphans = Tally(scope), list(scope.steps()), Orphans(tx)
+            for step in chain(*steps):
+                _check_reverted(step.view)
+                orphans.add(step)
+            if orphans.warnings():
+                raise UsageError("the commit cannot be reverted: other rows now refer to a row that it would delete")
             tally.add_warnings(scope.warnings())
             return tally, steps
 
         def write(context: Context, tx: Tx) -> Span:
             before = context.clock
             for row in _write_batch(steps, context, tx):
-                if row.action == "skip":
-                    raise UsageError(f"the commit cannot be reverted: {row.table} {row.label}: {row.reason}")
+                _check_reverted(row)  # it may have changed since the plan
                 tally.add(row)
             return before, context.clock
 
@@ -121,6 +126,11 @@ class RevertService:
         hidden = await self._runtime.storage.read(_count_hidden_rows) - hidden_before
         warning = f"an adopted file now hides {pluralize(hidden, 'more row')}; `meshnode conflicts` says why"
         return tally.report([warning] if hidden > 0 else [])
+
+
+def _check_reverted(row: RevertedRow) -> None:
+    if row.action == "skip":
+        raise UsageError(f"the commit cannot be reverted: {row.table} {row.label}: {row.reason}")
 
 
 def _write_batch(batch: Sequence[Sequence[RevertStep]], context: Context, tx: Tx) -> list[RevertedRow]:

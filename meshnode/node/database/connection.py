@@ -250,8 +250,8 @@ class _Cursor(sqlite3.Cursor):
         db, verb = self.connection, sql_text.verb(sql)
         if (verb == "WITH" and not sql_text.is_write(sql)) or (verb == "PRAGMA" and "=" not in sql):
             verb = "SELECT"
-        self._discard_rows()
         db._prepare_for(verb, watch=not self._is_in_script)
+        self._buffered = self._read_error = None
         if verb != "SELECT":
             db.file.notice_statement(sql)
         return verb
@@ -265,12 +265,6 @@ class _Cursor(sqlite3.Cursor):
         except Exception as error:
             self._read_error = error
         self._buffered = rows
-
-    def _discard_rows(self) -> None:
-        self._buffered = self._read_error = None
-        if self in self.connection._reading:
-            self.connection._reading.discard(self)
-            super().execute("")  # ends the read, which holds a snapshot
 
     def __next__(self) -> Any:
         with self.connection._lock:

@@ -13,6 +13,7 @@ from contextlib import closing
 from typing import Any, Final
 
 from meshnode.errors import BusyError, NotFoundError, UsageError
+from meshnode.features.adoption.file.app_file import Key
 from meshnode.features.adoption.file.commits import StaleCells
 from meshnode.features.adoption.file.tables import AppTable, Values
 from meshnode.features.tables.base_edits import EarlierSaves
@@ -37,8 +38,11 @@ async def save(file: OwnFile, connect: Callable[[], Any], name: str, row: object
     file.refuse_ended()
     tables = follower.copy.session.tables if (follower := file.follower) else []
     bound = next((each for each in tables if fold_case(each.app.name) == fold_case(name)), None)
-    stored = bound and await file.storage.read(lambda tx: queries.Table(tx, bound.schema, bound.name).destination)
-    await asyncio.to_thread(write, stored.merge_rules if stored else {})
+    if bound is None:  # the table is new
+        await asyncio.to_thread(write, {})
+    else:
+        stored = await file.storage.read(lambda tx: queries.Table(tx, bound.schema, bound.name).destination)
+        await asyncio.to_thread(write, stored.merge_rules)
 
 
 def _save(db: Connection, name: str, row: object, base: object, rules: Mapping[str, MergeRule]) -> None:
@@ -65,11 +69,24 @@ def _as_last_saved(base: object, values: Values) -> Values:
     return values if is_refreshed else {**values, **_EARLIER_SAVES.get(base)}
 
 
+def _present_key(db: Connection, table: AppTable, read: Values) -> Key:
+    """Return the key of the row that was `read`, which sync may have renumbered since. Raises NotFoundError."""
+
+    def row_under(key: Key | None) -> Values | None:
+        found = key and db.execute(table.select_by_key, key).fetchall()
+        return dict(zip(table.names, found[0], strict=True)) if found else None
+
+    row = row_under(table.key_of(read))
+    if follower := db.file.follower:
+        row = row_under(follower.copy.departed.present_key(table, read, row))
+    if row is None:
+        raise NotFoundError(f"table {table.name!r} no longer has the row {table.named(table.key_of(read))}")
+    return table.key_of(row)
+
+
 def _update(db: Connection, table: AppTable, read: Values, edits: Values, rules: Mapping[str, MergeRule]) -> StaleCells:
     """Write edits to the row that was `read`, and return the stale cells that could not be merged."""
-    if not (found := db.execute(table.select_by_key, table.key_of(read)).fetchall()):
-        raise NotFoundError(f"table {table.name!r} no longer has the row {table.named(table.key_of(read))}")
-    key, where = found[0][: len(table.key)], f"WHERE {table.key_condition}"
+    key, where = _present_key(db, table, read), f"WHERE {table.key_condition}"
     cells, stale = dict(edits), {}
     for column in (name for name in edits if name in table.columns and rules.get(name) is not MergeRule.LATEST):
         # SQL applies sqlite3's adapters and the column's affinity.

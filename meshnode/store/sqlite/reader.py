@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, Literal
 
 from meshnode.errors import NoRoomError, NotAllowedError, NotFoundError, StoreError
 from meshnode.model.collations import Collation, define_collations
@@ -71,7 +71,7 @@ class Reader:
         sqlite: ModuleType,
         key: bytes | None = None,
         immutable: bool = False,
-        mode: str = "ro",
+        mode: Literal["ro", "rw"] = "ro",
         collations: Mapping[str, Collation] | None = None,
     ) -> None:
         if not path.exists():

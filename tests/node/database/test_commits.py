@@ -6,7 +6,7 @@ from contextlib import closing
 from datetime import UTC, datetime
 
 import pytest
-from support.own_database import ENTRIES, held_back, insert, memos, sql
+from support.own_database import ENTRIES, LEGS, held_back, insert, memos, sql
 
 from meshnode import NotFoundError, UsageError
 from meshnode.features.adoption import working_copy
@@ -156,6 +156,15 @@ def test_a_step_that_cannot_be_undone_is_passed_over_the_second_time(desk, db):
     with pytest.raises(UsageError, match="changed again"):
         db.undo()
     assert undo_all(db) == ["c"]
+
+
+def test_undo_does_not_delete_a_row_that_has_gained_a_child(desk, db):
+    sql(db, LEGS, insert("a"))
+    desk.wait_synced()
+    desk.table("legs").upsert({"id": 1, "entry": 1})
+    with pytest.raises(UsageError, match="now refer to"):
+        db.undo()
+    assert memos(db) == ["a"]
 
 
 def test_edits_under_merge_rules_can_be_undone_and_redone_repeatedly(desk, tmp_path):

@@ -76,3 +76,17 @@ def test_an_edit_conflicts_with_a_reinserted_row_that_may_be_another(mesh, files
     mesh.wait_synced()
     assert sql(here, "SELECT title FROM cards") == [(title,)]
     assert [[each.column for each in node.conflicts()] for node in mesh] == [conflicts] * 2
+
+
+def test_a_save_follows_a_row_that_pairing_has_renumbered(mesh, desk, tmp_path):
+    lap, editors = mesh.add("lap", paired=False), []
+    for node, title in (desk, "Soup"), (lap, "Curry"):
+        db = node.database(tmp_path / f"{title}.db")
+        sql(db, CARDS, f"INSERT INTO cards (title) VALUES ('{title}')")
+        editors.append((db, *db.query("SELECT * FROM cards WHERE id = 1")))
+    lap.join(desk.invite().invite)
+    mesh.wait_synced()
+    for db, card in editors:
+        db.save("cards", {**card, "body": card["title"].lower()}, base=card)
+    mesh.wait_synced()
+    assert sql(db, "SELECT title, body FROM cards ORDER BY 1") == [("Curry", "curry"), ("Soup", "soup")]

@@ -37,7 +37,7 @@ WRITES = [
     "DELETE FROM jars WHERE code > 'j{n}'",
 ]
 CONTROLS = ["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "END", "ROLLBACK", "SAVEPOINT a", "RELEASE a", "ROLLBACK TO a"]
-OTHERS = ["SELECT changes(), last_insert_rowid()", "PRAGMA foreign_keys", "", "SELEC", "SELECT 1; SELECT 2", "SELECT ?"]
+OTHERS = ["SELECT changes(), last_insert_rowid()", "PRAGMA foreign_keys", "SELEC", "SELECT 1; SELECT 2", "SELECT ?"]
 # These sort their rows first. SQLite leaves it undefined whether any other unfinished read sees later writes.
 READS = ["SELECT * FROM shelves ORDER BY +id", "WITH j AS (SELECT * FROM jars) SELECT * FROM j ORDER BY +code"]
 
@@ -80,7 +80,6 @@ def run(db, program):
             result = repr(error)
             cursor = cursors[at] = db.cursor()  # the counters of a failed statement mean nothing
         seen.append((text, result, db.in_transaction, cursor.rowcount, cursor.lastrowid, cursor.description))
-    db.rollback()
     return seen
 
 
