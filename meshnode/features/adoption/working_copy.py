@@ -409,6 +409,8 @@ class WorkingCopy:
                     return Plan(more=True)
                 self._capture(db, newest)
                 self._sign_all()
+                if newest != session.state.note:  # the table definitions had to be published first
+                    return Plan(more=True)
                 plan, largest = self._plan(db, force=True)
             captured = set[tuple[int, object]]()
             while unnoted := [row for page in plan.edits.pages() for row in file_only_values.unnoted_writes(db, page)]:

@@ -39,6 +39,7 @@ CREATE: Final = (
     "CREATE TABLE IF NOT EXISTS meshnode_commits"
     " (after INTEGER PRIMARY KEY, last INTEGER, at REAL, fingerprint INTEGER, stale BLOB, images BLOB) WITHOUT ROWID"
 )
+_CLEARED_EVERY: Final = 16  # notes, while the node is behind and each statement competes with it for the GIL
 _SEEDS: Final = -2  # minus a table's number, the `after` of its seeds; -1 is that of a dummy
 _decode = Decoder(Images).decode
 _NOTE: Final = "coalesce((SELECT seq FROM main.meshnode_notes WHERE seq = ? AND at = ?), 0)"  # 0 once it is cleared
@@ -84,13 +85,15 @@ class Recorder:
         previous = "coalesce((SELECT last FROM main.meshnode_commits ORDER BY after DESC LIMIT 1), 0)"
         ((after, changes),) = db.execute(f"SELECT max({_NOTE}, {previous}), changes()", self._last_note).fetchall()
         self._after = after = after if self._after is None else self._after
-        sql = "SELECT +seq, +at, +tbl, * FROM main.meshnode_notes WHERE seq > ? ORDER BY seq DESC LIMIT ?"
+        longest_key = max((len(table.key) for table in self.tables.values()), default=0)
+        key_columns = "".join(f", k{at}" for at in range(longest_key))
+        sql = f"SELECT +seq, +at, +tbl{key_columns} FROM main.meshnode_notes WHERE seq > ? ORDER BY seq DESC LIMIT ?"  # noqa: S608
         if not (notes := db.execute(sql, (after, IMAGE_ROWS + 1)).fetchall()):
             return
         last, last_at, *_ = notes[0]
-        written = {(number, tuple(key)) for _, _, number, _seq, _tbl, _kind, _at, *key in notes}
+        written = {(number, tuple(key)) for _, _, number, *key in notes}
         images = self._images(db, written) if len(notes) <= IMAGE_ROWS else {}
-        if captured:
+        if captured and (captured[0] >= after or last % _CLEARED_EVERY < len(notes)):
             sql = f"DELETE FROM main.meshnode_commits WHERE after < ? AND last <= {_NOTE}"  # noqa: S608
             db.execute(sql, (captured[0], *captured))
         boundary = after, last, last_at, self._schema, encode(self.stale) if self.stale else None, encode(images)
