@@ -451,6 +451,13 @@ class Operations:
         Writes in quick succession produce one result. `timeout_s` limits each run.
         """
 
+    @operation("history_queries", raises=(NotFoundError,), waits=True)
+    async def save_version(self, version: str, file: str | Path) -> list[str]:
+        """Write a version of a whole file, as `activity` lists it, to a new file. Return the paths written.
+
+        If the version has several files, or `file` is a folder, they are written into that folder under their names.
+        """
+
     @operation("history_queries", raises=(NotFoundError, BusyError), waits=True)
     async def preview_revert(
         self,
@@ -588,6 +595,7 @@ class Operations:
         file: str | Path,
         *,
         whole: bool | None = None,
+        companions: Sequence[str | Path] | None = None,
         tables: Sequence[str] = (),
         local: Sequence[str] = (),
         schema: str | None = None,
@@ -607,7 +615,8 @@ class Operations:
 
         With `whole`, the file syncs as a unit under the name `schema`, and nothing is added to it or merged. A missing
         file is created. `existing="replace"` gives it the mesh's version, and "edited" syncs a file that paused as
-        emptied or unrelated. No other option applies. An adopted file keeps its mode until it is released.
+        emptied or unrelated. `companions` adds other databases and small files, which share its versions and are
+        installed with it. No other option applies. An adopted file keeps its mode until it is released.
 
         `profile` is the name of a shipped application profile, the path of your own, or "none", and holds for every
         device. By default the file gets the other members' profile, or else a shipped one that recognizes it. `roots`

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
@@ -14,6 +15,8 @@ from meshnode.errors import UsageError
 Run: TypeAlias = Callable[[argparse.Namespace], Any]
 """A command: a function or coroutine function that may return an exit code. Its docstring is its help."""
 R = TypeVar("R", bound=Run)
+
+_PATHS: Final = ("FILE", "DIR", "PATH", "FILE_OR_NAME")
 
 NODE_OPTION = ContextVar("NODE_OPTION", default="")
 """The option, such as `--app diary`, that a suggested command needs to reach the same node as this one."""
@@ -40,6 +43,9 @@ def configure(parser: argparse.ArgumentParser, run: Run) -> None:
 
 def argument(name: str, **keywords: Any) -> Arguments:
     """Declare an argument with the keywords of argparse's `add_argument`."""
+    if keywords.get("metavar") in _PATHS:  # PowerShell leaves `~` as it is, and so does any shell within quotes
+        convert = keywords.get("type", str)
+        keywords["type"] = lambda text: convert(os.path.expanduser(text))
     return Arguments(lambda parser: parser.add_argument(name, **keywords))
 
 

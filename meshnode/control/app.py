@@ -138,6 +138,8 @@ def _apply_limits(route: Route, arguments: dict[str, Any]) -> None:
             arguments["limit"] = max(1, min(arguments["limit"], EVENTS_PER_PAGE))
         case "import-rows" if len(arguments["rows"]) > ROWS_PER_IMPORT:
             raise UsageError(f"one call can import at most {ROWS_PER_IMPORT} rows")
+        case "adopt-file" if not all(map(os.path.isabs, arguments["companions"] or ())):
+            raise UsageError("`companions` must be absolute paths, because the node has its own working directory")
         case _ if (file := arguments.get("file")) is not None and not os.path.isabs(file):
             raise UsageError("`file` must be an absolute path, because the node has its own working directory")
 

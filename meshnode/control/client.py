@@ -27,7 +27,7 @@ from meshnode.control.routes import PING, VERIFY, ControlOperations, Route, rout
 from meshnode.errors import BusyError, TransportError, UsageError
 from meshnode.home.directory import Home
 from meshnode.home.lock import busy_text
-from meshnode.util.paths import absolute_as_written
+from meshnode.util.paths import absolute_as_written, paths_of
 
 T = TypeVar("T")
 
@@ -188,12 +188,15 @@ def _request_body(operation: Operation, args: tuple[Any, ...], kwargs: dict[str,
     arguments = inspect.signature(operation.declaration).bind(None, *args, **kwargs).arguments
     del arguments["self"]
     if (file := arguments.get("file")) is not None:
+        file = os.path.expanduser(file)
         # The path of an adopted file is its name, so it is normalized. Imports and exports, which stream, only open it.
         arguments["file"] = str(Path(file).absolute()) if operation.streams else os.path.abspath(file)
     if (profile := arguments.get("profile")) is not None:
         from meshnode.features.adoption.profiles import catalog  # loads the engine
 
-        arguments["profile"] = profile if catalog.is_name(profile) else os.path.abspath(profile)
+        arguments["profile"] = profile if catalog.is_name(profile) else absolute_as_written(profile, "profile")
+    if companions := arguments.get("companions"):
+        arguments["companions"] = list(map(str, paths_of(companions, "companions")))
     if roots := arguments.get("roots"):
         arguments["roots"] = {name: absolute_as_written(folder, "roots") for name, folder in roots.items()}
     return requests.request_body(operation, **arguments)

@@ -42,6 +42,7 @@ _FileName: TypeAlias = Annotated[str, msgspec.Meta(pattern=r"^[^\u0000]+$", max_
 
 _FIELD_TYPES: Final[Mapping[str, Any]] = {
     "file": _FileName,
+    "companions": list[_FileName],
     "profile": _FileName,
     "recovery": _FileName,  # a path, so that the key itself never crosses this API
     "ttl_ms": Annotated[int, msgspec.Meta(ge=0, le=2**53)],  # the expiry time must fit SQLite's integers

@@ -123,7 +123,8 @@ def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
 def adopted_paths(home: Home) -> list[Path]:
     """Return the resolved paths of a home's adopted files, of both modes."""
     files = read_application_files(DatabaseFile(home.database_path)) if _can_adopt(home) else []
-    return [(home.path / file.path).resolve() for file in files]
+    companions = (each for file in files if isinstance(file, whole_files.WholeFile) for each in file.companions)
+    return [(home.path / each).resolve() for each in (*(file.path for file in files), *companions)]
 
 
 def adopted_database(home: Home, file: adopted_files.AdoptedFile) -> DatabaseFile:

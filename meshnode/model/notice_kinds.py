@@ -41,6 +41,7 @@ _ROWS: Final = {
     "replaced",
     "revoked-edit-merged",
     "resurrected",
+    "rows-removed",
     "runtime-table",
     "schema-drift",
     "schema-limit",

@@ -232,6 +232,7 @@ class BlockingNode(BlockingTables[Node]):
     revert = blocking(Node.revert)
     rows = blocking(Node.rows)
     run_query = blocking(Node.run_query)
+    save_version = blocking(Node.save_version)
     set_config = blocking(Node.set_config)
     set_indexes = blocking(Node.set_indexes)
     set_online = blocking(Node.set_online)

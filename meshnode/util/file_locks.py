@@ -113,6 +113,25 @@ def is_locked(path: Path) -> bool:
         _close_idle()
 
 
+def is_being_written(descriptor: int, *, by_any_user: bool) -> bool:
+    """Return whether a connection has a database's exclusive lock, or with `by_any_user` any lock. This takes none.
+
+    macOS counts any lock, but only those of other processes. Windows counts only the exclusive one.
+    """
+    if HAS_OFD_LOCKS:
+        wanted = fcntl.F_WRLCK if by_any_user else fcntl.F_RDLCK
+        return bool(_FLOCK.unpack(_fcntl(descriptor, fcntl.F_OFD_GETLK, wanted, _DATABASE_IN_USE))[0] != fcntl.F_UNLCK)
+    try:
+        os.lseek(descriptor, _DATABASE_IN_USE[0], os.SEEK_SET)
+        if sys.platform == "win32":
+            os.read(descriptor, 1)  # its locks are mandatory
+        else:
+            os.lockf(descriptor, os.F_TEST, _DATABASE_IN_USE[1])
+    except (BlockingIOError, PermissionError):
+        return True
+    return False
+
+
 def _close_idle() -> None:
     """Close the unused descriptors of files that are no longer locked. Closing others could drop SQLite's locks."""
     for descriptor in _take_idle():

@@ -26,29 +26,34 @@ _held: Final = threading.local()
 def is_open(path: Path) -> bool:
     """Return whether any process has the file open. It is always False on Linux."""
     if sys.platform == "win32":
-        from meshnode.util.windows.sharing import is_open_for_writing
+        from meshnode.util.windows import sharing
 
-        return is_open_for_writing(path)
+        return sharing.is_open(path)
+    return bool(_listed_users(path))
+
+
+def _listed_users(path: Path) -> list[int]:
+    """On macOS, return up to two processes that have the file open, which tells whether any other than this one has."""
     if sys.platform == "darwin":
-        # Room for one process id is enough to tell whether there is any.
-        pids = (ctypes.c_int * 1)()
+        pids = (ctypes.c_int * 2)()
         find = ctypes.CDLL("/usr/lib/libproc.dylib").proc_listpidspath
-        return int(find(_ALL_PIDS, 0, os.fsencode(path), _WITHOUT_WATCHERS, pids, ctypes.sizeof(pids))) > 0
-    return False
+        size = int(find(_ALL_PIDS, 0, os.fsencode(path), _WITHOUT_WATCHERS, pids, ctypes.sizeof(pids)))
+        return list(pids)[: max(size, 0) // ctypes.sizeof(ctypes.c_int)]
+    return []
 
 
-def read_start(path: Path, size: int) -> bytes:
-    """Return the first bytes of a file that this process has open, or nothing if its descriptor cannot be found."""
+@contextmanager
+def borrow_descriptor(path: Path, *, write: bool = False) -> Iterator[int | None]:
+    """Yield a descriptor of a file that this process has open, or None if the path names another file by now."""
     if sys.platform == "win32":
-        with path.open("rb") as file:
-            return file.read(size)
-    with suppress(OSError):
-        status = path.stat()
-        for descriptor in map(int, os.listdir("/dev/fd")):
-            with suppress(OSError):
-                if os.path.samestat(os.fstat(descriptor), status):
-                    return os.pread(descriptor, size, 0)
-    return b""
+        with path.open("r+b" if write else "rb") as file:
+            yield file.fileno()
+        return
+    status, found = path.stat(), None
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):
+            found = descriptor if os.path.samestat(os.fstat(descriptor), status) else found
+    yield found
 
 
 def end_lease() -> None:
@@ -147,4 +152,5 @@ else:
         yield True
 
     def is_awaited(path: Path) -> bool:
-        return False
+        """Return whether another process is known to have opened a file that the caller has open."""
+        return any(pid != os.getpid() for pid in _listed_users(path))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 from pathlib import Path
 
 from meshnode.errors import UsageError
@@ -10,21 +11,28 @@ from meshnode.errors import UsageError
 
 def database_path(database: str | os.PathLike[str] | None) -> Path | None:
     """Return the absolute path of a database, so that a later change of directory does not affect it."""
-    return None if database is None else path_of(database, "database").expanduser().absolute()
+    return None if database is None else path_of(database, "database").absolute()
 
 
 def path_of(given: str | os.PathLike[str], what: str) -> Path:
-    """Convert the argument named `what` to a Path, or raise UsageError."""
+    """Convert the argument named `what` to a Path with `~` expanded, or raise UsageError."""
     try:
-        return Path(given)
+        return Path(os.path.expanduser(given))
     except TypeError as error:
         raise UsageError(f"`{what}` must be a path, not {given!r}") from error
+
+
+def paths_of(given: Iterable[str | os.PathLike[str]], what: str) -> list[Path]:
+    """Convert the argument named `what` to absolute paths, or raise UsageError."""
+    if isinstance(given, str) or not isinstance(given, Iterable):
+        raise UsageError(f"`{what}` must be a list of paths, not {given!r}")
+    return [Path(os.path.abspath(path_of(each, what))) for each in given]
 
 
 def absolute_as_written(given: str | os.PathLike[str], what: str) -> str:
     """Make the argument named `what` absolute. One that already is keeps its separators, which Windows lets differ."""
     path = path_of(given, what)
-    return os.fspath(given) if path.is_absolute() else os.path.abspath(os.path.expanduser(path))
+    return os.fspath(given) if Path(given).is_absolute() else os.path.abspath(path)
 
 
 def file_size(path: Path) -> int:

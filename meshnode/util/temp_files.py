@@ -17,7 +17,7 @@ from typing import Final
 from meshnode.util.private_files import create_private_file
 
 _PREFIX: Final = ".meshnode-draft."
-_TEMP_NAME: Final = re.compile(r"\.meshnode-draft\.[0-9a-f]{16}")
+_TEMP_NAME: Final = re.compile(r"\.meshnode-draft\.[0-9a-f]{16}(\.old)?")  # release 0.3.0 could leave the latter
 _ABANDONED_S: Final = 24 * 3600
 _TRIES: Final = 8  # another process may remove a new file before it is locked
 

@@ -10,10 +10,12 @@ from support.applications import (
     ISOLATED,
     Device,
     adopt,
+    adopt_whole,
     agreed,
     apart,
     assert_settled,
     new_and_used,
+    sync,
     two_devices,
 )
 
@@ -34,6 +36,7 @@ for name, model in dict(one="Phone", two="Phone", own="Phone", gone="D700", late
 
 class Darktable(Device):
     database = ".config/darktable/library.db"
+    companions = (".config/darktable/data.db",)
     roots = (("photos", "Pictures"),)
     driver = "darktable_lua.py"
     interpreter = (*ISOLATED, *IN_DEBIAN, "/usr/bin/python3")
@@ -81,3 +84,28 @@ async def test_both_devices_export_the_same_edits_from_their_own_folders(devices
     with closing(sqlite3.connect(b.file)) as db:
         for (table,) in db.execute("SELECT name FROM sqlite_master WHERE name IN ('models', 'lens')"):  # since 4.6
             assert db.execute(f"SELECT name FROM {table} ORDER BY 1").fetchall() == [("D700",), ("Phone",), ("Z6",)]
+
+
+async def test_tags_stay_on_their_photos_when_both_databases_sync_whole(devices):
+    a, b = devices
+    shared = f'pictures = "{a.folder}/Pictures/"'  # a whole file has the same paths on every device
+
+    async def tag(device, photo, name):
+        await device.do(shared, f'photo("{photo}"):attach_tag(dt.tags.create("{name}"))')
+
+    await tag(a, "one", "keep")
+    await adopt_whole(a, b)
+    await tag(b, "two", "discard")
+    await sync(b, a)
+    await a.do(shared)
+    await sync(a, b)
+    async with apart(a, b):
+        await tag(a, "new", "print")
+        await b.do(shared)  # only looks
+
+    with closing(sqlite3.connect(b.file)) as db:
+        db.execute("ATTACH ? AS data", (str(b.folder / b.companions[0]),))
+        tagged = db.execute("""SELECT filename, name FROM tagged_images JOIN images ON images.id = imgid
+            JOIN tags ON tags.id = tagid WHERE name NOT LIKE 'darktable|%' ORDER BY 1""").fetchall()
+    assert tagged == [("new.jpg", "print"), ("one.jpg", "keep"), ("two.jpg", "discard")]
+    await assert_settled(a, b)

@@ -44,6 +44,7 @@ RELEASES = {  # with their formats; surface and sync are tested against each
 OLDEST_RELEASE = next(iter(RELEASES))  # has no table definitions, working copies or blobs
 RELEASE_0_1_1 = FORMATS[11]  # has those, but no ancestry, merge rules, profiles or sync folder
 RELEASE_0_2_0 = FORMATS[13]  # has those, but no whole files, `node.database` or deltas
+RELEASE_0_3_0 = FORMATS[14]  # has those, but syncs each whole file alone
 LATEST_RELEASE = next(reversed(RELEASES))
 WORKING_COPY_FORMAT = 8  # before it, the store was inside the adopted file
 BLOB_FORMAT = 10

@@ -3,7 +3,7 @@
 import pytest
 from support.whole_files import SCHEMA, execute, notes
 
-from compat.builds import FORMATS, RELEASE_0_2_0, Device
+from compat.builds import FORMATS, RELEASE_0_2_0, RELEASE_0_3_0, Device
 
 pytestmark = [pytest.mark.full, pytest.mark.needs("git", "tar")]
 
@@ -30,3 +30,25 @@ def test_an_earlier_release_as_relay(build_of, tmp_path, release, state):
     assert states == {"old": state, "c": "behind"}
     old.run("compact")
     old.run("check")
+
+
+def test_release_0_3_0_takes_turns_with_one_file_and_leaves_a_unit_alone(build_of, tmp_path):
+    new, old = Device(tmp_path / "new"), Device(tmp_path / "old", build_of(RELEASE_0_3_0))
+    ours, theirs = tmp_path / "new.db", execute(tmp_path / "old.db", SCHEMA)
+    new.run("init", "--name", "new")
+    with new.running() as address:
+        old.run("join", new.json("invite")["invite"], "--yes", "--name", "old")
+        old.run("adopt", theirs, "--whole"), new.run("adopt", ours, "--whole")
+        with old.running(address):
+            for path, body in ((theirs, "old"), (ours, "new"), (theirs, "old again")):
+                execute(path, f"INSERT INTO note VALUES ('{body}')")
+                for device in (old, new, old):
+                    device.run("wait", "--timeout", 60)
+            assert notes(ours) == notes(theirs) == ["old", "new", "old again"]
+            assert [each["name"] for each in new.json("history")] == ["old", "new", "old", "old"]
+
+            new.run("adopt", ours, "--with", execute(tmp_path / "data.db", SCHEMA))
+            execute(ours, "INSERT INTO note VALUES ('unit')")
+            new.run("wait", "--sent", "--timeout", 60)
+            assert "from a later release" in old.json("status")["files"][0]["problem"]
+    assert "unit" not in notes(theirs)

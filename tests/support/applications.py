@@ -30,6 +30,7 @@ class Device:
     """A node, and the home folder of the application's user. Each application has a subclass."""
 
     database = ""  # relative to `folder`
+    companions = ()  # the files that sync whole with it, likewise
     roots = ()  # the name of each of the profile's roots, and its place in `folder`
     driver = ""  # a script in DRIVERS, for `do`
     interpreter = (APPS_PYTHON,)
@@ -126,6 +127,8 @@ def write_tone(path):
 
 async def adopt_whole(a, b):
     """Adopt both files whole. The second device's application has created its own, which is replaced."""
-    await a.node.adopt_file(a.file, whole=True)
-    await b.node.adopt_file(b.file, whole=True, existing="replace")
+    await a.node.adopt_file(a.file, whole=True, companions=[a.folder / each for each in a.companions])
+    await b.node.adopt_file(
+        b.file, whole=True, companions=[b.folder / each for each in b.companions], existing="replace"
+    )
     await sync(a, b)

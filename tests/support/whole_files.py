@@ -125,3 +125,40 @@ async def sharing(mesh, folder, script=SCHEMA):
         await device.adopt()
     await sync(*devices)
     return devices
+
+
+def contents(paths):
+    return [each.read_text().split() if each.suffix == ".txt" else notes(each) for each in paths]
+
+
+class Unit(Device):
+    """A device whose application writes each note to several files."""
+
+    def __init__(self, node, folder, names=("app.db", "data.db", "list.txt")):
+        super().__init__(node, folder / names[0])
+        self.paths = [folder / each for each in names]
+
+    def create(self, script=SCHEMA):
+        for path in self.paths:
+            path.touch() if path.suffix == ".txt" else execute(path, script)
+
+    def add(self, body):
+        for path in self.paths:
+            if path.suffix == ".txt":
+                path.write_text(f"{path.read_text()}{body}\n")
+            else:
+                execute(path, f"INSERT INTO note VALUES ('{body}')")
+
+    async def adopt(self, **options):
+        return await super().adopt(companions=self.paths[1:], **options)
+
+
+async def sharing_unit(mesh, folder, script=SCHEMA, files=3):
+    devices = [
+        Unit(node, folder / f"files{at}", ("app.db", "data.db", "list.txt")[:files]) for at, node in enumerate(mesh)
+    ]
+    devices[0].create(script)
+    for device in devices:
+        await device.adopt()
+    await sync(*devices)
+    return devices

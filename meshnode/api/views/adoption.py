@@ -28,6 +28,8 @@ class AdoptedView(Struct, frozen=True, kw_only=True):
     folders: list[str] = []  # the application's files, which need a file-sync tool
     ignore: list[str] = []  # the lines that keep such a tool off the database
     whole: bool = False  # the file syncs as a unit, so no tables are listed
+    companions: list[str] = []  # the files that sync with a whole file
+    nearby: list[str] = []  # other databases in its folder, which may belong with it
     mesh_file_name: str = ""  # the name of the whole file that the mesh already has under this schema
     whole_recommended: bool = False  # the file is new, has no profile, and no other device is known to sync its rows
 

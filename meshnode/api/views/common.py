@@ -202,6 +202,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     warnings: list[TableWarning] = []  # only for a file from `node.database`
     devices: list[DeviceStateView] = []  # in `status`: its state on each other device
     whole: bool = False  # it syncs as a unit; the fields below are only for such a file
+    companions: list[str] = []  # the files that sync with it
     version: str = ""  # the id of the version that it last had
     may_open: bool = False  # no newer version is known; `status` also considers the connections to other devices
     advice: str = ""  # in `status`: whether to open it here now, as a sentence
@@ -222,6 +223,7 @@ class AvailableDatabaseView(View, frozen=True, kw_only=True):
     profile: str = ""  # the name of its application profile
     whole: bool = False  # it syncs as a unit, so its tables are unknown
     file_name: str = ""  # of a whole file, on the device that wrote its newest version
+    companions: list[str] = []  # the names of the files that sync with it
 
     @property
     def description(self) -> str:
@@ -229,6 +231,7 @@ class AvailableDatabaseView(View, frozen=True, kw_only=True):
         devices = f"{first_names(self.devices)} {'syncs' if len(self.devices) == 1 else 'sync'}"
         if self.whole:
             database = f"the whole database {self.file_name!r}" if self.file_name else "a whole database"
+            database += f" with {', '.join(map(repr, self.companions))}" if self.companions else ""
             return f"{devices} {database} under the name {self.schema}"
         database = f"the {self.profile} database" if self.profile else "a database"
         return f"{devices} {database} with the table{'s' if len(self.tables) > 1 else ''} {first_names(self.tables)}"

@@ -104,6 +104,7 @@ class CardSide(View, frozen=True, kw_only=True):
     shown: bool = False  # the application sees this version now
     fields: list[CardField] = msgspec.field(default_factory=list)
     note: str = ""
+    version: str = ""  # of a whole file, for `save_version`
 
 
 class CardChoice(View, frozen=True, kw_only=True):

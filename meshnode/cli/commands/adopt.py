@@ -21,17 +21,17 @@ from meshnode.cli.output import cell, print_message, print_note, print_one, prin
 from meshnode.cli.progress import progress
 from meshnode.cli.prompts import ask, choose, read_answer
 from meshnode.errors import RegistrationError, UsageError
-from meshnode.model.formatting import pluralize, quoted
+from meshnode.model.formatting import first_names, pluralize, quoted
 
 _POLL_S = 0.2
 _FOR_ROWS = ("profile", "table", "local", "root", "reference", "rename", "id_block", "own_numbers", "table_class")
 _MODES = {
-    "whole": "Whole file, recommended. Safe for any application, if you use one device at a time",
+    "whole": "Whole file, recommended. Nothing is added or merged, so use one device at a time",
     "rows": "Rows. Changes merge, but that is right only if the schema states the application's rules",
 }
 _NO_PROFILE = (
-    "without a profile, merging rows is right only if the schema states the application's rules: `--whole` is safe "
-    "for any application, and `--rows` turns this warning off"
+    "without a profile, merging rows is right only if the schema states the application's rules: `--whole` never "
+    "merges, and `--rows` turns this warning off"
 )
 _ORIGINS = {
     "replace": "New: the application has just created it. Back it up, and give it the mesh's rows",
@@ -65,6 +65,7 @@ def _parse_root(text: str) -> tuple[str, str]:
     flag("--whole", "sync the file as a unit, and never merge", default=None),
     argument("--rows", action="store_false", dest="whole", default=None, help="merge rows, without asking"),
 )
+@repeatable("--with", "FILE", "a database or small file that belongs with a whole file (repeatable)", dest="companions")
 @flag("--dry-run", "list what would sync and change, and change nothing")
 @argument(
     "--profile",
@@ -113,9 +114,10 @@ def _parse_root(text: str) -> tuple[str, str]:
 def run_adopt(options: argparse.Namespace) -> None:
     """Sync an application's SQLite database as it is, including writes that any program makes with SQL.
 
-    With --whole, the file syncs as a unit, for use on one device at a time. That is safe for any application, and
-    nothing is added to the file. Changes on two devices are one conflict, and do not merge. Only --schema and
-    --existing apply.
+    With --whole, the file syncs as a unit, for use on one device at a time. Nothing is added to it, and it is
+    replaced only while it is closed. Changes on two devices are one conflict, and do not merge. If the application
+    keeps related data in other files, name each with --with on every device, or it may find that they do not match.
+    Of the other options, only --schema and --existing apply.
 
     With --rows, changes merge. That is right only if the schema or a profile states the application's rules. For a file
     without a profile, a terminal asks which you want, and a script gets rows with a warning.
@@ -243,6 +245,7 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
         node.adopt_file(
             path,
             whole=options.whole,
+            companions=options.companions or None,
             tables=options.table,
             local=options.local,
             schema=options.schema,
@@ -289,6 +292,11 @@ async def _adopt(node: Operations, options: argparse.Namespace, references: dict
 def _print_whole(view: AdoptedView) -> None:
     verb = "Would sync" if view.dry_run else "Adopted" if view.waiting else "Syncing"
     print(f"{verb} {printable(view.database)} as a whole file. Nothing is added to it.")
+    if view.companions:
+        print(f"Together with it: {printable(', '.join(view.companions))}")
+    if view.nearby:
+        print(f"Other databases in its folder: {printable(first_names([Path(each).name for each in view.nearby]))}")
+    print("If the application keeps related data in further files, add each with `--with FILE`.")
     if view.mesh_file_name:
         print(f"It syncs with the mesh's file {printable(quoted(view.mesh_file_name))}.")
     print_message("Use it on one device at a time: `meshnode status` says when you may open it here.")

@@ -202,6 +202,8 @@ def _card_lines(card: ConflictCard) -> Iterator[str]:
             yield from _field_lines(field)
         if side.note:
             yield f"  {side.note}"
+        if side.version:
+            yield f"  To look inside: {message(f'`meshnode history {side.version} --save PATH`')}"
     for choice in card.choices:
         yield from ("", choice.label)
         if choice.unavailable:

@@ -25,18 +25,24 @@ _ROWS_LISTED = 20
 _VALUE_CHARACTERS = 30
 
 
-@argument("table", metavar="TABLE", nargs="?", help="the table: NAME, or SCHEMA.NAME (default: all)")
+@argument("table", metavar="TABLE", nargs="?", help="NAME or SCHEMA.NAME (default: all); with --save, a version's id")
 @argument("fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="*", help="all key columns of one row")
 @number("--limit", int, 1, metavar="N", help=f"how many (default: {ACTIVITY_PER_PAGE} transactions, or all of a row)")
+@argument("--save", metavar="PATH", help="write a version of a whole file to this new file, or into this folder")
 def run_history(options: argparse.Namespace) -> None:
     """List recent transactions, or show who changed one row and when, newest first.
 
     Without a key, each transaction has an id that `meshnode revert ID` undoes. With one, the row's changes have their
-    old and new values. The row may be deleted. The versions of a whole file are listed too.
+    old and new values. The row may be deleted. The versions of a whole file are listed too, and
+    `history ID --save PATH` writes one out.
 
     Times are in UTC, and can be passed to `rows --at` and `revert --to`. A `?` marks an old value that may be wrong
     because earlier changes are missing on this device.
     """
+    if options.save is not None:
+        saved = connect.run(_save(options))
+        print_result({"files": saved}, options.output, f"Saved {printable(', '.join(saved))}.", has_values=True)
+        return
     if not options.fields:
         _print_transactions(connect.run(_transactions(options)), options.output)
         return
@@ -49,6 +55,15 @@ def run_history(options: argparse.Namespace) -> None:
         lines = [line for entry in entries for line in _entry_lines(entry)]
         print_table(lines, ["time", "device", *reused, "action", "column", "old", "new"])
     print_warnings(warnings)
+
+
+async def _save(options: argparse.Namespace) -> list[str]:
+    if options.table is None or options.fields:
+        raise UsageError("--save needs the id of one version from `meshnode history`")
+    async with connect.open_for_reading(options) as operations:
+        with status_line() as show:
+            show("Saving the version…")
+            return await operations.save_version(options.table, options.save)
 
 
 async def _transactions(options: argparse.Namespace) -> list[TransactionView]:

@@ -13,13 +13,14 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from meshnode.api.interface import Operations
-from meshnode.api.views.common import Status
+from meshnode.api.views.common import Status, TableView
 from meshnode.api.views.pairing import InvitedView, InviteView
 from meshnode.control.web.doctor_runner import DoctorRunner
 from meshnode.control.web.live import Hub, RefreshTrigger
 from meshnode.control.web.rendering import Renderer
 from meshnode.control.web.throughput import EventCounter, SyncProgress, Throughput
 from meshnode.errors import UsageError
+from meshnode.store.tables.whole_files import TABLE as VERSION_TABLE
 
 KEPT: Final = 12  # most recent invites tracked
 WAITING: Final = ("open", "asks")
@@ -96,12 +97,15 @@ class SharedReads:
         self._now_s = now_s
         self._lock = asyncio.Lock()
         self.status = CachedQuery(operations.status, now_s)
-        self.tables = CachedQuery(operations.tables, now_s)
+        self.tables = CachedQuery(self._tables_of_users, now_s)
         self.files = CachedQuery(operations.adopted_files, now_s)
         self.members = CachedQuery(operations.members, now_s)
         self.progress = SyncProgress()
         self._throughput = Throughput()
         self._arrivals = EventCounter()
+
+    async def _tables_of_users(self) -> list[TableView]:
+        return [each for each in await self._operations.tables() if each.table.rpartition(".")[2] != VERSION_TABLE]
 
     def recent_event_count(self, newest: int) -> int:
         return self._arrivals.look(newest, self._now_s())

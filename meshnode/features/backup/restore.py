@@ -176,14 +176,15 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
     for file in files:
         is_first, copy = file is files[0], unpacked_path(staged, file)
         is_redirected = is_first and bool(chosen) and _real_path(home, chosen) != _real_path(home, file.path)
+        is_included = copy.exists() or application_files.is_archived_as_versions(file)
         path = chosen if is_redirected else file.path
-        target = _checked_target(home, path, "--database FILE" if is_first else "", needs_folder=copy.exists())
+        target = _checked_target(home, path, "--database FILE" if is_first else "", needs_folder=is_included)
         if target in taken:
             raise UsageError(f"two databases cannot both be restored as {target}: name another file with --database")
         taken.add(target)
         if is_first:
             placement.database = target
-        (placement.included if copy.exists() else placement.left_out).append(str(target))
+        (placement.included if is_included else placement.left_out).append(str(target))
         # An existing file at a newly chosen path may be unrelated, so it is never kept and merged with the mesh.
         is_restored = copy.exists() and (force or is_redirected or not target.exists())
         if is_restored:

@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import replace
+from itertools import filterfalse
 from pathlib import Path
 
 import msgspec
@@ -17,6 +18,7 @@ from meshnode.features.backup import archive
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.findings import Findings
 from meshnode.features.whole_files import snapshots as whole_snapshots
+from meshnode.features.whole_files import status as whole_status
 from meshnode.features.whole_files.state import Defect
 from meshnode.home.database_file import (
     DatabaseFile,
@@ -29,7 +31,7 @@ from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.connection import copy_pages
 from meshnode.store.sqlite.database import BUSY_MS
-from meshnode.store.tables.application_files import ApplicationFile
+from meshnode.store.tables.application_files import ApplicationFile, is_archived_as_versions
 from meshnode.store.tables.eligibility import table_exists
 from meshnode.store.tables.whole_files import WholeFile
 
@@ -61,7 +63,7 @@ def take_snapshots(home: Path, store: DatabaseFile, folder: Path, progress: Prog
     copies, errors = {}, {}
 
     def copy_all(files: Iterable[ApplicationFile], copy_one: Callable[[Path, Path, Progress], None]) -> None:
-        for file in files:
+        for file in filterfalse(is_archived_as_versions, files):
             path, copy = home / file.path, folder / archive.adopted_part(file.no)
             try:
                 copy_one(path, copy, lambda step, done, total, name=file.path: progress(f"{step} {name}", done, total))  # type: ignore[misc]
@@ -79,6 +81,12 @@ def take_snapshots(home: Path, store: DatabaseFile, folder: Path, progress: Prog
         if file.no in copies:
             snapshots.parts[archive.adopted_part(file.no)] = copies[file.no]
             snapshots.included.append(str(home / file.path))
+        elif isinstance(file, WholeFile) and file.companions:
+            with closing(snapshots.store.reader(immutable=True)) as reader, reader.snapshot() as tx:
+                if whole_status.is_in_store(tx, home, file):
+                    snapshots.included.extend(map(str, file.paths(home)))
+                else:
+                    snapshots.left_out[str(home / file.path)] = "it has changed: run `meshnode wait` first"
         else:
             snapshots.left_out[str(home / file.path)] = errors.get(file.no, "it was adopted during the copy")
     return snapshots

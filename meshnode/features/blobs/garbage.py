@@ -10,7 +10,7 @@ from typing import Final
 from meshnode.model.blobs import Blob, attachments_in
 from meshnode.store.blobs import holders
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import adopted_files
+from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.conflict_needs import ConflictNeeds
 
 CHUNKS_PER_STEP: Final = 8
@@ -73,11 +73,13 @@ def _remove_some(tx: Tx, number: int) -> None:
 
 
 def _next_unused(tx: Tx, now_ms: int) -> int | None:
-    """Return the number of a blob that no event, conflict or unsigned write needs, or None."""
+    """Return the number of a blob that no event, conflict, pinned version or unsigned write needs, or None."""
     unreferenced = tx.execute(_UNREFERENCED, (now_ms,)).fetchall()
     for number, hash_, _, _ in unreferenced:
         if hash_ is None:  # an unfinished upload, to which nothing can refer
             return int(number)
+    pinned = whole_files.pinned_blobs(tx) if unreferenced else set()
+    unreferenced = [each for each in unreferenced if Blob(*each[1:3]) not in pinned]
     if not unreferenced:
         return None
     needed = ConflictNeeds(tx).attachments() | _unsigned_attachments(tx)

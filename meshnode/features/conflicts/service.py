@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Container, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Final, TypeVar
 
 from msgspec import UNSET
@@ -90,7 +91,8 @@ class ConflictService:
         return await self._runtime.storage.read(lambda tx: _receipt(tx, named.id, preferred, event_id))
 
     async def explain_conflicts(self, conflict_ids: Sequence[str]) -> list[ConflictCard]:
-        cards = await self._whole_file_cards(conflict_ids)
+        is_encrypted = self._runtime.storage.file.key is not None  # then it writes no plain copies
+        cards = await self._whole_file_cards(conflict_ids, None if is_encrypted else self._runtime.home.path)
         groups = await self._groups(conflict_ids, without=cards)
         batches, named = await self._batches(groups), defaultdict[object, list[Group]](list)
         first = dict[object, list[Group]]()  # one part stands for all those of a batch
@@ -170,10 +172,16 @@ class ConflictService:
 
         return await self._runtime.write(lambda engine: engine.context.transact(decide))
 
-    async def _whole_file_cards(self, conflict_ids: Sequence[str]) -> dict[str, ConflictCard]:
+    async def _whole_file_cards(
+        self, conflict_ids: Sequence[str], folder: Path | None = None
+    ) -> dict[str, ConflictCard]:
         """Explain those of the conflicts that are about whole files, by the ID as given."""
         runtime = self._runtime
-        return await runtime.storage.read(lambda tx: whole_conflicts.cards(tx, runtime.membership(tx), conflict_ids))
+        if not await runtime.storage.read(whole_conflicts.count_open):
+            return {}
+        return await runtime.storage.read_isolated(
+            lambda tx: whole_conflicts.cards(tx, runtime.membership(tx), conflict_ids, folder)
+        )
 
     async def _groups(self, conflict_ids: Sequence[str], *, without: Container[str]) -> list[list[Group]]:
         """Look up conflicts by ID, and return the groups of each card that they are on."""

@@ -22,12 +22,13 @@ from meshnode.features.history.table_history import TableHistory
 from meshnode.features.tables.row_types import RowType
 from meshnode.features.tables.sql_query import QueryLimits
 from meshnode.features.tables.where import Where, condition_of
-from meshnode.features.whole_files.history import with_reverts
+from meshnode.features.whole_files.history import save, with_reverts
 from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import MIB
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
+from meshnode.util.paths import path_of
 
 _RESULT_BYTES: Final = 64 * MIB
 _LONGEST_S: Final = 3600.0
@@ -95,6 +96,10 @@ class HistoryQueries:
         paths = await runtime.storage.read(_query_paths)
         files = [DatabaseFile(path) for each in paths if (path := runtime.home.path / each).exists()]
         return await limited_query([*files, runtime.storage.file], sql, params, timeout_s)
+
+    async def save_version(self, version: str, file: str | Path) -> list[str]:
+        home, path = self._runtime.home, path_of(file, "file").absolute()
+        return list(map(str, await self._runtime.storage.read_isolated(lambda tx: save(tx, home, version, path))))
 
     async def preview_revert(
         self,

@@ -59,7 +59,7 @@ class RevertScope:
         self.whole_files = _plan_whole_files(tx, runtime.home.path, request)
         if self.whole_files and (request.transaction or request.table or request.file):  # it names nothing else
             target = self.whole_files[0].target
-            self.to_ms = request.to_ms or (target.record.time_ms if target else 0)
+            self.to_ms = request.to_ms or (target.version.record.time_ms if target else 0)
             self.table = ""
             return
         if request.transaction is None:

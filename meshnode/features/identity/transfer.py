@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from datetime import UTC, datetime
-from itertools import chain
+from itertools import chain, filterfalse
 from pathlib import Path
 
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, MovedView
@@ -29,6 +29,7 @@ from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
 from meshnode.store.sqlite.meta import may_publish
+from meshnode.store.tables.application_files import is_archived_as_versions
 from meshnode.util.disk_sync import replace_file, sync_to_disk
 from meshnode.util.private_files import create_private_file, open_file, sync_folder
 
@@ -91,7 +92,7 @@ def import_device(home: Home, file: Path) -> MovedView:
     archived = {part.name for part in reader.manifest.parts}
     adopted_paths = {
         archive.adopted_part(file.no): str(home.path / file.path)
-        for file in read_application_files(database_of(home, key))
+        for file in filterfalse(is_archived_as_versions, read_application_files(database_of(home, key)))
     }
     included = [path for part, path in adopted_paths.items() if part in archived]
     return _view(

@@ -151,12 +151,13 @@ def check_whole_files(tx: Tx, home: Path, membership: Membership, findings: Find
 
 def _file_fault(tx: Tx, home: Path, file: WholeFile) -> str:
     """Read a file, to find the damage that leaves its stamp as it was."""
-    path, known = home / file.path, state.load(tx, file)
+    paths, known = file.paths(home), state.load(tx, file)
+    like = state.model_for(known, version_table.read(tx, file.schema).graph, len(paths))
     with scratch_folder(home) as folder, suppress(BusyError):
-        reading = snapshots.take(path, folder / "copy", lambda _done, _total: None)
+        reading = snapshots.take_unit(paths, folder, like, pages.no_progress).reading
         if isinstance(reading, Defect):
             return "" if known.base is None else str(whole_status.defect_problem(reading))
-        is_unwritten = snapshots.stamp_of(path) == known.stamp
+        is_unwritten = snapshots.stamps_of(paths) == known.stamps
         if is_unwritten and not isinstance(known.reading, Defect) and reading.digest != known.reading.digest:
             return str(whole_status.defect_problem(Defect.DAMAGED))
     return ""
@@ -164,13 +165,12 @@ def _file_fault(tx: Tx, home: Path, file: WholeFile) -> str:
 
 def _version_fault(tx: Tx, file: WholeFile) -> str:
     graph = version_table.read(tx, file.schema).graph
-    for head in graph.heads:
-        chain = graph.chain_of(head, stored=True)
+    for stored in filter(None, map(graph.stored, graph.heads)):
         try:
-            if chain and pages.digest_of(version_table.chunks_of(tx, chain)) != head.digest:
-                return f"version {head.id} does not match its digest"
+            for file_no in range(len(stored.content.files)):
+                version_table.write_file(tx, stored, file_no, lambda _chunk: None)
         except CodecError as error:
-            return f"version {head.id} cannot be used, because {error}"
+            return f"version {stored.version.id} cannot be used, because {error}"
         except DamagedError:
             pass  # the check of the blobs reports it
     return ""

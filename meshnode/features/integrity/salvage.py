@@ -140,6 +140,9 @@ class Rebuilder:
             with suppress(*UNREADABLE), tx.savepoint():
                 meta.write(tx, name, stored[name])
                 validate(tx)
+        for name, value in stored.items():
+            if str(name).startswith(whole_files.PIN) and type(value) is bytes:  # a pin is validated when it is read
+                meta.write(tx, name, value)
         if self._manifest.whole_files:  # their states are not kept, so each is recognized by its content
             whole_files.write_all(tx, self._manifest.whole_files)
         meta.write_clock(tx, max(meta.read_clock(tx), Hlc(self._manifest.clock_limit_ms, 0)))

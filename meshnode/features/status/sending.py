@@ -18,6 +18,7 @@ from meshnode.util.log_events import LogEvent, log_event
 
 LAST_SAVE_S: Final = 4.0  # the longest that sending may delay a stop
 _CAPTURE_S: Final = 2.5  # the part of it for reading the files
+_VERSION_S: Final = 20.0  # in addition, for copying large whole files; a service manager waits for 30 seconds
 
 LOG = logging.getLogger("meshnode.node")
 
@@ -52,9 +53,9 @@ async def send_last_save(runtime: Runtime, mesh: Mesh) -> None:
         return not any(_lacks_changes(peer) or peer.in_flight for peer in connected)
 
     with suppress(TimeoutError, MeshError):  # `log_unsent` says what is left
+        await runtime.sync_whole_files(_VERSION_S)
         async with asyncio.timeout(LAST_SAVE_S):
             await runtime.files.flush(_CAPTURE_S)
-            await runtime.sync_whole_files(_CAPTURE_S)
             await runtime.publish_states()
             runtime.peers.hurry()
             await runtime.storage.changed.poll(lambda: mesh.read(is_acknowledged), bool, 2 * LAST_SAVE_S)

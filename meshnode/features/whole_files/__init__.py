@@ -1,4 +1,7 @@
-"""Sync an application's SQLite file as a unit, so that it only ever opens a database that it wrote itself.
+"""Sync an application's files whole, so that it only ever opens files that it wrote itself.
+
+A *unit* is one database and its *companions*, if any: the other databases and small *plain files* that belong with it.
+They have one version and one conflict, and what is said of a file below holds for all of them together.
 
 A *version* is one consistent state of a file. It is a row of the file's *version table*, and its content is an
 attachment: a *snapshot* of all pages, or a *delta* with the pages that differ from another version. A snapshot and the
@@ -13,6 +16,7 @@ base. Or it *installs* the only side, if the file still equals its base and no p
 therefore becomes a second head, and is never overwritten. A *stamp*, the file's inode, size and times, saves reading
 a file that has not changed.
 
-`versions`, `state` and `pages` decide. `follower` carries that out, with `snapshots` and `replacement` for the file and
-`version_table` and `writing` for the store. The other modules serve the node's operations.
+`versions`, `state`, `retention` and `pages` decide. `follower` carries that out, with `handles`, `snapshots` and
+`replacement` for the files and `version_table` and `writing` for the store. The other modules serve the node's
+operations.
 """

@@ -5,41 +5,34 @@ A conflict is not stored. It follows from the version table, so every device lis
 
 from __future__ import annotations
 
-import sqlite3
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
-from dataclasses import dataclass, field
-from functools import cached_property, lru_cache, partial
-from pathlib import PurePath
+from collections.abc import Sequence
+from functools import cached_property
+from pathlib import Path, PurePath
 from typing import Final
 
 import msgspec
 
-from meshnode.api.views.conflicts import CardChoice, CardSide, ConflictCard, ConflictView, SideView
-from meshnode.codec.digest import Digest, blake3_256
-from meshnode.errors import MeshError, UsageError
-from meshnode.features.whole_files import pages, snapshots, state, version_table
+from meshnode.api.views.conflicts import CardChoice, CardField, CardSide, ConflictCard, ConflictView, SideView, TextPart
+from meshnode.codec.digest import blake3_256
+from meshnode.errors import UsageError
+from meshnode.features.whole_files import differences, retention, state, version_table
 from meshnode.features.whole_files.version_table import VersionTable, device_names
-from meshnode.features.whole_files.versions import Graph, Side, Version
-from meshnode.limits import MIB
+from meshnode.features.whole_files.versions import Side, Stored, Version, common_ancestor
 from meshnode.model.conflict import ID_BYTES, Status
 from meshnode.model.formatting import pluralize, quoted, time_text
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import Tx, read_text
+from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import whole_files
-from meshnode.store.tables.definition import quote
 
 KIND: Final = "file"
 NOT_ARRIVED: Final = "that version has not arrived completely on this device"
 
 _ID_DIGITS: Final = 8  # the shortest accepted prefix of an ID
 _LISTED: Final = 8  # tables or sides in a sentence
-_MAX_BYTES: Final = 32 * MIB  # of all versions together, since each is read into memory
-_MAX_STEPS: Final = 100_000_000  # of SQLite's virtual machine per query, in case a peer's file has a cycle of pages
+_TABLES_SHOWN: Final = 50  # for one side
 
 
 class FileConflict:
@@ -74,14 +67,14 @@ class FileConflict:
 
     def devices(self, side: Side) -> str:
         """Name the authors of a side."""
-        return " and ".join(dict.fromkeys(self._names.get(each.site, short_text(each.site)) for each in side))
+        return " and ".join(dict.fromkeys(self._names.get(site, short_text(site)) for site in self._authors(side)))
 
     def label(self, side: Side) -> str:
         return f"Keep the version from {self.devices(side)}"
 
     def choice_name(self, side: Side) -> str:
         """Name a side after its device, which stays right if the device changes the file again."""
-        site = side[0].site
+        site = self._authors(side)[0]
         return short_text(site) if len(self._sides_by(site)) == 1 else side[0].id
 
     def chosen(self, choice: str | None, prefer: str | None) -> Side:
@@ -122,20 +115,13 @@ class FileConflict:
             group=self.id,
         )
 
-    def card(self) -> ConflictCard:
+    def card(self, folder: Path | None) -> ConflictCard:
+        """Explain the conflict. Large files are compared only with a folder for their copies."""
         effect = (
             "Every device gets this version. One that has another first copies it to before-adopt in its home. "
             "Nothing is merged."
         )
-        sides = [
-            CardSide(
-                heading=f"Changed on {self._origin(side)}",
-                written_ms=side[0].record.time_ms,
-                shown=side is self.own_side,
-                note=f"Version {side[0].id}, {pluralize(side[0].record.content.size, 'byte')}",
-            )
-            for side in self.sides
-        ]
+        sides = [self._card_side(side, folder) for side in self.sides]
         choices = [
             CardChoice(
                 name=self.choice_name(side),
@@ -155,9 +141,38 @@ class FileConflict:
             choices=choices,
         )
 
+    @cached_property
+    def _kept(self) -> dict[str, Stored]:
+        return retention.kept(self._tx, self.table)
+
+    def _card_side(self, side: Side, folder: Path | None) -> CardSide:
+        """Show what a side has changed since the common ancestor, or without one, how it differs from another side."""
+        head, other = side[0], next(each for each in self.sides if each is not side)
+        fork, _ = common_ancestor([each[0] for each in self.sides], (each.version for each in self._kept.values()))
+        since = f"the common version of {time_text(fork.record.time_ms)}" if fork else f"{self.devices(other)}'s"
+        changes, is_complete = self._difference(fork or other[0], side, folder)
+        note = f"Version {head.id}, {pluralize(head.record.content.size, 'byte')}, compared with {since}."
+        if not is_complete or len(changes) > _TABLES_SHOWN:
+            note += " It may have more changes than could be listed."
+        fields = [CardField(column=name, parts=[TextPart(text=text)]) for name, text in changes.items()]
+        return CardSide(
+            heading=f"Changed on {self._origin(side)}",
+            written_ms=head.record.time_ms,
+            shown=side is self.own_side,
+            fields=fields[:_TABLES_SHOWN],
+            note=note,
+            version=head.id if head.id in self._kept else "",
+        )
+
+    def _difference(self, old: Version, side: Side, folder: Path | None) -> tuple[dict[str, str], bool]:
+        if side not in self.sides[:_LISTED] or not self._kept.keys() >= {old.id, side[0].id}:
+            return {}, False
+        return differences.find(differences.Comparison(self._kept[old.id], self._kept[side[0].id], folder, self._tx))
+
     def _summary(self) -> str:
         changes = (f"on {self._origin(side)} at {time_text(side[0].record.time_ms)}" for side in self.sides[:_LISTED])
-        tables = differing_tables(self._tx, self.table.graph, [side[0] for side in self.sides])
+        found = [self._difference(self.sides[0][0], side, None) for side in self.sides[1:]]
+        tables = sorted({table for differing, is_complete in found if is_complete for table in differing})
         more = f" and {len(tables) - _LISTED:,} more" if len(tables) > _LISTED else ""
         differ = f" Tables that differ: {', '.join(tables[:_LISTED])}{more}." if tables else ""
         if self.sides[0][0].record.content.is_unrelated_to(self.sides[1][0].record.content):
@@ -170,10 +185,13 @@ class FileConflict:
         return self.devices(side) + (f" (in {quoted(side[0].record.file_name)})" if names_differ else "")
 
     def _sides_by(self, site: bytes) -> list[Side]:
-        return [side for side in self.sides if any(each.site == site for each in side)]
+        return [side for side in self.sides if site in self._authors(side)]
+
+    def _authors(self, side: Side) -> list[bytes]:
+        return [self.table.graph.origin(each).site for each in side]
 
     def _side_view(self, side: Side) -> SideView:
-        head = side[0]
+        head = self.table.graph.origin(side[0])
         value = {"version": head.id, "time_ms": head.record.time_ms, "bytes": head.record.content.size}
         return SideView(
             site=site_text(head.site), name=self._names.get(head.site, ""), value=value, hlc=head.hlc, event=""
@@ -199,58 +217,5 @@ def named(tx: Tx, membership: Membership, ids: Sequence[str]) -> dict[str, FileC
     }
 
 
-def cards(tx: Tx, membership: Membership, ids: Sequence[str]) -> dict[str, ConflictCard]:
-    return {text: each.card() for text, each in named(tx, membership, ids).items()}
-
-
-@dataclass(frozen=True)
-class _Source:
-    """A version's content, which is read only if its digest is not in the cache."""
-
-    digest: str
-    read: Callable[[], Iterator[bytes]] = field(compare=False)
-
-
-def differing_tables(tx: Tx, graph: Graph, versions: Sequence[Version]) -> list[str]:
-    """Return the tables whose rows or definitions differ, or none if that cannot be found cheaply."""
-    if sum(each.record.content.size for each in versions) > _MAX_BYTES:
-        return []
-    found = []
-    for version in versions:
-        chain = graph.chain_of(version, stored=True)
-        tables = _table_digests(_Source(version.digest, partial(version_table.chunks_of, tx, chain))) if chain else None
-        if tables is None:
-            return []
-        found.append(tables)
-    return sorted(name for name in set().union(*found) if len({each.get(name) for each in found}) > 1)
-
-
-@lru_cache(maxsize=16)  # the dashboard lists a conflict again and again
-def _table_digests(source: _Source) -> dict[str, bytes] | None:
-    """Hash each table of a version, or return None if it cannot be read."""
-    try:
-        image = bytearray().join(source.read())
-        image[pages.JOURNAL_MODE] = b"\1\1"  # a database in memory cannot be in WAL mode
-        with closing(sqlite3.connect(":memory:")) as db:
-            db.deserialize(image)
-            db.text_factory = read_text
-            db.execute("PRAGMA trusted_schema = OFF")
-            db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _MAX_BYTES)
-            db.set_progress_handler(lambda: True, _MAX_STEPS)
-            shadows = {name for (name,) in db.execute("SELECT name FROM pragma_table_list WHERE type = 'shadow'")}
-            digests = defaultdict[str, bytes](bytes)
-            for name in snapshots.stored_tables(db):  # a shadow table is named after its virtual table
-                digests[name.rpartition("_")[0] if name in shadows else name] += _table_digest(db, name)
-            return digests
-    except (MeshError, sqlite3.Error):
-        return None
-
-
-def _table_digest(db: sqlite3.Connection, name: str) -> bytes:
-    # Generated columns are left out: they add nothing, and could run any computation that a peer has written.
-    columns = [each for (each,) in db.execute("SELECT name FROM pragma_table_info(?)", (name,))]
-    digest = Digest()
-    digest.update(ascii(columns).encode())
-    for row in snapshots.with_stand_ins(db, f"SELECT {', '.join(map(quote, map(str, columns)))} FROM {quote(name)}"):  # noqa: S608
-        digest.update(ascii(row).encode())
-    return digest.value()
+def cards(tx: Tx, membership: Membership, ids: Sequence[str], folder: Path | None) -> dict[str, ConflictCard]:
+    return {text: each.card(folder) for text, each in named(tx, membership, ids).items()}

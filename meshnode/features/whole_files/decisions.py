@@ -4,20 +4,26 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import NamedTuple
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from meshnode.api.views.conflicts import ConflictCard, ConflictReceipt, SettleReceipt
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.whole_files import conflicts, state, version_table, writing
+from meshnode.features.whole_files import conflicts, differences, pages, retention, state, version_table, writing
 from meshnode.features.whole_files.history import CHANGED_SINCE, FileRevert
+from meshnode.features.whole_files.versions import Side, Version, common_ancestor
+from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.conflict import Status
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.whole_files import WholeFile
+
+_COMPARING_S: Final = 60.0  # a side that takes longer to compare stays a conflict
 
 
 class Decision(NamedTuple):
@@ -45,7 +51,7 @@ async def decide(runtime: Runtime, conflict_id: str, choice: str | None, prefer:
         receipt = ConflictReceipt(
             id=conflict.id,
             status=Status.RESOLVED.value,
-            preferred=site_text(side[0].site),
+            preferred=site_text(graph.origin(side[0]).site),
             shown="ours" if is_own else "theirs",
             kind=conflicts.KIND,
         )
@@ -73,24 +79,71 @@ async def settle(runtime: Runtime, card: ConflictCard, choice: str | None, prefe
         return SettleReceipt(conflicts=card.conflicts, title=card.title, settled=False, text=str(error))
 
 
+def unchanged_side(tx: Tx, schema: str, home: Path, progress: pages.Progress) -> tuple[Side, Version] | None:
+    """Return the oldest side with the schema and rows of the version at which the sides fork, and another head."""
+    table = version_table.read(tx, schema)
+    kept, sides = retention.kept(tx, table), table.graph.sides
+    fork, is_exact = common_ancestor([side[0] for side in sides], (each.version for each in kept.values()))
+    if len(sides) <= 1 or fork is None or not is_exact:  # a side that equals an earlier version has undone something
+        return None
+    for side in reversed(sides):
+        old, new = kept[fork.id], kept.get(side[0].id)
+        if new and [each.rows for each in old.content.files] == [each.rows for each in new.content.files]:
+            changes, is_complete = differences.find(differences.Comparison(old, new, home, tx, _COMPARING_S, progress))
+            if is_complete and not changes:
+                return side, next(each[0] for each in sides if each is not side)
+    return None
+
+
+async def absorb(runtime: Runtime, schema: str, unchanged: Side, other: Version) -> bool:
+    """Repeat a head as a descendant of a side that adds nothing. Return whether that was possible."""
+
+    def add(context: Context, tx: Tx) -> bool:
+        graph = version_table.read(tx, schema).graph
+        if (
+            unchanged not in graph.sides
+            or other not in graph.heads
+            or not (chain := graph.chain_of(other, stored=True))
+        ):
+            return False
+        writing.repeat_version(context, tx, schema, chain, [*graph.parents_for(other), *unchanged], ())
+        return True
+
+    return await runtime.transact(add, rows_of=())
+
+
 async def revert(runtime: Runtime, reverts: Sequence[FileRevert]) -> list[FileRevert]:
     """Carry out planned reverts, and return them. One is skipped if its file has got a new version since."""
+    done = [await _revert(runtime, each) for each in reverts]
+    if done:
+        await runtime.sync_whole_files(math.inf)
+    return done
 
-    def add(context: Context, tx: Tx, plan: FileRevert) -> FileRevert:
+
+async def _revert(runtime: Runtime, plan: FileRevert) -> FileRevert:
+    storage, target, current, uploaded = runtime.storage, plan.target, plan.current, None
+    if target is None or current is None:
+        return plan
+    graph = (await storage.read(partial(version_table.read, schema=plan.schema))).graph
+    if not graph.stored(target.version):  # only this device may still have it
+        with scratch_folder(runtime.home.path) as folder:
+            write = partial(version_table.write_copy, stored=target, folder=folder)
+            copies = [await storage.read_isolated(partial(write, file_no=at)) for at in range(len(target.sizes))]
+            uploaded = await writing.store(storage, graph, current, copies, target.content, pages.no_progress)
+
+    def add(context: Context, tx: Tx) -> FileRevert:
         graph = version_table.read(tx, plan.schema).graph
-        if plan.target is None or plan.current is None:
-            return plan
-        chain = graph.chain_of(plan.target, stored=True)
-        if graph.current != plan.current or chain is None:
+        chain, parents = graph.chain_of(target.version, stored=True), graph.parents_for(current)
+        if graph.current == current and uploaded:
+            record = writing.repeated(context, target.version, parents, ())
+            writing.add_version(context, tx, plan.schema, replace(record, builds_on=uploaded[0]), uploaded[1])
+        elif graph.current == current and chain:
+            writing.repeat_version(context, tx, plan.schema, chain, parents, ())
+        else:
             return plan._replace(target=None, reason=CHANGED_SINCE)
-        writing.repeat_version(context, tx, plan.schema, chain, graph.parents_for(plan.current), ())
         return plan
 
-    if not reverts:
-        return []
-    done = await runtime.transact(lambda context, tx: [add(context, tx, each) for each in reverts], rows_of=())
-    await runtime.sync_whole_files(math.inf)
-    return done
+    return await runtime.transact(add, rows_of=())
 
 
 async def _latest_copy(runtime: Runtime, file: WholeFile | None) -> str:

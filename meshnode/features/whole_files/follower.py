@@ -1,4 +1,4 @@
-"""Run the rounds of one file: when it has been quiet, when its versions change, and when a caller asks."""
+"""Run the rounds of one unit: when it has been quiet, when its versions change, and when a caller asks."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import logging
 import math
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -18,14 +18,16 @@ from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, ClosedError, CodecError, MeshError, StoreError, reason_of
 from meshnode.features.adoption.file import access, app_file
-from meshnode.features.whole_files import replacement, snapshots, state, status, version_table, writing
-from meshnode.features.whole_files.snapshots import Progress
-from meshnode.features.whole_files.state import Defect, FileState, Identity, Installation, Stamp, Step
+from meshnode.features.retention.maintenance import collect_blobs
+from meshnode.features.whole_files import decisions, retention, snapshots, state, status, version_table, writing
+from meshnode.features.whole_files.handles import ChangedError, is_open
+from meshnode.features.whole_files.pages import Progress
+from meshnode.features.whole_files.replacement import Replacement, keep_copy, remove_database
+from meshnode.features.whole_files.snapshots import Copy
+from meshnode.features.whole_files.state import Defect, FileState, Installation, Stamp, Step
 from meshnode.features.whole_files.versions import Graph, Record, Version, successor
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.blobs import Blob
-from meshnode.model.hlc import Hlc
-from meshnode.model.membership import Membership
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import CLOSED_MESSAGE, wall_ms
 from meshnode.store.blobs import content as blobs
@@ -33,10 +35,9 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import whole_files
 from meshnode.store.tables.adopted_files import Wait
 from meshnode.store.tables.whole_files import WholeFile
-from meshnode.util.file_birth import birth_of
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.paths import file_size
 from meshnode.util.tasks import ChangeNotifier, run_in_thread_shielded
-from meshnode.util.temp_files import TempFile
 
 T = TypeVar("T")
 
@@ -44,20 +45,22 @@ LOG = logging.getLogger("meshnode.node")
 
 POLL_S = 0.5
 QUIET_S = access.Timing().quiet_s  # before a closed file is read, or a defect is believed
-OPEN_QUIET_S = 3.0  # before an open file is read, since that can delay the application's commits
+OPEN_QUIET_S = 3.0  # before an open file is read, since a commit meanwhile can spoil the copy
 OPEN_POLL_S = 1.0  # between two looks at whether a program has the file open
-_REST_FACTOR: Final = 10  # an open file must also be quiet for this many times as long as its last reading took
+OPEN_BYTES_PER_S = 250_000  # limits how often an open file is read, since each version copies it on every device
+_OPEN_INTERVAL_S: Final = 3600.0  # the longest delay for that reason
 _REST_S: Final = 0.1  # between rounds, while the store keeps changing
 _RETRY_S: Final = (5.0, 600.0)  # the first and the longest pause after an error
-_PASSES: Final = 3  # reading a file can checkpoint its WAL, after which it must be read again
+_PASSES: Final = 4  # a file is read again after reading has checkpointed its WAL, and after some installations
 
 
 class Follower:
-    """Syncs one file. `caught_up` says whether the store has all that one peer has."""
+    """Syncs one unit. `caught_up` says whether the store has all that one peer has."""
 
     def __init__(self, runtime: Runtime, file: WholeFile, caught_up: Callable[[], Awaitable[bool]]) -> None:
         self.file = file
         self.path = runtime.home.path / file.path
+        self.paths = file.paths(runtime.home.path)
         self.lock = asyncio.Lock()  # held during a round
         self.published = 0  # the number of versions added so far
         self.phase, self.done, self.total = "", 0, 0
@@ -66,7 +69,8 @@ class Follower:
         self._state = FileState()  # as the store has it; valid during a round
         self._last_own: Version | None = None  # the end of this follower's branch
         self._requested: set[Blob] = set()
-        self._reading_s = 0.0
+        self._next_reading_at = 0.0  # of an open file, unless a caller asks
+        self._pinned_for: object = None  # the versions for which the pins were last chosen
         self._is_cancelled = False
 
     async def follow(self) -> None:
@@ -76,7 +80,7 @@ class Follower:
         while True:
             await asyncio.sleep(_REST_S)
             await ChangeNotifier.wait(changed, POLL_S)
-            found, now = await asyncio.to_thread(snapshots.stamp_of, self.path), time.monotonic()
+            found, now = await asyncio.to_thread(snapshots.stamps_of, self.paths), time.monotonic()
             if found != stamp:
                 stamp, quiet_since, retry_at = found, now, now
                 self._runtime.storage.changed.notify()  # the file's state has changed, although the store has not
@@ -85,12 +89,14 @@ class Follower:
             if changed.is_set() and not retry_s:  # after an error, the pause holds whatever arrives
                 retry_at = now
             changed = self._runtime.storage.changed.listen()
-            if now < retry_at or (found != self._state.stamp and now - quiet_since < QUIET_S):
+            if now < retry_at or (found != self._state.stamps and now - quiet_since < QUIET_S):
                 continue
-            await self.sync(only_if_closed=now - quiet_since < max(OPEN_QUIET_S, _REST_FACTOR * self._reading_s))
+            await self.sync(only_if_closed=now < max(quiet_since + OPEN_QUIET_S, self._next_reading_at))
             has_failed = bool(self._state.error) and not self._state.wait
             retry_s = min(max(2 * retry_s, _RETRY_S[0]), _RETRY_S[1]) if has_failed else 0.0
-            is_unfinished = self._state.error or self._state.stamp is None
+            is_unfinished = self._state.error or self._state.stamps is None
+            if has_failed:  # rolling back a failed installation must not end the pause
+                stamp = await asyncio.to_thread(snapshots.stamps_of, self.paths)
             retry_at = time.monotonic() + retry_s if is_unfinished else math.inf
 
     async def sync(self, *, only_if_closed: bool = False) -> None:
@@ -101,7 +107,6 @@ class Follower:
                 if self.file not in await self._runtime.storage.read(whole_files.read_all):  # it has been released
                     return
                 self._state = await self._runtime.storage.read(partial(state.load, file=self.file))
-                await self._finish_installation()
                 for _ in range(_PASSES):
                     if not await self._run_pass(only_if_closed=only_if_closed):
                         break
@@ -119,48 +124,48 @@ class Follower:
                 self._state = replace(self._state, error=error or "the store cannot be written", wait=Wait.NONE)
 
     def _has_wal(self) -> bool:
-        return Path(f"{self.path.resolve()}-wal").exists()
+        return any(Path(f"{each.resolve()}-wal").exists() for each in self.paths)
 
-    def _is_open(self, stamp: Stamp) -> bool:
+    def _is_open(self, stamps: tuple[Stamp, ...]) -> bool:
         """Return whether a program has the file open. One without a sign of use is left alone. This blocks."""
-        try:
-            if self._state.is_open or stamp != self._state.stamp or self._has_wal():
-                replacement.check_closed(self.path)
-        except (MeshError, OSError) as error:
-            return isinstance(error, access.InUseError)
+        with suppress(MeshError, OSError):
+            return (self._state.is_open or stamps != self._state.stamps or self._has_wal()) and is_open(self.paths)
         return False
 
     async def _run_pass(self, *, only_if_closed: bool) -> bool:
         """Read the file if need be, and take the next step. Return whether the file must be read again."""
         graph, is_writer = await self._read_table()
-        stamp = await asyncio.to_thread(snapshots.stamp_of, self.path)
-        await self._save(replace(self._state, is_open=await self._in_thread(partial(self._is_open, stamp))))
-        if stamp != self._state.stamp or await self._has_content_to_store(graph, is_writer=is_writer):
+        stamps = await asyncio.to_thread(snapshots.stamps_of, self.paths)
+        await self._save(replace(self._state, is_open=await self._in_thread(partial(self._is_open, stamps))))
+        if stamps != self._state.stamps or await self._has_content_to_store(graph, is_writer=is_writer):
+            if only_if_closed and self._state.is_open:
+                raise access.InUseError
             with ExitStack() as stack:
                 folder = await asyncio.to_thread(stack.enter_context, scratch_folder(self._runtime.home.path))
                 try:
-                    await self._read_file(folder / "copy", only_if_closed=only_if_closed)
+                    copy = await self._read_files(graph, folder)
                     graph, is_writer = await self._read_table()
                     if await self._has_content_to_store(graph, is_writer=is_writer):
-                        await self._publish(graph, folder / "copy")
+                        await self._publish(graph, copy)
                         graph, _ = await self._read_table()
                 finally:
                     await run_in_thread_shielded(stack.close)  # deleting a large copy takes a while
-        step = state.next_step(self._state, graph)
-        if self._state.stamp is None:
+        if self._state.stamps is None:
             return not only_if_closed
-        if step is Step.INSTALL and graph.current is not None:
+        while is_writer and len(graph.sides) > 1 and await self._absorb_unchanged_side():
+            graph, _ = await self._read_table()
+        step = state.next_step(self._state, graph)
+        if step is Step.INSTALL:
             try:
-                await self._install(graph, graph.current, self._state.stamp)
-            except replacement.ChangedError:
-                await self._save(replace(self._state, stamp=None))
-                return True
+                await self._install(graph, self._state.stamps)
+            except ChangedError:
+                await self._save(replace(self._state, stamps=None))
         elif step is Step.AWAIT_CONTENT:
             await self._request_content(graph)
-        return False
+        return self._state.stamps is None
 
     async def _read_table(self) -> tuple[Graph, bool]:
-        """Read the versions, and relate the last reading to them. Also return whether this device may add one."""
+        """Read and pin the versions, and relate the last reading to them. Also return whether it may add one."""
         runtime, schema = self._runtime, self.file.schema
         context = runtime.storage.engine.context
         table, mixed = await runtime.storage.read(
@@ -171,41 +176,56 @@ class Follower:
         graph, base, is_writer = table.graph, self._state.base, may_write(context)
         if is_writer and context.site not in table.devices.values():
             await runtime.transact(partial(writing.add_device, schema=schema), rows_of=())
-        is_revoked = base is not None and _is_revoked(base, context.membership) and bool(graph.heads)
+        is_revoked = base is not None and retention.is_revoked(base, context.membership) and bool(graph.heads)
         await self._save(FileState(gives_way=True) if is_revoked else state.recognized(self._state, graph))
+        in_use = self._state.base, self._state.installation.version if self._state.installation else None
+        if graph.heads and (inputs := (graph.versions, graph.blobs, in_use)) != self._pinned_for:
+            await runtime.storage.transact(lambda at, tx: retention.pin(tx, schema, in_use, at.membership, wall_ms()))
+            await collect_blobs(runtime.storage, 0)
+            self._pinned_for = inputs
         return graph, is_writer
+
+    async def _absorb_unchanged_side(self) -> bool:
+        """End one side of a conflict, if it has the rows of the common ancestor. Return whether there was one."""
+        schema, home, progress = self.file.schema, self._runtime.home.path, self._progress("")
+        found = await self._read_in_thread(lambda tx: decisions.unchanged_side(tx, schema, home, progress))
+        return found is not None and await decisions.absorb(self._runtime, schema, *found)
 
     async def _has_content_to_store(self, graph: Graph, *, is_writer: bool) -> bool:
         step = state.next_step(self._state, graph)
         # Rows arrive in any order, so those that seem to be gone may be on their way.
         return is_writer and (step is Step.PUBLISH or (step is Step.STORE_AGAIN and await self._caught_up()))
 
-    async def _read_file(self, copy: Path, *, only_if_closed: bool) -> None:
-        """Copy the file, and record what it holds."""
-        stamp = await asyncio.to_thread(snapshots.stamp_of, self.path)
-        await asyncio.sleep(snapshots.settles_in_s(stamp))
-        birth, begun = await asyncio.to_thread(birth_of, self.path), time.monotonic()
-        take = partial(snapshots.take, self.path, copy, self._progress("copying"), only_if_closed=only_if_closed)
-        reading = await self._in_thread(take)
-        self._reading_s = time.monotonic() - begun
-        is_new_defect = isinstance(reading, Defect) and self._state.base is not None and not self._state.is_suspect
-        if is_new_defect:
+    async def _read_files(self, graph: Graph, folder: Path) -> Copy:
+        """Copy the files, and record what they hold."""
+        like, begun = state.model_for(self._state, graph, len(self.paths)), time.monotonic()
+        take = partial(snapshots.take_unit, self.paths, folder, like, self._progress("copying"))
+        try:
+            copy = await self._in_thread(take)
+        finally:  # a copy that was spoiled has cost as much
+            written = await asyncio.to_thread(lambda: sum(map(file_size, folder.iterdir())))
+            self._next_reading_at = begun + min(written / OPEN_BYTES_PER_S, _OPEN_INTERVAL_S)
+        if isinstance(copy.reading, Defect) and self._state.base is not None and not self._state.is_suspect:
             await asyncio.sleep(QUIET_S)  # the application may be in the middle of writing a new file
-        is_unchanged = stamp == await asyncio.to_thread(snapshots.stamp_of, self.path)
-        if not is_unchanged and (is_new_defect or birth != await asyncio.to_thread(birth_of, self.path)):
-            raise replacement.ChangedError
-        identity = Identity() if isinstance(reading, Defect) else snapshots.identity_of(copy, birth)
-        await self._save(state.with_reading(self._state, reading, stamp if is_unchanged else None, identity))
+            if copy.stamps != await asyncio.to_thread(snapshots.stamps_of, self.paths):
+                raise ChangedError
+        read = replace(self._state, digests=copy.digests, stamps=copy.stamps, identities=copy.identities)
+        if read.installation and copy.digests == read.installation.after:
+            await self._finish_installation(read)
+        else:
+            is_void = read.installation and read.installation.is_void(copy.digests)
+            await self._save(state.with_reading(replace(read, installation=None) if is_void else read, copy.reading))
+        return copy
 
-    async def _publish(self, graph: Graph, copy: Path) -> None:
+    async def _publish(self, graph: Graph, copy: Copy) -> None:
         """Add the copy as a child of the base, or store the base again if the copy equals it."""
-        storage, base, content = self._runtime.storage, self._state.base, self._state.reading
+        storage, base, content = self._runtime.storage, self._state.base, copy.reading
         assert not isinstance(content, Defect)
-        builds_on, delta = None, copy.with_name("delta")
-        if base is not None and (chain := graph.chain_of(base, stored=True)):
-            builds_on = await storage.read_isolated(lambda tx: writing.write_delta(tx, chain, copy, content, delta))
-        blob = await writing.upload(storage, delta if builds_on else copy, self._progress("storing"))
-        written_ms = min(await asyncio.to_thread(app_file.modified_ms, self.path.resolve()), wall_ms())
+        copies = list(copy.files.values())
+        builds_on, blob = await writing.store(storage, graph, base, copies, content, self._progress("storing"))
+        modified_ms = await asyncio.to_thread(lambda: max(app_file.modified_ms(each.resolve()) for each in self.paths))
+        written_ms = min(modified_ms, wall_ms())
+        loss = await asyncio.to_thread(status.loss_notice, base, content, copy.files)
 
         def describe(context: Context) -> Record:
             if base is not None and base.digest == content.digest:
@@ -213,13 +233,15 @@ class Follower:
             parents, last = graph.parents_for(base), self._last_own
             extends = last is not None and any(each.name == last.name or each.descends_from(last) for each in parents)
             branch = last.record.branch if last is not None and extends else writing.new_id(context)
-            name = self.path.name.encode(errors="replace").decode()  # a file's name need not be valid Unicode
+            name = snapshots.name_of(self.path)
             return replace(successor(parents, content, branch, max(written_ms, 0)), file_name=name)
 
         def add(context: Context, tx: Tx) -> FileState:
             record = replace(describe(context), builds_on=builds_on)
             published = state.at_version(self._state, writing.add_version(context, tx, self.file.schema, record, blob))
             state.save(tx, self.file, published)
+            if loss:
+                context.record_notice(tx, status.ROWS_REMOVED, None, loss)
             return published
 
         try:
@@ -229,67 +251,77 @@ class Follower:
             self._last_own = self._state.base if is_new else None
         self.published += 1
 
-    async def _install(self, graph: Graph, target: Version, stamp: Stamp) -> None:
-        """Replace the file with a version. Raises InUseError or ChangedError if that must wait."""
-        await self._in_thread(partial(replacement.check_closed, self.path))
-        if stamp.wal and not isinstance(self._state.reading, Defect):  # left by a crash, so reading checkpoints it
-            raise replacement.ChangedError
-        draft = await self._in_thread(lambda: TempFile(self.path.resolve().parent))
-        copy = new_stamp = None
+    async def _install(self, graph: Graph, stamps: tuple[Stamp, ...]) -> None:
+        """Install the current version, or resume an installation. Raises InUseError or ChangedError to wait."""
+        earlier, installation = self._state, self._state.installation
+        target = installation.version if installation else graph.current
+        assert target is not None
+        if await self._in_thread(partial(is_open, self.paths)):
+            raise access.InUseError
+        if any(each.wal for each in stamps) and not isinstance(earlier.reading, Defect):
+            raise ChangedError  # a crash has left it, so reading checkpoints it
+        job = Replacement({path: stamps[self.paths.index(path)] for path in target.record.content.arrange(self.paths)})
+        copies: list[Path] = []
         try:
-            await self._in_thread(partial(self._fill, draft, graph, target))
-            if state.needs_copy(self._state, graph, target):
-                home, progress = self._runtime.home.path, self._progress("copying")
-                copy = await self._in_thread(partial(replacement.keep_copy, self.path, home, wall_ms(), progress))
-            identity = snapshots.identity_of(draft.path, birth_of(draft.path))
-            installation = Installation(target, str(draft.path), app_file.inode(draft.path), identity, str(copy or ""))
-            await self._save(replace(self._state, installing=installation))
-            new_stamp = await self._in_thread(partial(replacement.install, draft, self.path, stamp))
+            planned = await self._read_in_thread(partial(self._stage, job, target))
+            if installation is None and state.needs_copy(earlier, graph, target):
+                keep = partial(keep_copy, self._runtime.home.path, wall_ms(), self._progress("copying"))
+                await self._in_thread(lambda: copies.extend(filter(None, map(keep, self.paths))))
+                planned = replace(planned, copies=tuple(map(str, copies)), loss="")
+            # From here on, only the files' content can tell how far the installation has got.
+            await self._save(replace(earlier, installation=installation or planned, stamps=None))
+            await self._in_thread(job.install)
         finally:
-            # The draft goes last, because its absence is part of the proof that it was renamed.
-            await self._finish_installation(new_stamp)
-            await run_in_thread_shielded(draft.discard)
-            # Every failed attempt would leave a copy. That of a damaged file stays, since it may have the only WAL.
-            if copy and self._state.copy != str(copy) and not isinstance(self._state.reading, Defect):
-                await asyncio.to_thread(replacement.remove_database, copy)
-
-    def _fill(self, draft: TempFile, graph: Graph, version: Version) -> None:
-        """Write a version, whose content has arrived, into a draft. This blocks."""
-        chain = graph.chain_of(version, stored=True)
-        assert chain is not None
-        with closing(self._runtime.storage.open_reader()) as reader, reader.snapshot() as tx:
             try:
-                chunks = version_table.chunks_of(tx, chain)
-                replacement.fill(draft, chunks, version.record.content, self._progress("writing"))
-            except CodecError as error:
-                raise StoreError(f"version {version.id} cannot be used, because {error}") from error
+                if job.identities:
+                    new_stamps = tuple(job.new_stamps[each] for each in self.paths) if job.new_stamps else None
+                    await self._finish_installation(replace(self._state, stamps=new_stamps, identities=job.identities))
+                elif not job.has_begun:
+                    await self._save(earlier)
+                    # Every attempt would leave copies. That of a damaged file stays, since it may have the only WAL.
+                    for copy in () if isinstance(earlier.reading, Defect) else copies:
+                        await asyncio.to_thread(remove_database, copy)
+            finally:
+                await run_in_thread_shielded(job.close)
 
-    async def _finish_installation(self, stamp: Stamp | None = None) -> None:
-        """Record the outcome of an installation, which a crash may have interrupted."""
-        installation = self._state.installing
-        if installation is None:
-            return
-        is_done = stamp is not None or await asyncio.to_thread(replacement.has_happened, installation, self.path)
-        finished = replace(self._state, installing=None, stamp=stamp)
-        if is_done:
-            # On macOS, backdating the draft has changed its birth time.
-            birth = await asyncio.to_thread(birth_of, self.path) if stamp else installation.identity.birth
-            identity = replace(installation.identity, birth=birth)
-            finished = replace(finished, identity=identity)
-            if installation.copy:
-                warning = status.unrelated_warning(f"the earlier {self.path}", finished.reading, installation.version)
-                finished = replace(finished, copy=installation.copy, warning=warning)
-            finished = state.at_version(finished, installation.version)
+    def _stage(self, job: Replacement, version: Version, tx: Tx) -> Installation:
+        """Stage the files that differ in a version, and describe its installation. This blocks."""
+        content, before = version.record.content, self._state.digests
+        stored = retention.kept(tx, version_table.read(tx, self.file.schema)).get(version.id)
+        if stored is None:
+            raise BusyError(f"version {version.id} is not stored any more")
+        files = dict(zip(content.arrange(self.paths), content.files, strict=True))
+        try:
+            for file_no, (path, file) in enumerate(files.items()):
+                if file.digest != before[self.paths.index(path)]:
+                    job.stage(path, version_table.chunks_of(tx, stored, file_no), file, self._progress("writing"))
+        except CodecError as error:
+            raise StoreError(f"version {version.id} cannot be used, because {error}") from error
+        drafts = {path: job.staged[path].draft.path if path in job.staged else None for path in files}
+        loss = status.loss_notice(self._state.base, content, drafts) if version.record.cause == "edit" else ""
+        uncut = tuple(each.uncut_digest for each in job.staged.values())
+        return Installation(version, before, tuple(files[each].digest for each in self.paths), uncut, (), loss)
+
+    async def _finish_installation(self, finished: FileState) -> None:
+        """Record that all files have the version that was being installed."""
+        installation = finished.installation
+        assert installation is not None
+        if installation.copies:
+            warning = status.unrelated_warning(f"the earlier {self.path}", finished.reading, installation.version)
+            finished = replace(finished, copy=installation.copies[0], warning=warning)
+        finished = replace(finished, installation=None, digests=installation.after)
+        finished = state.at_version(finished, installation.version)
 
         def record(context: Context, tx: Tx) -> None:
             state.save(tx, self.file, finished)
-            if is_done and installation.copy:
-                text = f"{self.path} was replaced with the mesh's version; its old content is kept in {finished.copy}"
+            if copies := " and ".join(installation.copies):
+                text = f"{self.path} was replaced with the mesh's version; its old content is kept in {copies}"
                 context.record_notice(tx, "replaced", None, "; ".join(filter(None, (finished.warning, text))))
+            if installation.loss:
+                context.record_notice(tx, status.ROWS_REMOVED, None, installation.loss)
 
         await self._runtime.storage.transact(record)
         self._state = finished
-        await asyncio.to_thread(replacement.clean_up, installation)
 
     async def _request_content(self, graph: Graph) -> None:
         """Have the current version downloaded, even if its table's attachments are on demand."""
@@ -321,6 +353,13 @@ class Follower:
             raise
         return running.result()
 
+    async def _read_in_thread(self, query: Callable[[Tx], T]) -> T:
+        def read() -> T:
+            with closing(self._runtime.storage.open_reader()) as reader, reader.snapshot() as tx:
+                return query(tx)
+
+        return await self._in_thread(read)
+
     def _progress(self, phase: str) -> Progress:
         def report(done: int, total: int) -> None:
             if self._is_cancelled:
@@ -328,9 +367,3 @@ class Follower:
             self.phase, self.done, self.total = phase, done, total
 
         return report
-
-
-def _is_revoked(version: Version, membership: Membership) -> bool:
-    """Return whether a version's author has been retired as of an earlier time, which undoes the version."""
-    has_cutoff = membership.retired(version.site) is not None
-    return has_cutoff and membership.judge(version.site, Hlc(*version.hlc)) is not None

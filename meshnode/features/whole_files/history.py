@@ -1,8 +1,10 @@
-"""List the versions of whole files, and plan to bring one back. Importing this does not load the engine."""
+"""List the versions of whole files, save one, and plan to bring one back. Importing this does not load the engine."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Sequence
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path, PurePath
 from typing import Final, NamedTuple
 
@@ -10,11 +12,14 @@ from msgspec.structs import replace
 
 from meshnode.api.views.history import CellChange, ChangedRow, RevertedRow, RevertReport, TransactionView
 from meshnode.codec import cbor
-from meshnode.features.whole_files import version_table
+from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.whole_files import retention, version_table
 from meshnode.features.whole_files.conflicts import NOT_ARRIVED
 from meshnode.features.whole_files.version_table import VersionTable, device_names
-from meshnode.features.whole_files.versions import Version
-from meshnode.model.formatting import pluralize
+from meshnode.features.whole_files.versions import Stored, Version, line_of
+from meshnode.home.directory import Home
+from meshnode.home.output_file import OutputFile, check_output_path
+from meshnode.model.formatting import pluralize, quoted, time_text
 from meshnode.model.membership import Membership
 from meshnode.model.site import site_text
 from meshnode.store.log import event_log
@@ -34,7 +39,7 @@ class FileRevert(NamedTuple):
     schema: str
     name: str
     current: Version | None
-    target: Version | None = None
+    target: Stored | None = None
     reason: str = ""
 
 
@@ -44,7 +49,8 @@ def version_views(tx: Tx, membership: Membership) -> list[TransactionView]:
     names = device_names(tx, membership) if tables else {}
     for table in tables:
         name = _file_name(tx, table.schema)
-        for version in _listed(table):
+        for version in {each.name: each for each in reversed(_known(tx, table))}.values():  # once, if stored again
+            site = table.graph.origin(version).site
             size = pluralize(version.record.content.size, "byte")
             label = f"{_CAUSES[version.record.cause]} {name}, {size}"
             row = ChangedRow(table="", key={"id": version.id}, label=label, action="version")
@@ -52,8 +58,8 @@ def version_views(tx: Tx, membership: Membership) -> list[TransactionView]:
                 TransactionView(
                     id=version.id,
                     time_ms=version.record.time_ms,
-                    site=site_text(version.site),
-                    name=names.get(version.site, ""),
+                    site=site_text(site),
+                    name=names.get(site, ""),
                     tables=[table.text],
                     rows=[row],
                     count=1,
@@ -67,9 +73,9 @@ def plan_bringing_back(tx: Tx, version_id: str, previewed: int | None) -> list[F
     return [
         _plan(tx, table, version, previewed)
         for table in version_table.read_all(tx)
-        for version in table.graph.versions
+        for version in _known(tx, table)
         if version.id == version_id
-    ]
+    ][:1]
 
 
 def plan_going_back(tx: Tx, schemas: Sequence[str], to_ms: int, previewed: int | None) -> list[FileRevert]:
@@ -77,9 +83,35 @@ def plan_going_back(tx: Tx, schemas: Sequence[str], to_ms: int, previewed: int |
     plans = []
     for table in (version_table.read(tx, each) for each in schemas):
         current = table.graph.current
-        line = (each for each in _listed(table) if current and (each == current or current.descends_from(each)))
+        line = line_of(current, _known(tx, table)) if current else []
         plans.append(_plan(tx, table, next((each for each in line if each.record.time_ms <= to_ms), None), previewed))
     return plans
+
+
+def save(tx: Tx, home: Home, version_id: str, path: Path) -> list[Path]:
+    """Write a version to a new file, or its files into a folder. Return their paths."""
+    found = (retention.kept(tx, table).get(version_id) for table in version_table.read_all(tx))
+    if (stored := next(filter(None, found), None)) is None:
+        raise NotFoundError(f"this device does not have the version {quoted(version_id)}: see `meshnode history`")
+    paths = [path]
+    if stored.content.parts or path.is_dir():
+        names = [each.name or stored.version.record.file_name for each in stored.content.files]
+        names = [re.sub(r"[^\w .+-]|^\.|^$", "_", each) for each in names]  # any member may have chosen them
+        are_distinct = len(set(map(str.casefold, names))) == len(names)
+        paths = [path / (name if are_distinct else f"{number}-{name}") for number, name in enumerate(names, 1)]
+        with suppress(OSError):  # writing the files reports it
+            path.mkdir(mode=0o700)
+    if taken := next(filter(Path.exists, paths), None):
+        raise UsageError(f"{taken} already exists: choose another name")
+    for each in paths:
+        check_output_path(home, each)
+    with ExitStack() as stack:
+        outputs = [stack.enter_context(closing(OutputFile(each, force=False))) for each in paths]
+        for file_no, output in enumerate(outputs):
+            version_table.write_file(tx, stored, file_no, output.write)
+        for output in outputs:
+            output.commit()
+    return paths
 
 
 def skipped(tx: Tx, schema: str, reason: str) -> FileRevert:
@@ -109,13 +141,10 @@ def with_reverts(report: RevertReport, reverts: Sequence[FileRevert]) -> RevertR
     )
 
 
-def _listed(table: VersionTable) -> Iterator[Version]:
-    """Yield each version whose content exists, once and newest first."""
-    seen = set()
-    for version in table.graph.versions:
-        if version.name not in seen and table.graph.chain_of(version):
-            seen.add(version.name)
-            yield version
+def _known(tx: Tx, table: VersionTable) -> list[Version]:
+    """Return the versions whose content exists here or on another device. Some may come twice."""
+    pinned = (each.version for each in retention.kept(tx, table).values())
+    return [*pinned, *filter(table.graph.chain_of, table.graph.versions)]
 
 
 def _plan(tx: Tx, table: VersionTable, target: Version | None, previewed: int | None) -> FileRevert:
@@ -129,16 +158,19 @@ def _plan(tx: Tx, table: VersionTable, target: Version | None, previewed: int | 
         return plan
     if previewed is not None and _position(tx, table.schema, graph.current) > previewed:
         return plan._replace(reason=CHANGED_SINCE)
-    return plan._replace(target=target) if graph.chain_of(target, stored=True) else plan._replace(reason=NOT_ARRIVED)
+    if len(target.record.content.files) != len(graph.current.record.content.files):
+        return plan._replace(reason=f"it had other files then: use `meshnode history {target.id} --save PATH`")
+    stored = retention.kept(tx, table).get(target.id)
+    return plan._replace(target=stored) if stored else plan._replace(reason=NOT_ARRIVED)
 
 
 def _reported(revert: FileRevert) -> RevertedRow | None:
     row = RevertedRow(key={"file": revert.name}, action="skip", reason=revert.reason)
     if revert.target is None or revert.current is None:
         return row if revert.reason else None
-    return replace(
-        row, action="update", changes=[CellChange(column="version", old=revert.current.id, new=revert.target.id)]
-    )
+    old, new = revert.current, revert.target.version
+    written = CellChange(column="written", old=time_text(old.record.time_ms), new=time_text(new.record.time_ms))
+    return replace(row, action="update", changes=[CellChange(column="version", old=old.id, new=new.id), written])
 
 
 def _file_name(tx: Tx, schema: str) -> str:

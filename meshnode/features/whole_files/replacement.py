@@ -1,74 +1,240 @@
-"""Put a new database in place of an application's file, with one rename.
+"""Give an application's files the content of another version.
 
-The *draft* is the new file, complete and on disk, in the same folder. A crash leaves the old file or the new one.
+A file is changed in place, as a commit would change it. After a rename, a program that had just opened the old file, or
+a container that mounts it, would go on writing to a file without a name.
+
+First every new file is *staged* in its folder: as a verified *draft*, and as a rollback journal with the pages that it
+will overwrite (sqlite.org/fileformat.html §3). Only those pages are then written, under SQLite's exclusive lock. After
+a crash, whichever program opens a database first rolls it back.
 """
 
 from __future__ import annotations
 
 import os
 import shutil
+import sqlite3
+import struct
 import sys
-import time
-from collections.abc import Iterable
+from array import array
+from collections.abc import Iterable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from meshnode.errors import BusyError, CodecError
+from meshnode.errors import CodecError, MeshError, StoreError
 from meshnode.features.adoption import backups
-from meshnode.features.adoption.file import access
-from meshnode.features.whole_files import snapshots
-from meshnode.features.whole_files.snapshots import Progress
-from meshnode.features.whole_files.state import Defect, Installation, Stamp
-from meshnode.features.whole_files.versions import Content
+from meshnode.features.adoption.file import access, app_file
+from meshnode.features.whole_files import pages, snapshots
+from meshnode.features.whole_files.handles import ChangedError, Handle, open_all
+from meshnode.features.whole_files.pages import Progress
+from meshnode.features.whole_files.state import Defect, Identity, Stamp
+from meshnode.features.whole_files.versions import BLOCK_BYTES, PLAIN_BYTES, Content
 from meshnode.util import file_use
 from meshnode.util.disk_sync import replace_file, sync_to_disk
 from meshnode.util.file_guard import SUFFIXES
+from meshnode.util.paths import file_size
 from meshnode.util.private_files import sync_folder
 from meshnode.util.temp_files import TempFile
 
-_LEASE_S: Final = access.Timing().lease_s
-_BACKDATE_NS: Final = 3 * 10**9  # so that the application's first write changes the mtime, however coarse that is
-_LATECOMER_S: Final = 0.005  # lets an `open` that found the old file before the rename reach the lease
+_LEASE_S: Final = 40.0  # by default, Linux ends a lease after delaying a program for 45 seconds
+_SETTLE_S: Final = 0.1  # the longest that the locks are kept only to save reading the files again
+_LOCK_BYTES: Final = range(2**30, 2**30 + 512)  # SQLite locks these, and stores nothing in their page
+_JOURNAL_HEADER: Final = struct.Struct(">8siIIII484x")  # magic, records, nonce, pages, sector size, page size
+_JOURNAL_MAGIC: Final = bytes.fromhex("d9d505f920a163d7")
+_ALL_RECORDS: Final = -1
+_CHECKSUM_STEP: Final = 200
 
 
-class ChangedError(BusyError):
-    """The file must be read again before it can be replaced."""
+class Replacement(ExitStack):
+    """Replaces files, provided that they are closed and still have their `stamps`. Closing removes the drafts."""
 
-    def __init__(self) -> None:
-        super().__init__("it has changed since it was last read")
+    def __init__(self, stamps: Mapping[Path, Stamp]) -> None:
+        super().__init__()
+        self.has_begun = False  # a file may have been changed
+        self.identities: tuple[Identity, ...] = ()  # set once all files are complete
+        self.new_stamps: dict[Path, Stamp] = {}  # empty if the application may have written before they were taken
+        self.staged: dict[Path, _Staged] = {}
+        self._stamps = stamps
+
+    def stage(self, path: Path, chunks: Iterable[bytes], expected: Content, progress: Progress) -> None:
+        """Prepare one file. Raises CodecError unless the new content is intact and has the expected digest."""
+        if path.exists() and not os.access(path, os.W_OK):
+            raise StoreError(f"{path} is read-only")
+        draft = self._create_beside(path)
+        pages.write_verified(draft.file.write, chunks, expected, progress)
+        draft.file.flush()
+        if expected.is_database and snapshots.defect_of(draft.path):
+            raise CodecError("it is not an intact database")
+        staged = self.staged[path] = _Staged(draft, expected)
+        with open_all([path]) as handles:
+            if handle := handles.get(path):
+                staged.compare(handle, self._create_beside(path) if expected.is_database else None, progress)
+            else:
+                sync_to_disk(draft.file.fileno())
+
+    def install(self) -> None:
+        """Write the staged files. Raises InUseError or ChangedError if that must wait."""
+        try:
+            with open_all(self._stamps, _LEASE_S, write=True) as handles:
+                self._lock(handles)
+                self.has_begun = True
+                self._write(handles)
+                self._record(handles)
+        except (MeshError, OSError):
+            for path in (path for path, each in self.staged.items() if each.journal and self.has_begun):
+                with suppress(MeshError), app_file.open_file(path) as db:
+                    app_file.schema_version(db)  # rolls it back
+            raise
+
+    def _create_beside(self, path: Path) -> TempFile:
+        file = TempFile(path.resolve().parent)
+        self.callback(file.discard)
+        return file
+
+    def _lock(self, handles: Mapping[Path, Handle]) -> None:
+        """Lock the databases until they are closed, and check that no program has got in first."""
+        if not all(map(self._is_unchanged, self._stamps)):
+            raise ChangedError
+        for path, stamp in self._stamps.items():
+            # Only a lost or damaged file has these left, and its copy has them. SQLite would apply them to the new one.
+            for suffix in filter(None, SUFFIXES if stamp.wal or not stamp.database else ()):
+                Path(f"{path.resolve()}{suffix}").unlink(missing_ok=True)
+        for handle in handles.values():
+            _lock_exclusively(handle)
+        if any(map(file_use.is_awaited, handles)):
+            raise access.InUseError
+        if any(snapshots.stamp_of(path) != Stamp(stamp.database) for path, stamp in self._stamps.items()):
+            raise ChangedError
+
+    def _write(self, handles: Mapping[Path, Handle]) -> None:
+        """Write what can be rolled back first, and commit it last, so that a crash rarely leaves a mixture."""
+        journaled = [path for path, each in self.staged.items() if each.journal]
+        for path in sorted(self.staged, key=lambda each: each not in journaled):
+            if path in handles:
+                self.staged[path].overwrite(handles[path])
+            else:
+                self.staged[path].create(path.resolve())
+        for path, handle in handles.items():  # no lock protects a plain file, nor any file from a rename
+            if not (self.staged[path].is_in(handle) if path in self.staged else self._is_unchanged(path)):
+                raise ChangedError
+        for path in journaled:
+            handles[path].beside("-journal").unlink()
+            for suffix in () if sys.platform == "win32" else ("-wal", "-shm"):  # empty leftovers
+                handles[path].beside(suffix).unlink(missing_ok=True)
+        for folder in {path.resolve().parent for path in self.staged}:
+            sync_folder(folder)
+
+    def _is_unchanged(self, path: Path) -> bool:
+        return snapshots.stamp_of(path) == self._stamps[path]
+
+    def _record(self, handles: Mapping[Path, Handle]) -> None:
+        headers = (handles[path].header() if path in handles else self.staged[path].header for path in self._stamps)
+        self.identities = tuple(map(snapshots.identity_of, self._stamps, headers))
+        written = {path: snapshots.stamp_of(path) for path in self.staged}
+        if snapshots.settles_in_s(written.values()) < _SETTLE_S and all(each.journal for each in self.staged.values()):
+            snapshots.settle(written.values())
+            self.new_stamps = {**self._stamps, **written}
 
 
-def check_closed(path: Path) -> None:
-    """Raise InUseError if a program has the file open."""
-    if path.exists():
-        with access.open_if_closed(path, 0):
-            pass
+class _Staged:
+    """One file's draft, and how it differs from the file."""
+
+    def __init__(self, draft: TempFile, content: Content) -> None:
+        self.draft = draft
+        self.header = snapshots.header_of(draft.path)
+        self.journal: TempFile | None = None
+        self.uncut_digest = ""  # of a plain file that has been overwritten, and not truncated yet
+        self._content = content
+        self._page_size = PLAIN_BYTES  # a plain file is written at once
+        self._offsets = array("q", [0])  # of the pages to write
+
+    def compare(self, handle: Handle, journal: TempFile | None, progress: Progress) -> None:
+        """Find the pages of a database that differ, and write their old content to the journal."""
+        if journal is None:
+            rest = handle.read(self._content.size, PLAIN_BYTES)
+            self.uncut_digest = pages.hash_of([self.draft.path.read_bytes(), rest])
+            return
+        size = self._page_size = pages.page_size_of(handle.header()) or BLOCK_BYTES
+        old_pages, total = -(-handle.status.st_size // size), max(handle.status.st_size, self._content.size)
+        journal.file.write(_JOURNAL_HEADER.pack(_JOURNAL_MAGIC, _ALL_RECORDS, 0, old_pages, _JOURNAL_HEADER.size, size))
+        self._offsets, chunks = array("q"), snapshots.chunks_of(self.draft.path)
+        for start in range(0, total, pages.CHUNK_BYTES):
+            old, new = handle.read(start, pages.CHUNK_BYTES), next(chunks, b"")
+            header_page = {0} if start == 0 else set()  # `overwrite` may change it, even if it does not differ
+            for at in sorted(header_page.union(pages.differing(old, new, size))):
+                self._offsets.append(start + at)
+                if at < len(old) and start + at not in _LOCK_BYTES:
+                    page = old[at : at + size].ljust(size, b"\0")
+                    checksum = sum(page[-_CHECKSUM_STEP::-_CHECKSUM_STEP])
+                    journal.file.write(((start + at) // size + 1).to_bytes(4) + page + checksum.to_bytes(4))
+            progress(start, total)
+        journal.file.flush()
+        _copy_permissions(handle.path, journal.path)  # the application may have to roll it back
+        sync_to_disk(journal.file.fileno())
+        self.journal = journal
+
+    def overwrite(self, handle: Handle) -> None:
+        header = self._header_for(handle) if self.journal else b""
+        if self.journal:
+            self.journal.file.close()
+            replace_file(self.journal.path, handle.beside("-journal"))
+            sync_folder(handle.path.parent)
+        with self.draft.path.open("rb") as draft, open(handle.descriptor, "r+b", closefd=False) as file:
+            for offset in self._offsets:
+                start = _LOCK_BYTES.stop if offset in _LOCK_BYTES else offset  # Windows refuses to write those
+                file.seek(draft.seek(start))
+                file.write(draft.read(offset + self._page_size - start))
+            file.seek(0)
+            file.write(header)
+        os.ftruncate(handle.descriptor, self._content.size)
+        sync_to_disk(handle.descriptor)
+
+    def create(self, path: Path) -> None:
+        self.draft.file.close()  # before an application can lock the new file, since closing drops its locks
+        try:
+            os.link(self.draft.path, path)  # unlike a rename, this never overwrites
+        except OSError:  # the name is taken, or the file system has no hard links
+            if path.exists():
+                raise ChangedError from None
+            replace_file(self.draft.path, path)
+        self.draft.discard()
+
+    def is_in(self, handle: Handle) -> bool:
+        """Return whether the file that was overwritten is still at its path, and nobody has written to it since."""
+        is_intact = self.journal is not None or pages.hash_of([handle.read(0, PLAIN_BYTES)]) == self._content.digest
+        return is_intact and os.path.samestat(handle.path.stat(), handle.status)
+
+    def _header_for(self, handle: Handle) -> bytes:
+        """Return the draft's header, with counters that make a connection which was overlooked drop its caches."""
+        header, old, counters = bytearray(self.header), handle.header(), [pages.CHANGE_COUNTER]
+        with suppress(sqlite3.DatabaseError), snapshots.open_copy(self.draft.path) as draft:
+            if snapshots.schema_of(draft) != snapshots.schema_of(handle.db):
+                counters.append(pages.SCHEMA_COOKIE)
+        for field in (each for each in counters if header[each] == old[each]):
+            header[field] = ((int.from_bytes(old[field]) + 1) % 2**32).to_bytes(4)
+        return bytes(header)
 
 
-def fill(draft: TempFile, chunks: Iterable[bytes], expected: Content, progress: Progress) -> None:
-    """Write a draft, and read it back. Raises CodecError unless it is an intact database with the expected digest."""
-    for chunk in chunks:
-        draft.file.write(chunk)
-        progress(draft.file.tell(), expected.size)
-    draft.file.flush()
-    sync_to_disk(draft.file.fileno())
-    found = snapshots.examine(draft.path)
-    if isinstance(found, Defect):
-        raise CodecError("it is not an intact database")
-    if found.digest != expected.digest:
-        raise CodecError("it does not match its digest")
+def _lock_exclusively(handle: Handle) -> None:
+    try:
+        handle.db.execute("PRAGMA busy_timeout = 0")  # while it waited, it would keep the application from reading
+        if not handle.status.st_size:
+            handle.db.execute("PRAGMA journal_mode = MEMORY")  # or locking would create a journal
+        handle.db.executescript("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; ROLLBACK")
+    except sqlite3.DatabaseError as error:
+        if not snapshots.is_damage(error):  # if SQLite cannot lock it, it cannot commit to it either
+            raise
 
 
-def keep_copy(path: Path, home: Path, now_ms: int, progress: Progress) -> Path | None:
+def keep_copy(home: Path, now_ms: int, progress: Progress, path: Path) -> Path | None:
     """Copy a closed file to `before-adopt`, and return the copy's path. Return None if there is nothing to keep."""
     path, copy = path.resolve(), backups.unused_path(path, home, now_ms)
-    parts = {each: Path(f"{copy}{each}") for each in SUFFIXES if _has_content(Path(f"{path}{each}"))}
+    parts = {each: Path(f"{copy}{each}") for each in SUFFIXES if file_size(Path(f"{path}{each}"))}
     if not parts:
         return None
     copy.parent.mkdir(mode=0o700, exist_ok=True)
     try:
-        if isinstance(snapshots.take(path, copy, progress, only_if_closed=True), Defect):
+        if isinstance(snapshots.take(path, copy, progress), Defect):
             for suffix, part in parts.items():  # SQLite cannot copy it, and has no locks on it to lose
                 with suppress(FileNotFoundError):
                     shutil.copyfile(f"{path}{suffix}", part)
@@ -82,76 +248,9 @@ def keep_copy(path: Path, home: Path, now_ms: int, progress: Progress) -> Path |
     return copy
 
 
-def install(draft: TempFile, path: Path, stamp: Stamp) -> Stamp | None:
-    """Move a draft over a file that is closed and still has `stamp`. Raises InUseError or ChangedError otherwise.
-
-    Return the new stamp, or None if the application has already written to the new file.
-    """
-    path = path.resolve()  # a symbolic link stays one
-    if stamp.database:
-        _copy_permissions(path, draft.path)
-    os.utime(draft.path, ns=(time.time_ns() - _BACKDATE_NS,) * 2)
-    written = snapshots.stamp_of(draft.path).database[:3]
-    with ExitStack() as held:
-        if stamp.database:
-            held.enter_context(access.open_if_closed(path, _LEASE_S))
-        if snapshots.stamp_of(path) != stamp:
-            raise ChangedError
-        # SQLite would apply these to the new file. Their commits are in the old one, or in its copy.
-        for suffix in filter(None, SUFFIXES):
-            Path(f"{path}{suffix}").unlink(missing_ok=True)
-        sync_folder(path.parent)
-        if sys.platform == "win32":  # it renames only closed files, which also keeps the application safe
-            held.close()
-            draft.file.close()
-        held.callback(draft.file.close)  # before an application can lock the new file, since closing drops its locks
-        held.enter_context(file_use.lease(draft.path, _LEASE_S))
-        _swap(draft.path, path)
-    sync_folder(path.parent)
-    found = snapshots.stamp_of(path)
-    return found if found.database[:3] == written and not found.wal else None
-
-
-def has_happened(installation: Installation, path: Path) -> bool:
-    """Return whether an interrupted installation got as far as the rename."""
-    is_draft = snapshots.stamp_of(path).database[:1] == (installation.inode,)
-    return is_draft and not os.path.exists(installation.draft)
-
-
-def clean_up(installation: Installation) -> None:
-    """Remove the temporary files of an installation."""
-    for each in (Path(installation.draft), _old_name(Path(installation.draft))):
-        each.unlink(missing_ok=True)
-
-
 def remove_database(path: Path) -> None:
     for suffix in SUFFIXES:
         Path(f"{path}{suffix}").unlink(missing_ok=True)
-
-
-def _swap(draft: Path, path: Path) -> None:
-    """Rename the draft, unless a program is about to open the old file. Raises InUseError then.
-
-    The lease only delays such a program. It would go on to use a file without a name, beside the new file's WAL.
-    """
-    old = _old_name(draft)
-    with suppress(OSError):  # there is no old file, or its file system has no hard links
-        os.link(path, old)
-    if file_use.is_awaited(path):
-        raise access.InUseError
-    replace_file(draft, path)
-    time.sleep(_LATECOMER_S)
-    if file_use.is_awaited(old):
-        replace_file(old, path)
-        raise access.InUseError
-
-
-def _old_name(draft: Path) -> Path:
-    return Path(f"{draft}.old")
-
-
-def _has_content(path: Path) -> bool:
-    return path.is_file() and path.stat().st_size > 0
 
 
 def _copy_permissions(source: Path, target: Path) -> None:

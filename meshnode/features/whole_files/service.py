@@ -9,6 +9,7 @@ import stat
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,26 +26,30 @@ from meshnode.errors import BusyError, MeshError, NotFoundError, RegistrationErr
 from meshnode.features.adoption.file.nearby_files import sync_tool_warnings
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.retention.maintenance import log_deferred
-from meshnode.features.whole_files import snapshots, state, status, version_table, writing
+from meshnode.features.whole_files import handles, pages, snapshots, state, status, version_table, writing
 from meshnode.features.whole_files.follower import Follower
 from meshnode.features.whole_files.state import Defect, FileState, Reading
-from meshnode.features.whole_files.versions import Graph
-from meshnode.home.database_file import is_encrypted
+from meshnode.features.whole_files.versions import MAX_FILES, PAGE_SIZES, PLAIN_BYTES, Graph
+from meshnode.home.database_file import adopted_paths, is_encrypted
 from meshnode.home.directory import state_files
 from meshnode.home.output_file import database_files
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.formatting import quoted
+from meshnode.model.problems import Problem, Remedy
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.delivery import policies
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.whole_files import TABLE, WholeFile
-from meshnode.util.paths import path_of
+from meshnode.util.file_guard import SUFFIXES
+from meshnode.util.paths import file_size, path_of, paths_of
 from meshnode.util.tasks import cancel_and_wait
 
 FREE_S = 2.0  # the least time between two looks for content to free
 _FREE_AGAIN_S: Final = 600.0  # content stays for as long as a member is downloading it
 _LEAST_WAIT_S: Final = 1.0  # what a round gets even from a caller without time to wait
+_NEARBY_FILES: Final = 2000  # of a folder, among which other databases are looked for
+_RELEASE: Final = Remedy("release", after="first")
 _GIVING_WAY: Final = ("replace", "copy")
 
 
@@ -63,8 +68,10 @@ class WholeFileService:
         home = self._runtime.home.path
         return await self._runtime.storage.read(lambda tx: whole_files.find(tx, home, path))
 
-    async def adopt(self, path: Path, schema: str | None, existing: str | None, *, dry_run: bool) -> AdoptedView:
-        """Sync a file whole from now on. For one that does already, `existing` answers why it is paused."""
+    async def adopt(
+        self, path: Path, companions: Sequence[Path], schema: str | None, existing: str | None, *, dry_run: bool
+    ) -> AdoptedView:
+        """Sync a file whole from now on. One that does already gains the companions, and `existing` ends its pause."""
         runtime, known = self._runtime, await self.find(path)
         if existing not in (None, "edited", *_GIVING_WAY):
             raise UsageError(f"a whole file cannot be merged: `existing` must be replace or edited, not {existing!r}")
@@ -73,24 +80,29 @@ class WholeFileService:
         spec = TableSpec(known.schema if known else schema or "main", TABLE, version_table.KEY, version_table.COLUMNS)
         if known is None:
             await runtime.storage.read(partial(self._check_name, spec=spec, path=path))
-            await asyncio.to_thread(self._check_file, path)
-        reading = await asyncio.to_thread(_read, runtime.home.path, path) if existing or not known else None
+        earlier = known.paths(runtime.home.path) if known else []
+        added = await asyncio.to_thread(self._new_paths, earlier, [path, *companions])
+        paths = [*earlier, *added]
+        reading = await asyncio.to_thread(_read, runtime.home.path, paths) if existing or added else None
         if reading is Defect.DAMAGED and existing not in _GIVING_WAY:
-            raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
+            subject = "one of its files" if len(paths) > 1 else "it"
+            raise StoreError(f"{path} cannot be adopted: {subject} is damaged (see `PRAGMA integrity_check`)")
         if known and existing == "edited" and isinstance(reading, Defect):
             raise StoreError(f"{path} cannot be sent, because {status.defect_problem(reading)}")
         graph = (await runtime.storage.read(partial(version_table.read, schema=spec.schema))).graph
-        view = await asyncio.to_thread(_preview, path, reading, graph)
+        if added:
+            await asyncio.to_thread(_check_unit, paths, reading, graph, existing)
+        view = await asyncio.to_thread(_preview, paths, reading, graph)
+        view = replace(view, nearby=await asyncio.to_thread(self._nearby_databases, paths) if added else [])
         if dry_run:
             is_undecided = graph.heads and not (known or existing) and snapshots.stamp_of(path).database
             return replace(view, dry_run=True, question="existing" if is_undecided else "")
+        for each in added:
+            await asyncio.to_thread(each.parent.mkdir, parents=True, exist_ok=True)
         if known is None:
-            await asyncio.to_thread(path.parent.mkdir, parents=True, exist_ok=True)
             await runtime.write(lambda engine: engine.register_table(spec, linked=runtime.peers.linked))
         async with (await self._follower(known)).lock if known else nullcontext():
-            file = await runtime.storage.transact(
-                lambda _context, tx: _record(tx, known or whole_files.add(tx, spec.schema, str(path)), existing)
-            )
+            file = await runtime.storage.transact(lambda _context, tx: _record(tx, known, spec.schema, paths, existing))
         await (await self._follower(file)).sync()
         now = next(each for each in await self.views() if each.schema == file.schema)
         waiting = now.problem if now.state != states.UP_TO_DATE else ""
@@ -195,7 +207,7 @@ class WholeFileService:
         runtime, schema, membership = self._runtime, spec.schema, self._runtime.membership(tx)
         registry.check_spec(spec)
         if adopted_files.find(tx, runtime.home.path, path):
-            raise UsageError(f"{path} syncs by rows: run `meshnode release` first")
+            raise UsageError(Problem("adopted", f"{path} syncs by rows", _RELEASE))
         taken = [each.path for each in whole_files.read_all(tx) if each.schema == schema]
         taken += [each.path for each in adopted_files.read_all(tx) if each.options.schema == schema]
         if taken:
@@ -212,7 +224,30 @@ class WholeFileService:
         if is_alone and not path.exists():
             raise NotFoundError(f"there is no database {path}, and no other device to get it from")
 
-    def _check_file(self, path: Path) -> None:
+    def _new_paths(self, earlier: Sequence[Path], given: Sequence[Path]) -> list[Path]:
+        """Return the paths that a unit does not have yet. Raise if one cannot join it. This blocks."""
+        paths, taken = list(earlier), adopted_paths(self._runtime.home)
+        for path in given:
+            if path.resolve() not in map(Path.resolve, paths):
+                self._check_file(path, may_be_plain=bool(paths))
+                if path.resolve() in taken:
+                    raise UsageError(Problem("adopted", f"{path} is adopted already", _RELEASE))
+                paths.append(path)
+        if len(paths) > MAX_FILES:
+            raise UsageError(f"at most {MAX_FILES} files can sync together, not {len(paths):,}")
+        return paths[len(earlier) :]
+
+    def _nearby_databases(self, paths: Sequence[Path]) -> list[str]:
+        """Return the databases in a unit's folder that do not sync. This blocks."""
+        home, found = self._runtime.home, []
+        known = {*adopted_paths(home), *map(Path.resolve, (*paths, home.database_path))}
+        for path in islice(paths[0].parent.glob("[!.]*"), _NEARBY_FILES):
+            has_pages = file_size(path) and not file_size(path) % PAGE_SIZES[0]
+            if has_pages and not path.name.endswith(SUFFIXES[1:]) and path.resolve() not in known:
+                found += [str(path)] if _is_database(path) else []
+        return sorted(found)
+
+    def _check_file(self, path: Path, *, may_be_plain: bool) -> None:
         """Raise if a path cannot sync whole. This blocks."""
         home = self._runtime.home
         if self._runtime.storage.file.key is not None:
@@ -220,22 +255,45 @@ class WholeFileService:
         own = [*state_files(home), *database_files(self._runtime.storage.file.path), home.lock_path]
         if path.resolve() in map(Path.resolve, own):
             raise UsageError(f"{path} is one of the node's own files, and cannot sync whole")
+        if may_be_plain and path.name.endswith(SUFFIXES[1:]):
+            raise UsageError(f"{path} is part of a database, and syncs with it anyway")
         if not path.exists():
             return
-        if is_encrypted(path):
+        if not path.is_file():
+            raise UsageError(f"{path} is not a file: only single files can sync, and no folders")
+        if may_be_plain and file_size(path) > PLAIN_BYTES and not _is_database(path):
+            raise UsageError(f"{path} is not a database, and so can have at most {PLAIN_BYTES:,} bytes")
+        if not may_be_plain and not _is_database(path) and is_encrypted(path):
             raise UsageError(f"{path} is encrypted or is not a database, and cannot be adopted")
         if not os.access(path.resolve().parent, os.W_OK):
             raise StoreError(f"{path} cannot be adopted: its folder is read-only")
 
 
-def _read(home: Path, path: Path) -> Reading | None:
+def _is_database(path: Path) -> bool:
+    with suppress(MeshError, OSError), handles.open_all([path]) as opened:
+        return any(pages.page_size_of(each.header()) for each in opened.values())
+    return False
+
+
+def _check_unit(paths: Sequence[Path], reading: Reading | None, graph: Graph, existing: str | None) -> None:
+    """Raise if a file of the mesh's version has not been named, or one has been named that nobody has."""
+    if len(paths) <= len(graph.companions) and existing != "edited":
+        text = f"{quoted(graph.file_name)} syncs together with {', '.join(map(quoted, graph.companions))}"
+        raise UsageError(Problem("other-files", text, Remedy("adopt", after="with `--with FILE` for each")))
+    may_arrive = existing in _GIVING_WAY or len(paths) == 1 + len(graph.companions)
+    if reading is Defect.INCOMPLETE and not may_arrive and (missing := [each for each in paths if not each.exists()]):
+        raise NotFoundError(f"there is no file {missing[0]}: to get another device's files, add `--existing replace`")
+
+
+def _read(home: Path, paths: Sequence[Path]) -> Reading | None:
     """Return what a file holds, or None if it is locked. Then it is checked once the application lets go of it."""
     with scratch_folder(home) as folder, suppress(BusyError):
-        return snapshots.take(path, folder / "copy", lambda *_: None)
+        return snapshots.take_unit(paths, folder, None, pages.no_progress).reading
     return None
 
 
-def _preview(path: Path, reading: Reading | None, graph: Graph) -> AdoptedView:
+def _preview(paths: Sequence[Path], reading: Reading | None, graph: Graph) -> AdoptedView:
+    path, *companions = paths
     warnings = [text for head in graph.heads[:1] if (text := status.unrelated_warning(str(path), reading, head))]
     warnings += sync_tool_warnings(path)
     is_exposed = os.name == "posix" and path.exists() and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH))
@@ -244,19 +302,26 @@ def _preview(path: Path, reading: Reading | None, graph: Graph) -> AdoptedView:
         tables=[],
         signed=0,
         whole=True,
+        companions=list(map(str, companions)),
         warnings=warnings,
         readable_by_others=is_exposed,
         mesh_file_name=graph.file_name,
     )
 
 
-def _record(tx: Tx, file: WholeFile, existing: str | None) -> WholeFile:
+def _record(tx: Tx, file: WholeFile | None, schema: str, paths: Sequence[Path], existing: str | None) -> WholeFile:
     """Store what the user has said about a file."""
-    known = state.load(tx, file)
+    file = file or whole_files.add(tx, schema, str(paths[0]))
+    known, companions = state.load(tx, file), paths[1:]
+    if len(companions) > len(file.companions):
+        if known.installation and existing is None:
+            raise BusyError(f"{file.path} is in the middle of an update: see `meshnode status`")
+        file = replace(file, companions=tuple(map(str, companions)))
+        whole_files.update(tx, file)
     if existing in _GIVING_WAY:
         state.save(tx, file, FileState(gives_way=True))
     elif existing == "edited":
-        state.save(tx, file, replace(known, gives_way=False, stamp=None, is_confirmed=True))
+        state.save(tx, file, replace(known, gives_way=False, stamps=None, installation=None, is_confirmed=True))
     return file
 
 
@@ -272,6 +337,7 @@ class FileRouter:
         file: str | Path,
         *,
         whole: bool | None = None,
+        companions: Sequence[str | Path] | None = None,
         tables: Sequence[str] = (),
         local: Sequence[str] = (),
         schema: str | None = None,
@@ -305,6 +371,8 @@ class FileRouter:
         async with self._changing:
             is_whole = await self._whole.find(path) is not None
             if whole is False or not (whole or is_whole):
+                if companions:
+                    raise UsageError("other files can sync only with a whole file: add --whole")
                 await self.check_by_rows(path, schema or "main")
                 return await self._by_rows.adopt_file(
                     file, schema=schema, existing=existing, dry_run=dry_run, **for_rows
@@ -313,7 +381,9 @@ class FileRouter:
                 name for name, value in for_rows.items() if value or (name, value) == ("check_versions", False)
             ]:
                 raise UsageError(f"`{given[0]}` applies only to a file that syncs by rows, and not to a whole one")
-            return await self._whole.adopt(path, schema, existing, dry_run=dry_run)
+            return await self._whole.adopt(
+                path, paths_of(companions or (), "companions"), schema, existing, dry_run=dry_run
+            )
 
     async def release_file(self, file: str | Path | None = None) -> ReleasedView:
         self._runtime.check_open()
@@ -336,7 +406,7 @@ class FileRouter:
     async def check_by_rows(self, path: Path, schema: str) -> None:
         """Raise UsageError if a file cannot sync by rows, because it or another with that name syncs whole."""
         if await self._whole.find(path) is not None:
-            raise UsageError(f"{path} syncs whole: run `meshnode release` first")
+            raise UsageError(Problem("adopted", f"{path} syncs whole", _RELEASE))
         await self._runtime.storage.read(lambda tx: self._check_free_for_rows(tx, path, schema))
 
     def _check_free_for_rows(self, tx: Tx, path: Path, schema: str) -> None:

@@ -1,42 +1,61 @@
-"""Copy one committed state of an application's file, and examine the copy.
+"""Copy one committed state of an application's files, and examine the copies.
 
-Only SQLite opens the application's file. The application may run in this process, and closing any other descriptor of
-the file would drop its POSIX locks.
+Without a WAL, a reader's lock would make the application's commits fail. Such a file is copied without a lock, and the
+copy counts only if nothing was being written before or after it, and the stamp has not changed in between. A check of
+the copy could not replace that: half of a transaction is often a valid database.
 """
 
 from __future__ import annotations
 
 import re
 import sqlite3
+import threading
 import time
 import zlib
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Any, Final, NamedTuple
 
-from meshnode.errors import StoreError, UsageError
+from msgspec.structs import replace
+
+from meshnode.errors import BusyError, StoreError, UsageError
 from meshnode.features.adoption.file import access, app_file, newer_sqlite
 from meshnode.features.whole_files import pages
+from meshnode.features.whole_files.handles import ChangedError, Handle, open_all
+from meshnode.features.whole_files.pages import Progress
 from meshnode.features.whole_files.state import Defect, Identity, Reading, Stamp
-from meshnode.features.whole_files.versions import MAX_TABLES, Content
+from meshnode.features.whole_files.versions import COUNTED_ROWS, MAX_TABLES, PLAIN_BYTES, Content
 from meshnode.home.database_file import create_private
 from meshnode.limits import ATTACHMENT_BYTES
 from meshnode.store.sqlite.database import read_text
 from meshnode.store.tables.definition import quote
-from meshnode.util import file_use
+from meshnode.util.file_birth import birth_of
+from meshnode.util.file_locks import is_being_written
+from meshnode.util.paths import file_size
 from meshnode.util.sqlite_uri import sqlite_uri
 
-Progress: TypeAlias = Callable[[int, int], object]  # gets the bytes done and the total, and may raise to stop the work
-
 _COPY_PAGES: Final = 4096
-_COUNTED_ROWS: Final = 10_000  # per table, so that counting does not scan a large file
 _DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _MISSING_CODE: Final = re.compile(r"no such collation sequence: (.+)|(?:unknown|no such) function: (.+?)(?:\(\))?")
 _TICK_S: Final = 0.02  # two writes within one tick of the kernel's clock get the same time
 _COARSE_TICK_S: Final = 2.0  # of FAT, the coarsest of the file systems that store whole seconds
 _COMMIT_S: Final = 1.0  # a commit becomes visible only after its WAL is on disk
+
+
+class Copy(NamedTuple):
+    """A copy of a unit."""
+
+    reading: Reading
+    files: dict[Path, Path]  # each file's copy, in the order of the reading
+    identities: tuple[Identity, ...]  # in the same order
+    digests: tuple[str, ...]  # each file's digest or defect, in this device's order
+    stamps: tuple[Stamp, ...] | None  # in this device's order; None if the files have changed since
+
+
+def stamps_of(paths: Iterable[Path]) -> tuple[Stamp, ...]:
+    return tuple(map(stamp_of, paths))
 
 
 def stamp_of(path: Path) -> Stamp:
@@ -54,66 +73,111 @@ def stamp_of(path: Path) -> Stamp:
     return Stamp(part(path), wal[:3] if wal and wal[1] else ())  # SQLite changes the ctime of a WAL by opening it
 
 
-def settles_in_s(stamp: Stamp) -> float:
+def settles_in_s(stamps: Iterable[Stamp]) -> float:
     """Return how long it takes until a further write is certain to change a stamp, and earlier ones are visible."""
     waits = [0.0]
-    for part, least_s in ((stamp.database, _TICK_S), (stamp.wal, _COMMIT_S)):
-        if part:
-            needed_s = least_s if part[2] % 10**9 else _COARSE_TICK_S
-            age_s = time.time() - part[2] / 1e9
-            waits.append(needed_s - age_s if age_s > -needed_s else 0.0)  # a later write cannot get a date far ahead
+    for stamp in stamps:
+        for part, least_s in ((stamp.database, _TICK_S), (stamp.wal, _COMMIT_S)):
+            if part:
+                needed_s = least_s if part[2] % 10**9 else _COARSE_TICK_S
+                age_s = time.time() - part[2] / 1e9
+                waits.append(needed_s - age_s if age_s > -needed_s else 0.0)  # no write gets a date far ahead
     return max(waits)
 
 
-def take(path: Path, copy: Path, progress: Progress, *, only_if_closed: bool = False) -> Reading:
-    """Copy a database to a new file, with the commits in its WAL, and describe it. Raises BusyError or StoreError.
+def settle(stamps: Iterable[Stamp]) -> None:
+    threading.Event().wait(settles_in_s(stamps))  # `time.sleep` fails under libfaketime
 
-    Like any connection, this rolls back a hot journal, and checkpoints a WAL that no other connection uses.
-    """
-    try:
-        if not path.stat().st_size:  # SQLite would delete its WAL
-            return Defect.EMPTY
-    except (FileNotFoundError, NotADirectoryError):
-        return Defect.MISSING
-    try:
-        with ExitStack() as stack:
-            try:
-                db = stack.enter_context(access.open_if_closed(path, access.Timing().lease_s))
-            except access.InUseError:
-                if only_if_closed:
-                    raise
-                db = stack.enter_context(app_file.open_file(path))
-            _copy(db, path, copy, progress)
-    except StoreError as error:
-        if _is_damage(error.__cause__):
-            return Defect.DAMAGED
-        raise
+
+def take(path: Path, copy: Path, progress: Progress) -> Reading:
+    """Copy one database to a new file, and describe it. Raises BusyError or StoreError."""
+    _copy_all({path: copy}, progress)
     return examine(copy)
 
 
-def examine(copy: Path) -> Reading:
+def take_unit(paths: Sequence[Path], folder: Path, like: Content | None, progress: Progress) -> Copy:
+    """Copy files into a folder, and describe them in the order and with the names of `like`, which has as many."""
+    copies = {path: folder / f"copy{number}" for number, path in enumerate(like.arrange(paths) if like else paths)}
+    stamps, identities = _copy_all(copies, progress)
+    digests, readings = {}, list[Reading]()
+    for number, (path, copy) in enumerate(copies.items()):
+        as_database = examine(copy, MAX_TABLES // len(paths))
+        found = _as_plain_file(copy, as_database) or as_database
+        digests[path] = found.value if isinstance(found, Defect) else found.digest
+        if path == paths[0] or (like and like.files[number].is_database):
+            found = as_database
+        if isinstance(found, Content) and len(paths) > 1:
+            found = replace(found, name=like.parts[number].name if like else name_of(path))
+        readings.append(found)
+    taken_at = tuple(stamps[each] for each in paths)
+    still_valid = taken_at if taken_at == stamps_of(paths) else None
+    return Copy(_joined(readings), copies, identities, tuple(digests[each] for each in paths), still_valid)
+
+
+def _joined(readings: Sequence[Reading]) -> Reading:
+    files = [each for each in readings if isinstance(each, Content)]
+    if len(files) == len(readings):
+        return Content.of(files)
+    if Defect.DAMAGED in readings:
+        return Defect.DAMAGED
+    return Defect.INCOMPLETE if files else readings[0]
+
+
+def name_of(path: Path) -> str:
+    return path.name.encode(errors="replace").decode()  # a file's name need not be valid Unicode
+
+
+def open_copy(copy: Path) -> closing[sqlite3.Connection]:
+    """Open a database that nothing else uses."""
+    db = sqlite3.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)
+    db.text_factory = read_text
+    return closing(db)
+
+
+def examine(copy: Path, max_tables: int = MAX_TABLES) -> Reading:
     """Describe a database that nothing else uses, or say why it cannot be a version."""
+    if defect := defect_of(copy):
+        return defect
+    with open_copy(copy) as db:
+        counts = {key: _count_rows(db, name) for key, name in sorted(table_names(db).items())[:max_tables]}
+    rows = {key: min(count, COUNTED_ROWS) for key, count in counts.items()}
+    all_rows = {key: count for key, count in counts.items() if count >= COUNTED_ROWS}
+    page_size = pages.page_size_of(header_of(copy))
+    return Content(pages.digest_of(chunks_of(copy)), file_size(copy), page_size, rows, all_rows)
+
+
+def defect_of(copy: Path) -> Defect | None:
+    if not file_size(copy):
+        return Defect.EMPTY if copy.exists() else Defect.MISSING
+    if not (page_size := pages.page_size_of(header_of(copy))) or file_size(copy) % page_size:
+        return Defect.DAMAGED
     try:
-        with closing(sqlite3.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)) as db:
-            db.text_factory = read_text
-            if defect := _check(db):
-                return defect
-            rows = {f"{zlib.crc32(ascii(name).encode()):08x}": _count_rows(db, name) for name in stored_tables(db)}
-            page_size = db.execute("PRAGMA page_size").fetchone()[0]
+        with open_copy(copy) as db:
+            return _check(db)
     except sqlite3.Error as error:
-        if _is_damage(error):
+        if is_damage(error):
             return Defect.DAMAGED
         raise StoreError(f"cannot check the copy {copy}: {error}") from error
-    size = copy.stat().st_size
-    if size % page_size:
-        return Defect.DAMAGED
-    return Content(pages.digest_of(chunks_of(copy)), size, page_size, dict(sorted(rows.items())[:MAX_TABLES]))
 
 
-def identity_of(copy: Path, birth: str) -> Identity:
-    """Return the identity of a file, given one of the node's own copies of it."""
-    header = next(chunks_of(copy))
-    return Identity(birth, int.from_bytes(header[pages.CHANGE_COUNTER]), header[pages.JOURNAL_MODE] == b"\2\2")
+def _as_plain_file(copy: Path, as_database: Reading) -> Content | None:
+    """Describe a small file that is not a database, or is one without tables."""
+    if as_database not in (Defect.EMPTY, Defect.DAMAGED) or file_size(copy) > PLAIN_BYTES:
+        return None
+    data = copy.read_bytes()
+    if as_database is Defect.DAMAGED and data.startswith(pages.MAGIC):
+        return None
+    lines = {} if b"\0" in data else {"": min(data.count(b"\n"), COUNTED_ROWS)}
+    return Content(pages.hash_of([data]), len(data), 0, lines)
+
+
+def identity_of(path: Path, header: bytes) -> Identity:
+    return Identity(birth_of(path), int.from_bytes(header[pages.CHANGE_COUNTER]), pages.is_wal(header))
+
+
+def header_of(copy: Path) -> bytes:
+    with copy.open("rb") as file:
+        return file.read(pages.HEADER_BYTES)
 
 
 def chunks_of(copy: Path) -> Iterator[bytes]:
@@ -139,23 +203,89 @@ def with_stand_ins(db: sqlite3.Connection, sql: str) -> sqlite3.Cursor:
                 db.create_function(missing[2], -1, lambda *_: 0, deterministic=True)
 
 
-def stored_tables(db: sqlite3.Connection) -> list[str]:
-    """Return the tables with the application's rows. Of a virtual table's shadow tables, those are not its indexes."""
+def schema_of(db: sqlite3.Connection) -> list[tuple[Any, ...]]:
+    """Return the type, name, root page and SQL of everything that a database defines."""
+    db.execute("PRAGMA writable_schema = ON")  # skips the definitions that this SQLite cannot parse
+    return db.execute("SELECT type, name, rootpage, sql FROM sqlite_master").fetchall()
+
+
+def table_names(db: sqlite3.Connection) -> dict[str, str]:
+    """Return the tables with the application's rows, by hash. Those do not include the indexes of a virtual table."""
+    db.execute("PRAGMA writable_schema = ON")
     sql = """SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
         AND (name GLOB '*_content' OR name GLOB '*_docsize' OR name GLOB '*_rowid'
             OR name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow'))"""
-    return [name for (name,) in db.execute(sql) if type(name) is str]
+    return {f"{zlib.crc32(ascii(name).encode()):08x}": name for (name,) in db.execute(sql) if type(name) is str}
 
 
-def _copy(db: sqlite3.Connection, path: Path, copy: Path, progress: Progress) -> None:
-    """Copy the pages. The copy is not flushed, because that would prolong the lock."""
+def _copy_all(copies: Mapping[Path, Path], progress: Progress) -> tuple[dict[Path, Stamp], tuple[Identity, ...]]:
+    """Copy files as they all were at one moment. Return their stamps and identities from before that moment.
+
+    Like any connection, this rolls back the hot journal of a closed database, and checkpoints its WAL.
+    """
+    if (size := sum(map(file_size, copies))) > ATTACHMENT_BYTES:
+        raise UsageError(f"a file that syncs whole can have at most {ATTACHMENT_BYTES:,} bytes, not {size:,}")
+    settle(stamps_of(copies))  # here, it delays no application
+    with open_all(copies, access.Timing().lease_s) as handles:
+        for handle in (each for each in handles.values() if each.is_alone and _has_journal(each)):
+            with suppress(sqlite3.DatabaseError):
+                app_file.schema_version(handle.db)
+        stamps = {path: stamp_of(path) for path in copies}
+        identities = tuple(identity_of(path, handles[path].header() if path in handles else b"") for path in copies)
+        for path, stamp in stamps.items():  # it may have been created or replaced since it was opened
+            if stamp.database[:1] != ((handles[path].status.st_ino % 2**63,) if path in handles else ()):
+                raise ChangedError
+        settle(stamps.values())
+        is_isolated = [_copy(handle, copies[path], progress) for path, handle in handles.items()]
+        if not (len(copies) == 1 and any(is_isolated)) and stamps_of(copies) != tuple(stamps.values()):
+            raise ChangedError
+    return stamps, identities
+
+
+def _copy(handle: Handle, copy: Path, progress: Progress) -> bool:
+    """Copy one file. Return whether a read transaction has isolated the copy from the application's commits."""
+    header, wal = handle.header(), handle.beside("-wal")
+    create_private(copy)
+    if (pages.is_wal(header) and wal.exists()) or (header and file_size(wal)):
+        try:
+            _copy_with_wal(handle.db, header[pages.CHANGE_COUNTER], copy, progress)
+        except sqlite3.DatabaseError as error:
+            if not is_damage(error):
+                raise
+            copy.write_bytes(header)  # which is as damaged
+        return True
+    _check_at_rest(handle, header)
+    size = file_size(handle.path)
+    size = min(size, pages.stated_size(header) or size)
+    with copy.open("r+b") as file:
+        for start in range(0, size, pages.CHUNK_BYTES):
+            file.write(handle.read(start, min(pages.CHUNK_BYTES, size - start)))
+            progress(file.tell(), size)
+    _check_at_rest(handle, header)
+    return False
+
+
+def _check_at_rest(handle: Handle, header: bytes) -> None:
+    """Raise BusyError if a file may hold part of a transaction, or has had a commit since it had this header."""
+    # A program that uses a WAL which is not here, as in a container, writes to the file under a shared lock.
+    if _has_journal(handle) or is_being_written(handle.descriptor, by_any_user=pages.is_wal(header)):
+        raise BusyError(f"the database {handle.path} is locked by another program")
+    if handle.header() != header:  # Windows may update the time of an open file late
+        raise ChangedError
+
+
+def _has_journal(handle: Handle) -> bool:
+    """Return whether a database has a journal to roll back. Until it is written to, its journal starts with zeros."""
+    with suppress(FileNotFoundError), handle.beside("-journal").open("rb") as journal:
+        return any(journal.read(1)) and bool(handle.header())
+    return False
+
+
+def _copy_with_wal(db: sqlite3.Connection, counter: bytes, copy: Path, progress: Progress) -> None:
+    """Copy the pages. The copy is not flushed, because that would hold up the application's checkpoints."""
     with app_file.transaction(db):
         cookie = app_file.schema_version(db)  # also pins the snapshot, or every commit would restart the copy
         page_size = db.execute("PRAGMA page_size").fetchone()[0]
-        if (size := path.stat().st_size) > ATTACHMENT_BYTES:
-            raise UsageError(f"a file that syncs whole can have at most {ATTACHMENT_BYTES:,} bytes, not {size:,}")
-        counter = file_use.read_start(path, pages.CHANGE_COUNTER.stop)[pages.CHANGE_COUNTER]
-        create_private(copy)
         with closing(sqlite3.connect(copy)) as target:
             target.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
             db.backup(
@@ -195,12 +325,12 @@ def _check(db: sqlite3.Connection) -> Defect | None:
 
 
 def _count_rows(db: sqlite3.Connection, table: str) -> int:
-    sql = f"SELECT count(*) FROM (SELECT 1 FROM {quote(table)} LIMIT {_COUNTED_ROWS})"  # noqa: S608
+    sql = f"SELECT count(*) FROM {quote(table)} NOT INDEXED"  # noqa: S608
     try:
         return int(with_stand_ins(db, sql).fetchone()[0])
-    except sqlite3.OperationalError:  # a table that cannot be read here may have rows
+    except sqlite3.DatabaseError:  # a table that cannot be read here may have rows
         return 1
 
 
-def _is_damage(error: BaseException | None) -> bool:
+def is_damage(error: BaseException | None) -> bool:
     return getattr(error, "sqlite_errorcode", 0) & 0xFF in _DAMAGE

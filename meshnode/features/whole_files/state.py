@@ -1,4 +1,4 @@
-"""What a device knows about its file, and the step that follows from it. The follower and `status` both ask here."""
+"""What a device knows about its files, and the step that follows from it. The follower and `status` both ask here."""
 
 from __future__ import annotations
 
@@ -40,19 +40,31 @@ class Defect(StrEnum):
     MISSING = "missing"
     EMPTY = "empty"
     DAMAGED = "damaged"
+    INCOMPLETE = "incomplete"  # only some files of the unit are missing or empty
 
 
 Reading: TypeAlias = Content | Defect
 
 
 class Installation(msgspec.Struct, frozen=True):
-    """A replacement that may or may not have happened. `draft`, `inode` and `identity` describe the new file."""
+    """A replacement that a crash may have interrupted at any point. The digests are as in `FileState`."""
 
     version: Version
-    draft: str
-    inode: int
-    identity: Identity
-    copy: str  # where the old file is kept, if anywhere
+    before: tuple[str, ...]
+    after: tuple[str, ...]
+    uncut: tuple[str, ...]  # those that plain files have between being overwritten and truncated
+    copies: tuple[str, ...]  # where the old files are kept, if anywhere
+    loss: str  # the notice about the tables that the version halves
+
+    def can_resume(self, digests: tuple[str, ...]) -> bool:
+        """Return whether nothing but this installation has changed the files."""
+        files = zip(digests, self.before, self.after, strict=False)
+        return all(found in (old, new, *self.uncut) for found, old, new in files)
+
+    def is_void(self, digests: tuple[str, ...]) -> bool:
+        """Return whether the files cannot be a mixture, and so can pass for the old ones or an edit of them."""
+        changes_one = sum(old != new for old, new in zip(self.before, self.after, strict=True)) <= 1
+        return digests == self.before or (changes_one and not self.can_resume(digests))
 
 
 class FileState(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,15 +72,16 @@ class FileState(msgspec.Struct, frozen=True, kw_only=True):
 
     base: Version | None = None
     reading: Reading = Defect.MISSING  # what the file held when it was last read
-    stamp: Stamp | None = None  # while the file has this stamp, `reading` holds; None if it must be read again
-    identity: Identity = Identity()  # at the last reading
-    base_identity: Identity = Identity()  # when the file last had the base's content
+    digests: tuple[str, ...] = ()  # each file's digest or defect at that time, in this device's order
+    stamps: tuple[Stamp, ...] | None = None  # while the files have these, `reading` holds; None to read them again
+    identities: tuple[Identity, ...] = ()  # at the last reading, in its order
+    base_identities: tuple[Identity, ...] = ()  # when the files last had the base's content
     gives_way: bool = False  # the file is to be replaced, whatever it holds
     is_suspect: bool = False  # it has had a defect, so other content at its path may be an unrelated database
     is_confirmed: bool = False  # the user wants to sync what the next reading finds, even if it is suspect
     confirmed: str = ""  # the digest of that reading
-    installing: Installation | None = None
-    copy: str = ""  # the latest copy in `before-adopt`
+    installation: Installation | None = None
+    copy: str = ""  # the first of the latest copies in `before-adopt`
     warning: str = ""  # that this copy seems to be another application's database
     is_open: bool = False  # a program had it open at the last look
     error: str = ""  # why the last round failed
@@ -85,6 +98,7 @@ class Step(Enum):
     AWAIT_VERSION = auto()
     AWAIT_CONTENT = auto()
     AWAIT_DECISION = auto()
+    AWAIT_FILES = auto()  # the current version has more or fewer files than this device has named
     INSTALL = auto()
 
 
@@ -100,21 +114,23 @@ def save(tx: Tx, file: WholeFile, state: FileState) -> None:
     meta.write(tx, file.state_key, msgspec.msgpack.encode(state))
 
 
-def with_reading(state: FileState, reading: Reading, stamp: Stamp | None, identity: Identity) -> FileState:
+def with_reading(state: FileState, reading: Reading) -> FileState:
     """Return the state of a file that has just been read."""
     confirmed = reading.digest if state.is_confirmed and isinstance(reading, Content) else state.confirmed
-    return replace(state, reading=reading, stamp=stamp, identity=identity, is_confirmed=False, confirmed=confirmed)
+    return replace(state, reading=reading, is_confirmed=False, confirmed=confirmed)
 
 
 def at_version(state: FileState, version: Version) -> FileState:
     """Return the state of a file that has a version's content."""
-    state = replace(state, base=version, base_identity=state.identity, reading=version.record.content)
+    state = replace(state, base=version, base_identities=state.identities, reading=version.record.content)
     return replace(state, gives_way=False, is_suspect=False, confirmed="")
 
 
 def recognized(state: FileState, graph: Graph) -> FileState:
     """Move the base to a known version with the file's content, or note that the file has become suspect."""
     base, reading = state.base, state.reading
+    if state.installation:
+        return state
     if isinstance(reading, Defect):
         return replace(state, is_suspect=base is not None)
     current = graph.current
@@ -131,22 +147,34 @@ def recognized(state: FileState, graph: Graph) -> FileState:
         return at_version(state, unseen[0])
     if reading.digest == state.confirmed:
         return replace(state, is_suspect=False)
-    if _looks_lost(reading, base.record.content, is_same_file=state.identity.continues(state.base_identity)):
+    if _looks_lost(reading, base.record.content, state):
         return replace(state, is_suspect=True)
     # An earlier version in place of a lost file is a backup. In a healthy file, it is the application's own change.
     return at_version(state, equal[0]) if equal and state.is_suspect else state
 
 
-def _looks_lost(content: Content, earlier: Content, *, is_same_file: bool) -> bool:
-    """Return whether a file has lost all its rows or, if it may be another file, half of those of one table."""
-    if is_same_file:
-        return earlier.has_rows and not content.has_rows
-    return any(2 * content.rows.get(table, 0) <= count for table, count in earlier.rows.items() if count)
+def _looks_lost(content: Content, earlier: Content, state: FileState) -> bool:
+    """Return whether a unit has lost all its rows, or a database that may be another file half of a table's."""
+    identities = zip(state.identities, state.base_identities, strict=False)
+    same_files = {file_no for file_no, (now, then) in enumerate(identities) if now.continues(then)}
+    for file_no, (new, old) in enumerate(zip(content.files, earlier.files, strict=False)):
+        has_halved = any(2 * new.rows.get(table, 0) <= count for table, count in old.rows.items() if count)
+        if has_halved and old.is_database and file_no not in same_files:
+            return True
+    return earlier.has_rows and not content.has_rows
+
+
+def model_for(state: FileState, graph: Graph, files: int) -> Content | None:
+    """Return the content that gives a reading of so many files their order and names."""
+    versions = (state.installation and state.installation.version, state.base, *graph.versions)
+    return next((each.record.content for each in versions if each and len(each.record.content.files) == files), None)
 
 
 def next_step(state: FileState, graph: Graph) -> Step:
-    """Decide what to do with a file, provided that its last reading still holds."""
+    """Decide what to do with a unit, provided that its last reading still holds."""
     base, reading = state.base, state.reading
+    if state.installation:
+        return Step.INSTALL if state.installation.can_resume(state.digests) else Step.PAUSE
     is_new = state.gives_way or (base is None and reading in (Defect.MISSING, Defect.EMPTY))
     if not is_new:
         if isinstance(reading, Defect) or state.is_suspect:
@@ -159,6 +187,8 @@ def next_step(state: FileState, graph: Graph) -> Step:
         return Step.AWAIT_DECISION if graph.sides else Step.AWAIT_VERSION
     if not is_new and base is not None and base.digest == graph.current.digest:
         return Step.NOTHING
+    if state.digests and len(state.digests) != len(graph.current.record.content.files):
+        return Step.AWAIT_FILES
     return Step.INSTALL if graph.chain_of(graph.current, stored=True) else Step.AWAIT_CONTENT
 
 

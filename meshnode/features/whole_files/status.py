@@ -1,8 +1,9 @@
-"""Describe whole files for `status`, `wait`, `check` and `doctor`. This opens no file, and does not load the engine."""
+"""Describe whole files for `status`, `wait`, `check` and `doctor`. This does not open them, or load the engine."""
 
 from __future__ import annotations
 
 import shlex
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -10,12 +11,12 @@ from msgspec.structs import replace
 
 from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView
-from meshnode.features.whole_files import state, version_table
-from meshnode.features.whole_files.snapshots import stamp_of
+from meshnode.features.whole_files import snapshots, state, version_table
+from meshnode.features.whole_files.snapshots import stamps_of
 from meshnode.features.whole_files.state import Defect, FileState, Reading, Step
 from meshnode.features.whole_files.version_table import VersionTable, device_names
 from meshnode.features.whole_files.versions import Content, Version
-from meshnode.model.formatting import quoted
+from meshnode.model.formatting import first_names, quoted
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
 from meshnode.model.notice_kinds import NEWER_VERSION
@@ -29,10 +30,13 @@ from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.adopted_files import Question, Wait
 from meshnode.store.tables.whole_files import WholeFile
 
+ROWS_REMOVED: Final = "rows-removed"
+
 _DEFECTS: Final = {
     Defect.MISSING: "it is missing",
     Defect.EMPTY: "it has been emptied",
     Defect.DAMAGED: "it is damaged, or is not a database",
+    Defect.INCOMPLETE: "one of its files is missing or has been emptied",
 }
 _TAKE_MESH: Final = Remedy("adopt", after="again with `--existing replace` to get the mesh's version")
 _TAKE_EITHER: Final = Remedy("adopt", after=f"{_TAKE_MESH.after}, or with `--existing edited` to send this one")
@@ -58,7 +62,7 @@ def file_views(tx: Tx, home: Path, membership: Membership) -> list[AdoptedFileVi
 def _file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> AdoptedFileView:
     path, table = home / file.path, version_table.read(tx, file.schema)
     known = state.recognized(state.load(tx, file), table.graph)
-    found = _assess(tx, membership, path, known, table)
+    found = _assess(tx, membership, file.paths(home), known, table)
     if blocked := mixed_modes(tx, membership, file.schema) or table.problem:
         found = _Assessment(states.PAUSED, as_problem(blocked))
     elif known.error and found.problem and found.state == states.SYNCING:
@@ -68,6 +72,7 @@ def _file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> A
         database=str(path),
         schema=file.schema,
         whole=True,
+        companions=[str(home / each) for each in file.companions],
         version=known.base.id if known.base else "",
         state=found.state,
         problem=str(found.problem or ""),
@@ -88,8 +93,17 @@ def own_state(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> tu
         return DatabaseState.PAUSED, version
     if view.state == states.UP_TO_DATE:
         return DatabaseState.OPEN if known.is_open else DatabaseState.CURRENT, version
-    is_changed = stamp_of(home / file.path) != known.stamp or state.next_step(known, graph) is Step.PUBLISH
-    return DatabaseState.UNSENT if is_changed and not known.gives_way else DatabaseState.BEHIND, version
+    is_changed = stamps_of(file.paths(home)) != known.stamps or state.next_step(known, graph) is Step.PUBLISH
+    return DatabaseState.UNSENT if is_changed and not (
+        known.gives_way or known.installation
+    ) else DatabaseState.BEHIND, version
+
+
+def is_in_store(tx: Tx, home: Path, file: WholeFile) -> bool:
+    """Return whether the files are known to have nothing but their base."""
+    known = state.load(tx, file)
+    is_read = stamps_of(file.paths(home)) == known.stamps
+    return is_read and known.base is not None and known.reading == known.base.record.content
 
 
 def unfinished_work(tx: Tx, home: Path, membership: Membership) -> dict[str, str]:
@@ -114,6 +128,7 @@ def available_files(tx: Tx, membership: Membership) -> list[AvailableDatabaseVie
             schema=each.schema,
             whole=True,
             file_name=each.graph.file_name,
+            companions=each.graph.companions,
         )
         for each in tables
         if (sites := each.active_devices(membership))
@@ -153,6 +168,29 @@ def unrelated_warning(file: str, reading: Reading | None, version: Version) -> s
     )
 
 
+def loss_notice(base: Version | None, content: Content, copies: Mapping[Path, Path | None]) -> str:
+    """Name the tables that new content has halved, or return "". `copies` has that of each file, if it differs."""
+    losses, files = [], list(copies.items())
+    for file_no, key, before, after in content.halved_since(base.record.content) if base else ():
+        (path, copy), what = files[file_no], "lines"
+        if copy and content.files[file_no].is_database:
+            with snapshots.open_copy(copy) as db:
+                name = snapshots.table_names(db).get(key)
+            what = f"rows of {quoted(name)}" if name else "rows of a dropped or renamed table"
+        losses.append(f"{before - after:,} of {before:,} {what} in {snapshots.name_of(path)}")
+    if base is None or not losses:
+        return ""
+    return f"`meshnode revert {base.id}` brings back what a version has removed: {first_names(losses)}"
+
+
+def _other_files(content: Content) -> Problem:
+    """Describe a version that has more or fewer files than this device has named."""
+    names = ", ".join(quoted(each.name) for each in content.parts)
+    text = f"the mesh's version consists of {names or 'one file'}, and this device has named other files"
+    remedy = Remedy("adopt", after="again with `--with` for each that is lacking; to leave one out, release it first")
+    return Problem("other-files", text, remedy)
+
+
 def warnings(tx: Tx) -> list[str]:
     """Return the warnings about replaced files, for as long as their copies exist."""
     known = (state.load(tx, file) for file in whole_files.read_all(tx))
@@ -163,18 +201,29 @@ def defect_problem(defect: Defect) -> Problem:
     return Problem(f"file-{defect.name.lower()}", _DEFECTS[defect], _TAKE_MESH, detail="put it back, or replace it")
 
 
-def _assess(tx: Tx, membership: Membership, path: Path, known: FileState, table: VersionTable) -> _Assessment:
+def _assess(
+    tx: Tx, membership: Membership, paths: Sequence[Path], known: FileState, table: VersionTable
+) -> _Assessment:
     """Say what a file is waiting for, and whether changing it now would be safe."""
-    graph, stamp = table.graph, stamp_of(path)
+    graph, stamps = table.graph, stamps_of(paths)
     step = state.next_step(known, graph)
+    if known.installation and step is Step.PAUSE:
+        old = " and ".join(known.installation.copies) or (known.base and f"version {known.base.id}")
+        text = "its files may not match each other, since they were changed after an interrupted update"
+        detail = f"the new files are kept in version {known.installation.version.id}"
+        problem = Problem("mixed-files", text, _TAKE_EITHER, detail=f"{detail}, the old in {old}" if old else detail)
+        return _Assessment(states.PAUSED, problem, question=Question.EXISTING)
+    if known.installation:
+        return _Assessment(states.SYNCING, Problem(NEWER_VERSION, "a newer version is being written"))
     if len(graph.sides) > 1 and step is not Step.PAUSE:
         return _Assessment(states.CONFLICT, _CONFLICT)
-    if known.base is not None and not stamp.database:
+    if known.base is not None and not stamps[0].database:
         return _paused(Defect.MISSING)
     if step is Step.PAUSE:
-        return _paused(known.reading) if stamp == known.stamp else _Assessment(states.SYNCING, _NOT_CHECKED)
+        is_read = stamps == known.stamps
+        return _paused(known.reading, _faults(paths, known)) if is_read else _Assessment(states.SYNCING, _NOT_CHECKED)
     is_newest = graph.current is None or (known.base is not None and known.base.digest == graph.current.digest)
-    if stamp != known.stamp and not known.gives_way:
+    if stamps != known.stamps and not known.gives_way:
         return _Assessment(states.SYNCING, _NOT_SENT, may_open=is_newest and known.base is not None)
     own = membership.by_site.get(meta.read_bytes(tx, meta.SITE))
     if step is Step.PUBLISH and own is not None and own.role == READER:
@@ -186,6 +235,8 @@ def _assess(tx: Tx, membership: Membership, path: Path, known: FileState, table:
         return _Assessment(states.SYNCING, _NO_VERSION, Wait.PEER)
     if step is Step.NOTHING:
         return _Assessment(states.UP_TO_DATE, may_open=True)
+    if step is Step.AWAIT_FILES:
+        return _Assessment(states.PAUSED, _other_files(graph.current.record.content))
     newer = f"a newer version from {device_names(tx, membership).get(graph.current.site, 'another device')}"
     if step is Step.AWAIT_CONTENT:
         problem = Problem("awaits-content", f"{newer} has not arrived completely")
@@ -193,9 +244,16 @@ def _assess(tx: Tx, membership: Membership, path: Path, known: FileState, table:
     return _Assessment(states.SYNCING, Problem(NEWER_VERSION, f"{newer} is not in the file yet"))
 
 
-def _paused(reading: Reading) -> _Assessment:
+def _faults(paths: Sequence[Path], known: FileState) -> str:
+    """Say which of several files has a defect, as far as that is known."""
+    files = zip(paths, known.digests, strict=False) if len(paths) > 1 else ()
+    return ", ".join(f"{path} is {found}" for path, found in files if found in _DEFECTS)
+
+
+def _paused(reading: Reading, faulty_files: str = "") -> _Assessment:
     if isinstance(reading, Defect):
         problem = defect_problem(reading)
+        problem = replace(problem, text=faulty_files or problem.text)
     elif reading.has_rows:
         text = "it may be another database now, since it was lost, damaged or replaced"
         problem = Problem("file-replaced", text, _TAKE_EITHER)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
@@ -15,7 +16,8 @@ from meshnode.api.views.common import table_text
 from meshnode.codec import cbor
 from meshnode.errors import CodecError, DamagedError
 from meshnode.features.whole_files import pages
-from meshnode.features.whole_files.versions import Chain, Graph, Id, Record, Version, deltas_in
+from meshnode.features.whole_files.pages import Progress, Write, no_progress
+from meshnode.features.whole_files.versions import Graph, Id, Record, Stored, Version
 from meshnode.model.blobs import Attachment, Blob, blob_of
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import quoted
@@ -99,13 +101,25 @@ def read(tx: Tx, schema: str) -> VersionTable:
     return VersionTable(schema, _graph(tx, versions), devices, problem)
 
 
-def chunks_of(tx: Tx, chain: Chain) -> Iterator[bytes]:
-    """Yield the content of a chain's last version. Raises CodecError or DamagedError. The digest is not checked."""
-    snapshot, goal, deltas = chain[0].blob, chain[-1].record.content, deltas_in(chain)
-    assert snapshot is not None
-    if goal.size > snapshot.size + sum(each.size for each in deltas):
+def chunks_of(tx: Tx, stored: Stored, file_no: int) -> Iterator[bytes]:
+    """Yield one file of a version. Raises CodecError or DamagedError. The digest is not checked."""
+    (snapshot, *deltas), goal = stored.blobs, stored.content
+    if goal.size > sum(each.size for each in stored.blobs) or len(goal.files) != len(stored.sizes):
         raise CodecError("it has fewer pages than it states")
-    return pages.patched_untrusted(_blob_chunks(tx, snapshot), [_blob_chunks(tx, each) for each in deltas], goal)
+    start = sum(stored.sizes[:file_no])
+    first = pages.rechunked(_read_blob(tx, snapshot, start, start + stored.sizes[file_no]))
+    return pages.patched_untrusted(first, [_read_blob(tx, each, 0, each.size) for each in deltas], goal, file_no)
+
+
+def write_file(tx: Tx, stored: Stored, file_no: int, write: Write, progress: Progress = no_progress) -> None:
+    """Pass one file of a version to `write`, and check its digest. Raises CodecError or DamagedError."""
+    pages.write_verified(write, chunks_of(tx, stored, file_no), stored.content.files[file_no], progress)
+
+
+def write_copy(tx: Tx, stored: Stored, file_no: int, folder: Path, progress: Progress = no_progress) -> Path:
+    with (copy := folder / f"copy{file_no}").open("wb") as file:
+        write_file(tx, stored, file_no, file.write, progress)
+    return copy
 
 
 @lru_cache(maxsize=512)  # every round reads the table
@@ -129,10 +143,10 @@ def _graph(tx: Tx, versions: list[Version]) -> Graph:
     return Graph(versions, stored, {each.blob for each in blobs if each.missing and each.problem is Problem.LOST})
 
 
-def _blob_chunks(tx: Tx, blob: Blob) -> Iterator[bytes]:
+def _read_blob(tx: Tx, blob: Blob, start: int, end: int) -> Iterator[bytes]:
     stored = content.find(tx, blob)
-    for number in range(blob.chunks):
-        chunk = None if stored is None else content.read_chunk(tx, stored, number)
+    for offset in range(start - start % pages.CHUNK_BYTES, end, pages.CHUNK_BYTES):
+        chunk = None if stored is None else content.read_chunk(tx, stored, offset // pages.CHUNK_BYTES)
         if chunk is None:
             raise DamagedError("the stored content of a version is damaged: run `meshnode check --repair`")
-        yield chunk
+        yield chunk[max(start - offset, 0) : end - offset]

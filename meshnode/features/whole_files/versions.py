@@ -1,4 +1,4 @@
-"""The graph of a file's versions: which supersede which, which conflict, and which must be kept.
+"""The graph of a file's versions: which supersede which, and which conflict.
 
 Old versions are deleted, and rows arrive in any order, so following parents cannot show that one version descends from
 another. Each version therefore carries its ancestry, as a version vector over *branches*. A branch is a run of
@@ -8,50 +8,95 @@ so a restored or copied home cannot fork one.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from operator import attrgetter, itemgetter
+from pathlib import Path
 from typing import Annotated, Final, Literal, TypeAlias
 
 from msgspec import Meta, Struct
 
-from meshnode.limits import ATTACHMENT_BYTES
+from meshnode.codec.digest import blake3_256
+from meshnode.limits import ATTACHMENT_BYTES, MIB
 from meshnode.model.blobs import Blob
 
-KEPT_VERSIONS: Final = 20
 MAX_BRANCHES: Final = 500  # per vector; a device whose base is on an older branch gets a conflict
 MAX_CHAIN: Final = 100  # rows; reading a chain holds a chunk of each in memory
-MAX_TABLES: Final = 500  # those of a file whose rows are counted
+MAX_TABLES: Final = 500  # those of a unit whose rows are counted
+MAX_FILES: Final = 16  # in a unit
+PLAIN_BYTES: Final = 16 * MIB  # the largest plain file
+BLOCK_BYTES: Final = 4096  # the page size in the deltas of several files
+PAGE_SIZES: Final = tuple(2**power for power in range(9, 17))
+COUNTED_ROWS: Final = 10_000
 ID_BYTES: Final = 6
 
+_FEW_ROWS: Final = 4  # halving a smaller table is no news
 _MAX_COMPARED_HEADS: Final = 32  # bounds the search for redundant heads, which is quadratic
 
 Id: TypeAlias = Annotated[str, Meta(pattern=r"\A[0-9a-f]{12}\Z")]
 Number: TypeAlias = Annotated[int, Meta(ge=1, le=2**53)]
 Vector: TypeAlias = Annotated[dict[Id, Number], Meta(max_length=MAX_BRANCHES)]
+Counts: TypeAlias = Annotated[dict[str, int], Meta(max_length=MAX_TABLES)]  # by a hash of the table's name
 
 
-class Content(Struct, frozen=True):
-    """What identifies a state of the file."""
+class Content(Struct, frozen=True, omit_defaults=True):
+    """What identifies a state of one file, or of several, which are then its `parts`."""
 
     digest: Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
-    size: Annotated[int, Meta(ge=512, le=ATTACHMENT_BYTES)]
-    page_size: Literal[512, 1024, 2048, 4096, 8192, 16384, 32768, 65536]
-    rows: Annotated[dict[str, int], Meta(max_length=MAX_TABLES)]  # a capped count, by a hash of the table's name
+    size: Annotated[int, Meta(ge=0, le=ATTACHMENT_BYTES)]
+    page_size: int  # 0 for a plain file, whose lines count as the rows of one table
+    rows: Counts  # at most `COUNTED_ROWS`, as release 0.3.0 expects
+    all_rows: Counts = {}  # of the tables that reach that limit
+    name: Annotated[str, Meta(max_length=255)] = ""  # of a part, on the device that first had it
+    parts: Annotated[tuple[Content, ...], Meta(max_length=MAX_FILES)] = ()
+
+    @classmethod
+    def of(cls, files: Sequence[Content]) -> Content:
+        """Describe a unit, given its files."""
+        if len(files) == 1:
+            return files[0]
+        digest = blake3_256("".join(each.digest for each in files).encode()).hex()
+        return cls(digest, sum(each.size for each in files), BLOCK_BYTES, {}, parts=tuple(files))
+
+    @property
+    def files(self) -> tuple[Content, ...]:
+        return self.parts or (self,)
+
+    @property
+    def is_database(self) -> bool:
+        return bool(self.page_size)
 
     @property
     def has_rows(self) -> bool:
-        return any(self.rows.values())
+        return any(any(each.rows.values()) for each in self.files if each.is_database)
+
+    def halved_since(self, earlier: Content) -> Iterator[tuple[int, str, int, int]]:
+        """Yield each table that has lost half of its rows or more: its file's number, its hash, and both counts."""
+        for file_no, (new, old) in enumerate(zip(self.files, earlier.files, strict=False)):
+            for table, before in (old.rows | old.all_rows).items():
+                after = new.all_rows.get(table, new.rows.get(table, 0))
+                is_exact = after < COUNTED_ROWS or table in new.all_rows
+                if is_exact and before >= max(2 * after, _FEW_ROWS):
+                    yield file_no, table, before, after
+
+    def arrange(self, paths: Sequence[Path]) -> list[Path]:
+        """Put as many paths in the order of the files. They match by name, and those that are left by position."""
+        left, by_name = list(paths), {}
+        for file_no, part in enumerate(self.parts):
+            if path := next((each for each in left if each.name == part.name), None):
+                by_name[file_no] = left.pop(left.index(path))
+        return [by_name.get(file_no) or left.pop(0) for file_no in range(len(paths))]
 
     def is_unrelated_to(self, other: Content) -> bool:
         """Return whether both have tables, and none in common."""
-        return bool(self.rows and other.rows) and self.rows.keys().isdisjoint(other.rows)
+        own, others = self.files[0].rows, other.files[0].rows
+        return bool(own and others) and own.keys().isdisjoint(others)
 
 
 class Record(Struct, frozen=True, kw_only=True):
     """A version as its author describes it. The vectors give the highest number on each branch."""
 
-    format: Literal[1] = 1
+    format: Literal[1, 2] = 1  # 2 for several files, so that release 0.3.0 leaves the version alone
     branch: Id
     number: Number  # above those of all the versions that it supersedes
     time_ms: Annotated[int, Meta(ge=0, le=2**53)]  # when the application last wrote the file
@@ -66,8 +111,13 @@ class Record(Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if any(number >= self.number for number in (*self.ancestors.values(), *self.overruled.values())):
             raise ValueError("it supersedes a later version")  # which could leave a cycle, and no head
-        if self.content.size % self.content.page_size:
-            raise ValueError("its size is not a whole number of pages")
+        content = self.content
+        if self.format != 1 + bool(content.parts) or content != Content.of(content.files) or not content.is_database:
+            raise ValueError("its content does not match its files")
+        for file in content.files:
+            has_pages = file.page_size in PAGE_SIZES and file.size > 0 and not file.size % file.page_size
+            if file.parts or not (has_pages if file.is_database else file.size <= PLAIN_BYTES):
+                raise ValueError("a file is neither a whole number of pages nor a small plain file")
 
 
 class Version(Struct, frozen=True):
@@ -110,13 +160,30 @@ Side: TypeAlias = Sequence[Version]  # newest first
 Chain: TypeAlias = Sequence[Version]  # the snapshot first
 
 
+class Stored(Struct, frozen=True):
+    """A version with all that is needed to read it, even after the rows of its chain have been deleted."""
+
+    version: Version
+    blobs: tuple[Blob, ...]  # the snapshot, and then the deltas
+    sizes: tuple[int, ...]  # of the files in the snapshot
+
+    @classmethod
+    def of(cls, version: Version, chain: Chain) -> Stored:
+        blobs = tuple(each.blob for each in chain if each.blob is not None)
+        return cls(version, blobs, tuple(each.size for each in chain[0].record.content.files))
+
+    @property
+    def content(self) -> Content:
+        return self.version.record.content
+
+
 class Graph:
     """The versions that a device knows. `stored` has the blobs that it has, and `lost` those that no member has."""
 
     def __init__(self, versions: Iterable[Version], stored: Collection[Blob] = (), lost: Collection[Blob] = ()) -> None:
         self.versions = sorted(versions, key=attrgetter("order"), reverse=True)
         self._by_id = {each.id: each for each in self.versions}
-        self._stored = stored
+        self.blobs = stored
         self._lost = lost
 
     @cached_property
@@ -144,7 +211,12 @@ class Graph:
     @property
     def file_name(self) -> str:
         """The name that the file had where the newest version was written."""
-        return self.versions[0].record.file_name if self.versions else ""
+        return next((each.record.content.files[0].name or each.record.file_name for each in self.versions), "")
+
+    @property
+    def companions(self) -> list[str]:
+        """The names of the other files in the newest version."""
+        return [each.name for version in self.versions[:1] for each in version.record.content.parts[1:]]
 
     def is_superseded(self, version: Version) -> bool:
         return _includes(self._superseded, version)
@@ -165,15 +237,18 @@ class Graph:
         own = [self._by_id[version.id]] if version.id in self._by_id else []
         for chain in filter(None, map(self._chain, (*own, *self.with_digest(version.digest)))):
             blobs = [each.blob for each in chain if each.blob is not None]
-            if all(blob in self._stored if stored else blob not in self._lost for blob in blobs):
+            if all(blob in self.blobs if stored else blob not in self._lost for blob in blobs):
                 return chain
         return None
 
-    def unneeded(self) -> list[Version]:
-        """Return the rows that neither a head nor one of the latest `KEPT_VERSIONS` versions needs."""
-        kept = [*self.heads, *self.versions[:KEPT_VERSIONS]]
-        needed = {row.id for each in kept for row in (each, *(self.chain_of(each) or ()))}
-        return [each for each in self.versions if each.id not in needed]
+    def stored(self, version: Version) -> Stored | None:
+        chain = self.chain_of(version, stored=True)
+        return Stored.of(version, chain) if chain else None
+
+    def origin(self, version: Version) -> Version:
+        """Return the version that an application wrote, if a node has only repeated it to absorb another side."""
+        parent = self._by_id.get(version.record.parent or "")
+        return parent if parent and version.record.cause == "edit" and parent.digest == version.digest else version
 
     @cached_property
     def _superseded(self) -> dict[str, int]:
@@ -201,9 +276,24 @@ class Graph:
         return chain[::-1]
 
 
-def deltas_in(chain: Chain) -> list[Blob]:
-    """Return the content of a chain's deltas."""
-    return [each.blob for each in chain if each.blob is not None and each.record.builds_on is not None]
+def line_of(head: Version, known: Iterable[Version]) -> list[Version]:
+    """Return a head and the known versions that led to it, newest first. Its vector may not reach back to them all."""
+    line, by_id = [head], {each.id: each for each in known}
+    for each in sorted(by_id.values(), key=attrgetter("order"), reverse=True):
+        if line[-1].descends_from(each) and by_id.get(line[-1].record.parent or "", each) is each:
+            line.append(each)
+    return line
+
+
+def common_ancestor(heads: Sequence[Version], known: Iterable[Version]) -> tuple[Version | None, bool]:
+    """Return the latest known version from which all heads descend, and whether it has the content where they fork."""
+    common = [each for each in known if all(head.descends_from(each) for head in heads)]
+    if not (common and heads):
+        return None, False
+    latest = max(common, key=attrgetter("order"))
+    covered = _merged(each.lineage for each in common if each.digest == latest.digest)
+    lineages = [each.lineage for each in heads]
+    return latest, all(covered.get(name, 0) >= min(each.get(name, 0) for each in lineages) for name in lineages[0])
 
 
 def successor(
@@ -214,6 +304,7 @@ def successor(
     overruled = [*(each.record.overruled for each in superseded), *(each.lineage for each in overruling)]
     ancestors = _merged(each.lineage for each in parents)
     return Record(
+        format=2 if content.parts else 1,
         branch=branch,
         number=1 + max((each.record.number for each in superseded), default=0),
         time_ms=max([time_ms, *(each.record.time_ms + 1 for each in superseded)]),

@@ -15,23 +15,15 @@ from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, CodecError, DamagedError
 from meshnode.features.blobs.upload import Upload
 from meshnode.features.retention import eviction, maintenance
-from meshnode.features.whole_files import pages, snapshots, version_table
-from meshnode.features.whole_files.snapshots import Progress
-from meshnode.features.whole_files.versions import (
-    ID_BYTES,
-    MAX_CHAIN,
-    Chain,
-    Content,
-    Record,
-    Version,
-    deltas_in,
-    successor,
-)
+from meshnode.features.whole_files import pages, retention, snapshots, version_table, versions
+from meshnode.features.whole_files.pages import Progress
+from meshnode.features.whole_files.versions import ID_BYTES, MAX_CHAIN, Chain, Content, Graph, Record, Stored, Version
 from meshnode.model.blobs import Attachment, Blob
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.whole_files import TABLE, version_tables
+from meshnode.util.paths import file_size
 
 
 def new_id(context: Context) -> str:
@@ -51,7 +43,12 @@ def add_version(context: Context, tx: Tx, schema: str, record: Record, blob: Blo
     version = next((each for each in table.graph.versions if each.id == row_id), None)
     if version is None:
         raise BusyError(table.problem)
-    _delete(context, tx, schema, [each.id for each in table.graph.unneeded()])
+    _delete(
+        context,
+        tx,
+        schema,
+        [each.id for each in retention.unneeded(table.graph, retention.budget(tx, table.graph.versions))],
+    )
     return version
 
 
@@ -60,11 +57,17 @@ def repeat_version(
 ) -> Version:
     """Add a version with the content that a chain gives. No page is stored or sent."""
     source = next(each for each in reversed(chain) if each.blob is not None)
-    record = successor(parents, source.record.content, new_id(context), context.env.wall_ms(), overruling=overruling)
-    record = replace(
-        record, builds_on=source.id, file_name=source.record.file_name, cause="decision" if overruling else "revert"
-    )
+    record = replace(repeated(context, source, parents, overruling), builds_on=source.id)
     return add_version(context, tx, schema, record, None)
+
+
+def repeated(context: Context, source: Version, parents: Sequence[Version], overruling: Sequence[Version]) -> Record:
+    """Describe a new version with the content of another."""
+    is_absorbing = not overruling and source.digest == parents[0].digest  # which keeps the date of the edit
+    time_ms = 0 if is_absorbing else context.env.wall_ms()
+    record = versions.successor(parents, source.record.content, new_id(context), time_ms, overruling=overruling)
+    cause = "edit" if is_absorbing else "decision" if overruling else "revert"
+    return replace(record, file_name=source.record.file_name, cause=cause)
 
 
 def add_device(context: Context, tx: Tx, schema: str) -> None:
@@ -84,35 +87,46 @@ def _delete(context: Context, tx: Tx, schema: str, row_ids: Sequence[str]) -> No
         write_changes(context, tx, [LocalChange(schema, TABLE, {"id": each}, None) for each in row_ids])
 
 
-def write_delta(tx: Tx, chain: Chain, copy: Path, content: Content, delta: Path) -> str | None:
-    """Write the pages in which a copy differs from a chain, and return the id of the row that they build on.
+async def store(
+    storage: Storage, graph: Graph, base: Version | None, copies: Sequence[Path], content: Content, progress: Progress
+) -> tuple[str | None, Blob]:
+    """Store copies in a scratch folder, if possible as a delta from `base`. Return `builds_on` and the blob."""
+    builds_on, delta = None, copies[0].with_name("delta")
+    if base is not None and (chain := graph.chain_of(base, stored=True)):
+        builds_on = await storage.read_isolated(lambda tx: _write_delta(tx, chain, copies, content, delta))
+    paths = [delta] if builds_on else copies
+    size, job = sum(map(file_size, paths)), Upload(storage)
+    chunks = (chunk for path in paths for chunk in snapshots.chunks_of(path))
+    async with aclosing(job.run(chunks, size)) as steps:
+        async for done in steps:
+            progress(done, size)
+    assert job.blob is not None
+    return builds_on, job.blob
+
+
+def _write_delta(tx: Tx, chain: Chain, copies: Sequence[Path], content: Content, delta: Path) -> str | None:
+    """Write the pages in which copies differ from a chain, and return the id of the row that they build on.
 
     Return None if a new snapshot is due, because the deltas would outgrow the last or the file has shrunk to half.
     """
     snapshot = chain[0].record.content
-    if content.page_size != snapshot.page_size or 2 * content.size <= snapshot.size:
+    has_same_layout = content.page_size == snapshot.page_size and len(content.files) == len(snapshot.files)
+    if not has_same_layout or 2 * content.size <= snapshot.size:
         return None
-    room = snapshot.size - sum(each.size for each in deltas_in(chain))
+    room = snapshot.size - sum(each.blob.size for each in chain[1:] if each.blob is not None)
     if len(chain) >= MAX_CHAIN - 1:  # leaves room for a row that repeats the new version
         chain = chain[:1]  # one delta replaces all of them
     try:
         with delta.open("wb") as file:
-            for entry in pages.delta(version_table.chunks_of(tx, chain), snapshots.chunks_of(copy), content.page_size):
-                room -= file.write(entry)
-                if room < 0:
-                    return None
+            for file_no, copy in enumerate(copies):
+                old = version_table.chunks_of(tx, Stored.of(chain[-1], chain), file_no)
+                for entry in pages.delta(old, snapshots.chunks_of(copy), content.page_size, file_no):
+                    room -= file.write(entry)
+                    if room < 0:
+                        return None
     except (CodecError, DamagedError):
         return None
     return chain[-1].id
-
-
-async def upload(storage: Storage, path: Path, progress: Progress) -> Blob:
-    size, job = path.stat().st_size, Upload(storage)  # noqa: ASYNC240
-    async with aclosing(job.run(snapshots.chunks_of(path), size)) as steps:
-        async for done in steps:
-            progress(done, size)
-    assert job.blob is not None
-    return job.blob
 
 
 def count_deleted(tx: Tx) -> dict[str, int]:

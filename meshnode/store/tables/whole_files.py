@@ -3,28 +3,38 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
+from meshnode.model.blobs import Blob
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 
+T = TypeVar("T")
+
 TABLE: Final = "meshnode-versions"  # in the file's schema
 LIST: Final = "whole_files"  # the key in `meshnode_meta`
+PIN: Final = "whole_pin."  # begins the key of a version that this device keeps, even if its row is deleted
 
 _FIRST_NO: Final = 100_000  # a backup names its files by number, and those adopted by rows count from 1
 
 
-class WholeFile(msgspec.Struct, frozen=True):
-    """One file. `path` is relative to the home unless it is absolute."""
+class WholeFile(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One database, and the files that sync with it. A path is relative to the home unless it is absolute."""
 
     no: int
     schema: str
     path: str
+    companions: tuple[str, ...] = ()
+
+    def paths(self, home: Path) -> list[Path]:
+        return [home / each for each in (self.path, *self.companions)]
 
     @property
     def state_key(self) -> str:
@@ -40,7 +50,7 @@ def read_all(tx: Tx) -> list[WholeFile]:
 
 
 def find(tx: Tx, home: Path, path: Path) -> WholeFile | None:
-    return next((each for each in read_all(tx) if (home / each.path).resolve() == path.resolve()), None)
+    return next((each for each in read_all(tx) if path.resolve() in map(Path.resolve, each.paths(home))), None)
 
 
 def write_all(tx: Tx, files: Sequence[WholeFile]) -> None:
@@ -62,13 +72,34 @@ def remove(tx: Tx, file: WholeFile) -> None:
     forget_state(tx, file)
 
 
+def update(tx: Tx, file: WholeFile) -> None:
+    write_all(tx, [file if each.no == file.no else each for each in read_all(tx)])
+
+
 def set_path(tx: Tx, file_no: int, path: str) -> None:
-    write_all(tx, [WholeFile(each.no, each.schema, path) if each.no == file_no else each for each in read_all(tx)])
+    write_all(tx, [replace(each, path=path) if each.no == file_no else each for each in read_all(tx)])
 
 
 def forget_state(tx: Tx, file: WholeFile) -> None:
     """Forget which version a file had, so that only its content can tell."""
     meta.remove(tx, file.state_key)
+
+
+def read_pins(tx: Tx, kind: type[T], prefix: str = PIN) -> dict[str, T]:
+    """Decode the pinned versions whose keys have a prefix, by key. An unreadable one is left out."""
+    pins = {}
+    for key, value in tx.execute("SELECT name, value FROM meshnode_meta WHERE instr(name, ?) = 1", (prefix,)):
+        with suppress(msgspec.DecodeError, TypeError):
+            pins[key] = msgspec.msgpack.decode(value, type=kind)
+    return pins
+
+
+class _Pin(msgspec.Struct):
+    blobs: list[Blob]
+
+
+def pinned_blobs(tx: Tx) -> set[Blob]:
+    return {blob for pin in read_pins(tx, _Pin).values() for blob in pin.blobs}
 
 
 def version_tables(tx: Tx) -> list[TableEntry]:

@@ -76,7 +76,7 @@ def test_a_new_device_finds_adopts_and_releases_a_database(desk, lap, page, tmp_
     (tmp_path / "player.toml").write_text(PROFILE)
     share(desk, write(tmp_path / "desk.db", MUSIC + BLUE), profile=tmp_path / "player.toml", roots={"music": "/music"})
     path = write(tmp_path / "<i>lap.db", MUSIC + RED)
-    page.get_by_role("link", name="Add it to this device").click()
+    page.get_by_role("link", name="Add here").click()
     expect(page.locator("#available")).to_contain_text("desk syncs the player database with the tables albums and")
 
     mistakes = {"lap.db": "enter a full path", tmp_path / "none.db": "there is no database", tmp_path: "is a folder"}
@@ -176,7 +176,7 @@ def test_a_whole_file_is_adopted_decided_and_brought_back(desk, lap, page, tmp_p
     share(desk, theirs, whole=True)
     page.goto(lap.origin + "/databases")
     expect(page.locator("#available")).to_contain_text("desk syncs the whole database")
-    page.get_by_role("link", name="Add it to this device").click()
+    page.get_by_role("link", name="Add here").click()
     expect(page.get_by_label("Sync the whole file")).to_be_checked()
     preview(page, ours)
     check_layout(page)
@@ -234,3 +234,31 @@ def test_small_ids_are_an_option(browser, desk, tmp_path):
     desk.do(desk.node.put("albums", {"id": 1500}, {"title": "In another block"}))
     desk.do(desk.node.wait_synced())
     assert read(tmp_path / "app.db", "SELECT seq + 1 FROM sqlite_sequence WHERE name = 'albums'") == [(256 * 1024,)]
+
+
+def test_a_second_database_gets_a_name_and_a_related_file_and_can_be_saved(desk, lap, page, tmp_path):
+    share(desk, write(tmp_path / "desk.db", MUSIC), whole=True)
+    budget, rates = write(tmp_path / "My Budget.db", MUSIC + BLUE), write(tmp_path / "rates.db", MUSIC + RED)
+    page.goto(lap.origin + "/databases")
+    expect(page.get_by_role("link", name="Add here")).to_be_visible()
+    page.get_by_label("Sync the whole file").check()
+    preview(page, budget)
+    expect(page.locator("#preview")).to_contain_text("Its name on all devices is my-budget")
+    expect(page.get_by_text("Its folder has other databases")).to_contain_text("rates.db")
+    page.get_by_label("Related files").fill(str(rates))
+    preview(page, budget)
+    expect(page.locator("#preview")).to_contain_text("Together with")
+    check_layout(page)
+    page.get_by_role("button", name="Adopt").click()
+    expect(page.get_by_role("region", name=str(budget))).to_contain_text(f"Together with {rates}")
+    for path in ("/", "/tables", "/activity"):
+        page.goto(lap.origin + path)
+        expect(page.locator("main")).not_to_contain_text("meshnode-versions")
+
+    row = page.get_by_role("row").filter(has_text="My Budget.db")
+    row.get_by_text("Save as a file").click()
+    row.get_by_label("New file or folder").fill(str(tmp_path / "saved"))
+    check_layout(page)
+    row.get_by_role("button", name="Save").click()
+    expect(page.get_by_text("Saved /")).to_be_visible()
+    assert read(tmp_path / "saved" / "rates.db", SONGS) == [("Red", "/music/red")]

@@ -122,7 +122,7 @@ def pair(desk, lap):
 def add_database(desk, lap):
     execute(desk.database, SCHEMA, ROWS)
     execute(lap.database, SCHEMA, "INSERT INTO recipes (title) VALUES ('Example')")
-    for each, link in ((desk, "Add a database"), (lap, "Add it to this device")):
+    for each, link in ((desk, "Add a database"), (lap, "Add here")):
         each.follow(link)
         each.page.get_by_label("Database file").fill(str(each.database))
         each.look("add-a-database")

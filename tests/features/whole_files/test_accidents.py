@@ -161,7 +161,11 @@ async def test_a_version_with_bad_content_is_never_installed(pair, fault, report
     a, b = pair
     before, (good,) = b.path.read_bytes(), await a.versions()
     if fault in ("garbage", "digest"):
-        await forge(a, before if fault == "digest" else bytes(len(before)), stated={"digest": "0" * 64})
+        await forge(
+            a,
+            before if fault == "digest" else bytes(len(before)),
+            stated={"digest": "0" * 64} if fault == "digest" else {},
+        )
     else:
         await forge(a, b"short", builds_on=good, stated={"size": 2**33} if fault == "huge" else {})
     assert reported in (await b.reaches("paused")).problem

@@ -7,7 +7,7 @@ import pytest
 from support.whole_files import notes, sharing, sync
 
 from meshnode import UsageError
-from meshnode.features.whole_files import versions
+from meshnode.features.whole_files import retention
 
 
 async def diverge(mesh, *devices):
@@ -96,7 +96,8 @@ async def test_opposite_decisions_are_a_new_conflict(mesh, pair):
 
 @pytest.mark.slow
 async def test_an_offline_change_whose_parent_was_pruned_is_a_conflict_with_both_sides(mesh, pair, monkeypatch):
-    monkeypatch.setattr(versions, "KEPT_VERSIONS", 2)
+    monkeypatch.setattr(retention, "KEPT_VERSIONS", 2)
+    monkeypatch.setattr(retention, "worth_keeping", lambda *_: [])
     a, b = pair
     (start,) = await a.versions()
     await mesh.partition()

@@ -5,7 +5,7 @@ import sqlite3
 import subprocess
 import sys
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing, nullcontext
 
 import pytest
 from support.whole_files import BALLAST, SCHEMA, crash, execute, notes, query
@@ -13,12 +13,13 @@ from support.whole_files import BALLAST, SCHEMA, crash, execute, notes, query
 from meshnode.errors import BusyError, CodecError
 from meshnode.features.adoption.file.access import InUseError
 from meshnode.features.whole_files import replacement, snapshots
+from meshnode.features.whole_files.replacement import Replacement
 from meshnode.features.whole_files.state import Defect
 from meshnode.features.whole_files.versions import Content
 from meshnode.util import file_use
-from meshnode.util.temp_files import TempFile
 
 ADD = "INSERT INTO note VALUES ('{}');"
+NEW = f"{SCHEMA}; {ADD.format('new')}"
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs file leases")
 
 
@@ -39,12 +40,17 @@ def read(path, copy):
 
 
 @pytest.fixture
-def draft(path, copy, tmp_path):
-    content = read(execute(tmp_path / "new.db", f"{SCHEMA}; {ADD.format('new')}"), copy)
-    draft = TempFile(path.parent)
-    replacement.fill(draft, snapshots.chunks_of(copy), content, lambda *_: None)
-    yield draft
-    draft.discard()
+def stage(copy, tmp_path):
+    """Return a function that stages a new database for a path."""
+    with ExitStack() as stack:
+
+        def stage(path, script=NEW):
+            content = read(execute(tmp_path / "new.db", script), copy)
+            job = stack.enter_context(Replacement({path: snapshots.stamp_of(path)}))
+            job.stage(path, snapshots.chunks_of(copy), content, lambda *_: None)
+            return job
+
+        yield stage
 
 
 def test_only_data_changes_the_digest(path, copy):
@@ -78,13 +84,13 @@ def test_an_exclusive_lock_is_not_damage(path, copy):
 
 
 @on_linux
-def test_an_application_in_this_process_keeps_its_locks(path, copy, draft):
+def test_an_application_in_this_process_keeps_its_locks(path, copy, stage):
     probe = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('BEGIN IMMEDIATE')"
     with closing(sqlite3.connect(path)) as app:
         app.execute("BEGIN IMMEDIATE")
         assert isinstance(read(path, copy), Content)
         with pytest.raises(InUseError):
-            replacement.install(draft, path, snapshots.stamp_of(path))
+            stage(path).install()
         assert b"locked" in subprocess.run([sys.executable, "-IS", "-c", probe, path], capture_output=True).stderr
 
 
@@ -138,20 +144,19 @@ def test_defects(path, copy):
 def test_a_draft_must_match_its_digest(path, copy):
     expected = read(path, copy)
     read(execute(path, ADD.format("other")), copy)
-    draft = TempFile(path.parent)
-    with pytest.raises(CodecError, match="digest"):
-        replacement.fill(draft, snapshots.chunks_of(copy), expected, lambda *_: None)
-    draft.discard()
+    with Replacement({}) as job, pytest.raises(CodecError, match="digest"):
+        job.stage(path, snapshots.chunks_of(copy), expected, lambda *_: None)
 
 
 @pytest.mark.skipif(os.name != "posix", reason="needs modes and symbolic links")
-def test_replacing_keeps_permissions_and_links_and_removes_journals(path, draft, tmp_path):
+def test_replacing_keeps_permissions_and_links_and_removes_journals(path, stage, tmp_path):
     link = tmp_path / "link.db"
     link.symlink_to(path)
     path.chmod(0o640)
     for suffix, data in (("-wal", b""), ("-shm", b"stale"), ("-journal", bytes(512))):
         path.with_name(path.name + suffix).write_bytes(data)
-    assert replacement.install(draft, link, snapshots.stamp_of(link)) == snapshots.stamp_of(path)
+    (job := stage(link)).install()
+    assert job.new_stamps == {link: snapshots.stamp_of(path)}
     assert link.is_symlink()
     assert path.stat().st_mode & 0o777 == 0o640
     assert [each.name for each in path.parent.glob("app*")] == ["app.db"]
@@ -159,29 +164,90 @@ def test_replacing_keeps_permissions_and_links_and_removes_journals(path, draft,
 
 
 @pytest.mark.skipif(os.name != "posix", reason="needs a ctime")
-def test_a_change_that_keeps_the_mtime_prevents_replacing(path, draft):
-    time.sleep(snapshots.settles_in_s(stamp := snapshots.stamp_of(path)))
+def test_a_change_that_keeps_the_mtime_prevents_replacing(path, stage):
+    time.sleep(snapshots.settles_in_s([stamp := snapshots.stamp_of(path)]))
+    job = stage(path)
     execute(path, ADD.format("mine"))
     os.utime(path, ns=(stamp.database[2],) * 2)
     with pytest.raises(replacement.ChangedError):
-        replacement.install(draft, path, stamp)
+        job.install()
     assert notes(path) == ["mine"]
 
 
 @on_linux
-def test_an_application_that_starts_during_the_rename_keeps_its_file(path, draft, monkeypatch):
+def test_an_application_that_starts_just_before_the_lock_keeps_its_file(path, stage, monkeypatch):
     script = "import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript(sys.argv[2])"
-    rename, started = replacement.replace_file, []
+    lock, started = replacement._lock_exclusively, []
 
-    def start_application_first(source, target):
+    def start_application_first(handle):
         if not started:
             started.append(subprocess.Popen([sys.executable, "-IS", "-c", script, path, ADD.format("mine")]))
             while not file_use.is_awaited(path):
                 time.sleep(0.005)
-        rename(source, target)
+        lock(handle)
 
-    monkeypatch.setattr(replacement, "replace_file", start_application_first)
+    monkeypatch.setattr(replacement, "_lock_exclusively", start_application_first)
     with pytest.raises(InUseError):
-        replacement.install(draft, path, snapshots.stamp_of(path))
+        stage(path).install()
     assert started[0].wait() == 0
     assert notes(path) == ["mine"]
+
+
+@pytest.mark.parametrize("mode", ["delete", "truncate", "persist", "memory"])
+def test_a_commit_during_the_copy_succeeds_and_spoils_the_copy(path, copy, mode):
+    with closing(sqlite3.connect(path, timeout=0)) as app:
+        app.execute(f"PRAGMA journal_mode = {mode}")
+        with pytest.raises(BusyError, match="changed"):
+            snapshots.take(path, copy, lambda *_: app.executescript(ADD.format("meanwhile")))
+        read(path, copy)
+    assert notes(copy) == ["meanwhile"]
+
+
+def test_space_after_the_last_page_is_no_part_of_a_version(path, copy):
+    before = read(path, copy)
+    os.truncate(path, before.size + 10_000)
+    assert read(path, copy) == before
+
+
+def test_a_file_keeps_its_inode_and_so_its_mounts_and_acl(path, stage, tmp_path):
+    os.link(path, mounted := tmp_path / "mounted.db")
+    stage(path).install()
+    execute(mounted, ADD.format("in the container"))
+    assert notes(path) == ["new", "in the container"]
+
+
+def test_a_read_only_connection_prevents_replacing(path, stage):
+    job = stage(path)
+    with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)), pytest.raises(InUseError):
+        job.install()
+
+
+def test_a_connection_that_was_overlooked_drops_its_pages_and_its_schema(path, stage, monkeypatch):
+    job = stage(path, f"CREATE TABLE setting(value); CREATE TABLE note(body); {ADD.format('new')}")  # equal counters
+    monkeypatch.setattr(file_use, "is_open", lambda _path: False)
+    monkeypatch.setattr(file_use, "lease", lambda *_: nullcontext(True))
+    with closing(sqlite3.connect(path)) as app:
+        assert app.execute("SELECT * FROM note").fetchall() == []
+        job.install()
+        app.executescript(ADD.format("mine"))
+    assert notes(path) == ["new", "mine"]
+
+
+@pytest.mark.parametrize("mode", ["delete", "wal"])
+@pytest.mark.parametrize(("page_size", "photos"), [(4096, 1), (4096, 40), (512, 3), (65536, 30)])
+def test_sqlite_rolls_back_an_interrupted_replacement(path, stage, monkeypatch, mode, page_size, photos):
+    before = execute(path, f"PRAGMA journal_mode = {mode}; {BALLAST.format(20)}").read_bytes()
+    job = stage(path, f"PRAGMA page_size = {page_size}; {SCHEMA}; {BALLAST.format(photos)}")
+    monkeypatch.setattr(replacement, "sync_to_disk", sys.exit)
+    with pytest.raises(SystemExit):
+        job.install()
+    assert path.read_bytes() != before
+    assert query(path, "SELECT count(*) FROM photo") == [(20,)]
+    assert path.read_bytes() == before
+
+
+def test_an_old_file_that_release_0_3_0_has_left_is_removed(path, stage):
+    (left := path.with_name(".meshnode-draft.0123456789abcdef.old")).touch()
+    os.utime(left, (10**9, 10**9))
+    stage(path)
+    assert not left.exists()

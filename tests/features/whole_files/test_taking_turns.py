@@ -10,7 +10,7 @@ from support import folder
 from support.whole_files import BALLAST, SCHEMA, Device, crash, eventually, execute, notes, query, sharing, sync
 
 from meshnode import NotFoundError, RegistrationError, UsageError
-from meshnode.features.whole_files import versions
+from meshnode.features.whole_files import retention
 from meshnode.runtime.storage import wall_ms
 
 ODD_SCHEMA = """CREATE TABLE card(id INTEGER PRIMARY KEY, data BLOB); CREATE TABLE side(card, text);
@@ -169,7 +169,8 @@ async def test_history_and_revert(pair):
 
 @pytest.mark.slow
 async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh, pair, tmp_path, monkeypatch):
-    monkeypatch.setattr(versions, "KEPT_VERSIONS", 3)
+    monkeypatch.setattr(retention, "KEPT_VERSIONS", 3)
+    monkeypatch.setattr(retention, "worth_keeping", lambda *_: [])
     a, b = pair
     relay, oldest = Device(await mesh.add("relay"), tmp_path / "none" / "app.db"), (await a.versions())[0]
     await mesh.partition(b.node)

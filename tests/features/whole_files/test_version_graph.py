@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from meshnode.errors import CodecError
-from meshnode.features.whole_files import pages, state
+from meshnode.features.whole_files import pages, retention, state
+from meshnode.features.whole_files.retention import KEPT_VERSIONS, LEAST_BUDGET
 from meshnode.features.whole_files.state import Defect, FileState, Identity, Step
 from meshnode.features.whole_files.versions import (
-    KEPT_VERSIONS,
     MAX_BRANCHES,
     Content,
     Graph,
@@ -105,8 +105,39 @@ def test_pruning_keeps_the_latest_versions_every_head_and_their_chains():
     start = version("start")
     other_side = version("other side", start, builds_on=start)
     versions = line(start, 2 * KEPT_VERSIONS)
-    unneeded = graph(other_side, *versions).unneeded()
+    unneeded = retention.unneeded(graph(other_side, *versions), LEAST_BUDGET)
     assert unneeded[::-1] == versions[1:-KEPT_VERSIONS]
+
+
+def test_history_thins_out_with_age_and_every_time_stays_close_to_a_version():
+    hour, kept, branch = 3_600_000, [first := version("adopted")], next(IDS)
+    for now in [*range(hour, 60 * 24 * hour, 9 * hour), *range(60 * 24 * hour, 62 * 24 * hour, hour // 3)]:
+        record = successor(kept[:1], content(str(now)), branch, now)
+        kept.insert(0, Version(next(IDS), record, b"site", (0, 0), BLOB))
+        chosen = {each.id for each in retention.worth_keeping(kept, now)}
+        kept = [each for each in kept if each.id in chosen]
+    assert kept[-1] == first
+    assert len(kept) < 90
+    for age, gap in ((24, 1), (40, 1), (20 * 24, 24 + 9), (45 * 24, 7 * 24 + 9)):
+        assert any(age * hour <= now - each.record.time_ms <= (age + gap) * hour for each in kept)
+
+
+def test_an_overruled_side_and_the_version_before_a_loss_are_worth_keeping():
+    start = version("start")
+    full = version("full", start)
+    full = replace(full, record=replace(full.record, content=replace(content("full"), rows={"table": 30})))
+    overruled, emptied = version("overruled", start), version("emptied", full)
+    later = line(version("emptied", emptied, overruling=[overruled]), 30)
+    chosen = retention.worth_keeping(graph(start, full, overruled, emptied, *later).versions, 10**12)
+    assert {each.id for each in chosen} == {each.id for each in (start, full, overruled, emptied, later[-1])}
+
+
+def test_a_large_table_counts_as_halved_only_if_its_rows_were_counted():
+    def large(**all_rows):
+        return replace(content("x"), rows={"table": 10_000}, all_rows=all_rows)
+
+    assert list(large(table=20_000).halved_since(large(table=90_000))) == [(0, "table", 90_000, 20_000)]
+    assert not list(large().halved_since(large(table=90_000)))  # from release 0.3.0
 
 
 def test_a_cycle_of_deltas_is_no_chain():
@@ -138,7 +169,10 @@ def test_losing_most_rows_pauses_unless_the_file_is_known_to_be_the_same(before,
         next(IDS), successor([], replace(content("full"), rows={"table": 12}), next(IDS), 0), b"", (0, 0), BLOB
     )
     known = FileState(
-        base=base, reading=content("less"), base_identity=Identity(before, 2, True), identity=Identity(after, 2, True)
+        base=base,
+        reading=content("less"),
+        base_identities=(Identity(before, 2, True),),
+        identities=(Identity(after, 2, True),),
     )
     assert state.next_step(state.recognized(known, graph(base)), graph(base)) is expected
 
@@ -151,7 +185,7 @@ def test_devices_never_lose_a_change_that_nobody_overruled(seed):
     def add(device, text, *parents, **options):
         new = version(text, *parents, **options)
         device["rows"].append(new)
-        deleted.extend(graph(*device["rows"]).unneeded())
+        deleted.extend(retention.unneeded(graph(*device["rows"]), LEAST_BUDGET))
         published.append(new)
         return new
 

@@ -68,6 +68,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "A new row got another id", "Another device had used its id. Correct it wherever you have written it down."
     ),
     "replaced": NoticeHelp("A file got the mesh's data", "Delete its backup once you no longer need it."),
+    "rows-removed": NoticeHelp("A file has lost many rows", "If that is wrong, bring back the earlier version."),
     "runtime-table": NoticeHelp(
         "Another device has created or dropped a table that this one uses", "Check its rows in the application."
     ),

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from starlette.requests import Request
+from starlette.responses import Response
+
 from meshnode.control.web.display.roster import SiteLabels
+from meshnode.control.web.display.texts import typed_path
 from meshnode.control.web.display.values import address, key_token
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
+from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
 
 
 async def _transactions(web: Web, query: Query) -> Context:
@@ -32,10 +36,15 @@ async def _transactions(web: Web, query: Query) -> Context:
     }
 
 
+async def _save(web: Web, request: Request, form: Form) -> Response:
+    saved = await web.operations.save_version(form.get("version", ""), typed_path(form.get("file", "")))
+    return action_response(web, request, f"Saved {', '.join(saved)}.", kind="info", back="/activity")
+
+
 _LIST: Final = Fragment(
     "activity",
     frozenset({RefreshTrigger.CHANGES, RefreshTrigger.COARSE}),
     _transactions,
     is_live=lambda query: not query.get("before"),
 )
-PAGE: Final = Page("activity", "Activity", "a", fragments=(_LIST,), tab="Activity")
+PAGE: Final = Page("activity", "Activity", "a", fragments=(_LIST,), tab="Activity", actions={"save": _save})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from dataclasses import dataclass
 from functools import partial
 from pathlib import PurePath
@@ -24,7 +25,8 @@ from meshnode.model.formatting import pluralize
 
 PATH: Final = "/databases"
 _respond: Final = partial(changed_response, trigger=RefreshTrigger.TICK, back=PATH, kind="info")
-_CHOICES: Final = ("file", "schema", "profile", "local", "whole", "small-ids")  # the fields of the preview form
+_NAME_CHARACTERS: Final = 30
+_CHOICES: Final = ("file", "schema", "profile", "local", "whole", "small-ids", "companions")  # of the preview form
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,25 +70,43 @@ def _displayed(file: AdoptedFileView, tables: dict[str, TableView], advice: str)
 
 def _add_url(database: AvailableDatabaseView) -> str:
     """Return the URL of the form for adding a database, with the options that the other devices use."""
-    schema = "" if database.schema == "main" else database.schema
+    schema = "" if database.schema == "main" and not database.whole else database.schema
     return address(PATH, schema=schema, whole="yes" if database.whole else "") + "#add"
 
 
 async def _preview(web: Web, query: Query) -> Context:
     """Return the variables of the adoption form, with the result of a dry run once a file is entered."""
-    preview, problem = None, None
+    preview, problem, chosen = None, None, {name: query.get(name, "") for name in _CHOICES}
     if query.get("file"):
         try:
-            preview = await web.operations.adopt_file(_database_path(query["file"]), **_options(query), dry_run=True)
+            path = _database_path(query["file"])
+            query = {**query, "schema": chosen["schema"] or await _name_for(web, path, _options(query)["whole"])}
+            preview = await web.operations.adopt_file(path, **_options(query), dry_run=True)
         except MeshError as error:  # shown beside the form, so that the user can correct it
             problem = error
     return {
-        "chosen": {name: query.get(name, "") for name in _CHOICES},
+        "chosen": chosen,
+        "schema": query.get("schema", ""),
         "preview": preview,
         # The other options apply only to rows, so whoever gives one has chosen.
         "must_choose": preview and preview.whole_recommended and not any(map(query.get, _CHOICES[2:])),
         "problem": problem,
     }
+
+
+async def _name_for(web: Web, path: str, whole: bool | None) -> str:
+    """Name a database as the mesh names one with its file name, or else after its file. Return "" for the default."""
+    status, file = await web.operations.status(), PurePath(path)
+    is_whole = {each.schema: each.whole for each in status.files}
+    is_whole |= {each.schema: each.whole for each in status.available}
+    if any(each.database == path for each in status.files):
+        return ""
+    if same := [each.schema for each in status.available if each.file_name == file.name]:
+        return same[0]
+    stem = re.sub(r"[\W_]+", "-", file.stem)[:_NAME_CHARACTERS].lower()
+    names = (stem, *(f"{stem}-{number + 2}" for number in range(len(is_whole))))
+    is_taken = "main" in is_whole and (whole or is_whole["main"])  # only databases that sync by rows share a name
+    return next(each for each in names if each not in is_whole) if is_taken else ""
 
 
 async def _adopt(web: Web, request: Request, form: Form) -> Response:
@@ -116,7 +136,8 @@ def _options(fields: Query) -> dict[str, Any]:
     return {
         "profile": typed_path(profile) if is_path else profile or None,
         "schema": fields.get("schema", "").strip() or None,
-        "whole": {"yes": True, "no": False}.get(fields.get("whole", "")),
+        "whole": {"yes": True, "no": False}.get("yes" if fields.get("companions") else fields.get("whole", "")),
+        "companions": [typed_path(line) for line in fields.get("companions", "").splitlines() if line.strip()],
         "id_block": 1024 if fields.get("small-ids") else None,
         "local": [name for name in local if name],
     }

@@ -1,0 +1,55 @@
+"""Some scenarios of the simulator, and the planted faults that it must catch."""
+
+import sys
+
+import pytest
+
+from meshnode.features.whole_files import replacement, snapshots, state
+from sim.turns.run import Scenario, run
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs file leases")]
+
+COMMIT, HALF = Scenario("read-open", "commit"), Scenario("read-open", "begin", "memory")
+RACE, MIXTURE = Scenario("replace", "commit"), Scenario("replace", "crash-and-commit", files=3)
+
+
+async def test_a_commit_at_every_step_of_reading(tmp_path):
+    assert (await run(COMMIT, tmp_path))["up to date"] > 15
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("scenario", "outcome"),
+    [
+        (HALF, "up to date"),
+        (Scenario("read-open", "commit", "wal", 3), "up to date"),
+        (RACE, "conflict"),
+        (Scenario("replace", "open", "wal", has_leases=True), "conflict"),
+        (Scenario("replace", "crash", "wal", 3), "up to date"),
+        (MIXTURE, "paused"),
+    ],
+    ids=str,
+)
+async def test_every_step(tmp_path, scenario, outcome):
+    assert (await run(scenario, tmp_path))[outcome]
+
+
+def stamp_after_the_copy(paths, *arguments, take=snapshots.take_unit):
+    return take(paths, *arguments)._replace(stamps=snapshots.stamps_of(paths))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("scenario", "fault", "finding"),
+    [
+        (COMMIT, (snapshots, "take_unit", stamp_after_the_copy), "a commit is in no version"),
+        (HALF, (snapshots, "_check_at_rest", lambda *_: None), "half of a transaction"),
+        (RACE, (replacement, "_lock_exclusively", lambda _: None), "a commit was lost"),
+        (MIXTURE, (state.Installation, "is_void", lambda *_: True), "a version is a mixture"),
+    ],
+    ids=["late stamp", "no look at the locks", "no lock", "no record of the installation"],
+)
+async def test_a_planted_fault_is_found(tmp_path, monkeypatch, scenario, fault, finding):
+    monkeypatch.setattr(*fault)
+    with pytest.raises(AssertionError, match=finding):
+        await run(scenario, tmp_path)
