@@ -26,7 +26,7 @@ class TempFile:
     """A new owner-only file in `folder`. Raises OSError if it cannot be created."""
 
     def __init__(self, folder: Path) -> None:
-        _sweep(folder)
+        remove_leftovers(folder)
         for _ in range(_TRIES):
             self.path = folder / f"{_PREFIX}{os.urandom(8).hex()}"
             self.file = create_private_file(self.path)
@@ -44,7 +44,7 @@ class TempFile:
             self.path.unlink(missing_ok=True)
 
 
-def _sweep(folder: Path) -> None:
+def remove_leftovers(folder: Path) -> None:
     with suppress(OSError):
         for entry in os.scandir(folder):
             if _TEMP_NAME.fullmatch(entry.name) and entry.is_file(follow_symlinks=False):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from functools import partial
+from itertools import permutations
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -23,6 +24,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.whole_files import WholeFile
 
+_COMPARED_SIDES: Final = 8
 _COMPARING_S: Final = 60.0  # a side that takes longer to compare stays a conflict
 
 
@@ -80,18 +82,18 @@ async def settle(runtime: Runtime, card: ConflictCard, choice: str | None, prefe
 
 
 def unchanged_side(tx: Tx, schema: str, home: Path, progress: pages.Progress) -> tuple[Side, Version] | None:
-    """Return the oldest side with the schema and rows of the version at which the sides fork, and another head."""
+    """Return the oldest side with the schema and rows of the version at which it forks from a head, and that head."""
     table = version_table.read(tx, schema)
-    kept, sides = retention.kept(tx, table), table.graph.sides
-    fork, is_exact = common_ancestor([side[0] for side in sides], (each.version for each in kept.values()))
-    if len(sides) <= 1 or fork is None or not is_exact:  # a side that equals an earlier version has undone something
-        return None
-    for side in reversed(sides):
+    kept = retention.kept(tx, table)
+    for side, (other, *_) in permutations(reversed(table.graph.sides[:_COMPARED_SIDES]), 2):
+        fork, is_exact = common_ancestor([side[0], other], (each.version for each in kept.values()))
+        if fork is None or not is_exact:  # a side that equals an earlier version has undone something
+            continue
         old, new = kept[fork.id], kept.get(side[0].id)
         if new and [each.rows for each in old.content.files] == [each.rows for each in new.content.files]:
             changes, is_complete = differences.find(differences.Comparison(old, new, home, tx, _COMPARING_S, progress))
             if is_complete and not changes:
-                return side, next(each[0] for each in sides if each is not side)
+                return side, other
     return None
 
 
@@ -100,11 +102,8 @@ async def absorb(runtime: Runtime, schema: str, unchanged: Side, other: Version)
 
     def add(context: Context, tx: Tx) -> bool:
         graph = version_table.read(tx, schema).graph
-        if (
-            unchanged not in graph.sides
-            or other not in graph.heads
-            or not (chain := graph.chain_of(other, stored=True))
-        ):
+        chain = graph.chain_of(other, stored=True)
+        if chain is None or unchanged not in graph.sides or other not in graph.heads:
             return False
         writing.repeat_version(context, tx, schema, chain, [*graph.parents_for(other), *unchanged], ())
         return True

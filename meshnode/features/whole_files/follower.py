@@ -38,6 +38,7 @@ from meshnode.store.tables.whole_files import WholeFile
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.paths import file_size
 from meshnode.util.tasks import ChangeNotifier, run_in_thread_shielded
+from meshnode.util.temp_files import remove_leftovers
 
 T = TypeVar("T")
 
@@ -209,6 +210,8 @@ class Follower:
             await asyncio.sleep(QUIET_S)  # the application may be in the middle of writing a new file
             if copy.stamps != await asyncio.to_thread(snapshots.stamps_of, self.paths):
                 raise ChangedError
+        for path in self.paths if self._state.installation else ():
+            await asyncio.to_thread(remove_leftovers, path.resolve().parent)
         read = replace(self._state, digests=copy.digests, stamps=copy.stamps, identities=copy.identities)
         if read.installation and copy.digests == read.installation.after:
             await self._finish_installation(read)

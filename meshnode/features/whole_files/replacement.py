@@ -79,7 +79,6 @@ class Replacement(ExitStack):
                 self._lock(handles)
                 self.has_begun = True
                 self._write(handles)
-                self._record(handles)
         except (MeshError, OSError):
             for path in (path for path, each in self.staged.items() if each.journal and self.has_begun):
                 with suppress(MeshError), app_file.open_file(path) as db:
@@ -93,44 +92,46 @@ class Replacement(ExitStack):
 
     def _lock(self, handles: Mapping[Path, Handle]) -> None:
         """Lock the databases until they are closed, and check that no program has got in first."""
-        if not all(map(self._is_unchanged, self._stamps)):
-            raise ChangedError
+        self._check_unchanged(self._stamps)
         for path, stamp in self._stamps.items():
             # Only a lost or damaged file has these left, and its copy has them. SQLite would apply them to the new one.
             for suffix in filter(None, SUFFIXES if stamp.wal or not stamp.database else ()):
                 Path(f"{path.resolve()}{suffix}").unlink(missing_ok=True)
+        self._stamps = {path: Stamp(stamp.database) for path, stamp in self._stamps.items()}
         for handle in handles.values():
             _lock_exclusively(handle)
         if any(map(file_use.is_awaited, handles)):
             raise access.InUseError
-        if any(snapshots.stamp_of(path) != Stamp(stamp.database) for path, stamp in self._stamps.items()):
-            raise ChangedError
+        self._check_unchanged(self._stamps)
 
     def _write(self, handles: Mapping[Path, Handle]) -> None:
         """Write what can be rolled back first, and commit it last, so that a crash rarely leaves a mixture."""
         journaled = [path for path, each in self.staged.items() if each.journal]
         for path in sorted(self.staged, key=lambda each: each not in journaled):
+            self._check_unchanged([path])  # no lock protects a plain file, nor any file from a rename
             if path in handles:
                 self.staged[path].overwrite(handles[path])
             else:
                 self.staged[path].create(path.resolve())
-        for path, handle in handles.items():  # no lock protects a plain file, nor any file from a rename
-            if not (self.staged[path].is_in(handle) if path in self.staged else self._is_unchanged(path)):
-                raise ChangedError
+        written = {path: snapshots.stamp_of(path) for path in self.staged}
+        self._check_unchanged(self._stamps.keys() - written)
+        if not all(self.staged[path].is_in(handles[path]) for path in handles.keys() & written):
+            raise ChangedError
         for path in journaled:
             handles[path].beside("-journal").unlink()
             for suffix in () if sys.platform == "win32" else ("-wal", "-shm"):  # empty leftovers
                 handles[path].beside(suffix).unlink(missing_ok=True)
         for folder in {path.resolve().parent for path in self.staged}:
             sync_folder(folder)
+        self._record(handles, written)
 
-    def _is_unchanged(self, path: Path) -> bool:
-        return snapshots.stamp_of(path) == self._stamps[path]
+    def _check_unchanged(self, paths: Iterable[Path]) -> None:
+        if any(snapshots.stamp_of(path) != self._stamps[path] for path in paths):
+            raise ChangedError
 
-    def _record(self, handles: Mapping[Path, Handle]) -> None:
+    def _record(self, handles: Mapping[Path, Handle], written: Mapping[Path, Stamp]) -> None:
         headers = (handles[path].header() if path in handles else self.staged[path].header for path in self._stamps)
         self.identities = tuple(map(snapshots.identity_of, self._stamps, headers))
-        written = {path: snapshots.stamp_of(path) for path in self.staged}
         if snapshots.settles_in_s(written.values()) < _SETTLE_S and all(each.journal for each in self.staged.values()):
             snapshots.settle(written.values())
             self.new_stamps = {**self._stamps, **written}

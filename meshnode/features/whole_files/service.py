@@ -355,6 +355,7 @@ class FileRouter:
     ) -> AdoptedView:
         self._runtime.check_open()
         path = path_of(file, "file").absolute()
+        others = paths_of(companions or (), "companions")
         for_rows: dict[str, Any] = {
             "tables": tables,
             "local": local,
@@ -381,9 +382,7 @@ class FileRouter:
                 name for name, value in for_rows.items() if value or (name, value) == ("check_versions", False)
             ]:
                 raise UsageError(f"`{given[0]}` applies only to a file that syncs by rows, and not to a whole one")
-            return await self._whole.adopt(
-                path, paths_of(companions or (), "companions"), schema, existing, dry_run=dry_run
-            )
+            return await self._whole.adopt(path, others, schema, existing, dry_run=dry_run)
 
     async def release_file(self, file: str | Path | None = None) -> ReleasedView:
         self._runtime.check_open()

@@ -247,8 +247,9 @@ class Graph:
 
     def origin(self, version: Version) -> Version:
         """Return the version that an application wrote, if a node has only repeated it to absorb another side."""
-        parent = self._by_id.get(version.record.parent or "")
-        return parent if parent and version.record.cause == "edit" and parent.digest == version.digest else version
+        for each in self.with_digest(version.digest):
+            version = each if version.record.cause == "edit" and version.record.parent == each.id else version
+        return version
 
     @cached_property
     def _superseded(self) -> dict[str, int]:
@@ -288,7 +289,7 @@ def line_of(head: Version, known: Iterable[Version]) -> list[Version]:
 def common_ancestor(heads: Sequence[Version], known: Iterable[Version]) -> tuple[Version | None, bool]:
     """Return the latest known version from which all heads descend, and whether it has the content where they fork."""
     common = [each for each in known if all(head.descends_from(each) for head in heads)]
-    if not (common and heads):
+    if not common:
         return None, False
     latest = max(common, key=attrgetter("order"))
     covered = _merged(each.lineage for each in common if each.digest == latest.digest)

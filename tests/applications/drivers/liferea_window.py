@@ -19,7 +19,7 @@ with x11.running("dbus-run-session", "liferea", "--disable-plugins"):
     x11.focus("^Liferea$")
     for feed in sys.stdin.read().split():
         before = count("items")
-        x11.xdotool("key", "ctrl+n")
+        x11.xdotool("mousemove", "100", "45", "click", "1")  # the first button of the toolbar
         x11.answer("New Subscription", f"file://{feed}")
         x11.until(lambda before=before: count("items") > before)
         x11.focus("^Liferea$")
