@@ -44,16 +44,21 @@ def _listed_users(path: Path) -> list[int]:
 
 @contextmanager
 def borrow_descriptor(path: Path, *, write: bool = False) -> Iterator[int | None]:
-    """Yield a descriptor of a file that this process has open, or None if the path names another file by now."""
+    """Yield a descriptor of a file that this process has open, or None if the path names another file by now.
+
+    For writing, also yield None if there are several. Only the caller's own is certain to stay open, and a reused
+    number would damage an unrelated file.
+    """
     if sys.platform == "win32":
         with path.open("r+b" if write else "rb") as file:
             yield file.fileno()
         return
-    status, found = path.stat(), None
+    status, found = path.stat(), []
     for descriptor in map(int, os.listdir("/dev/fd")):
         with suppress(OSError):
-            found = descriptor if os.path.samestat(os.fstat(descriptor), status) else found
-    yield found
+            if os.path.samestat(os.fstat(descriptor), status):
+                found.append(descriptor)
+    yield None if not found or (write and len(found) > 1) else found[-1]
 
 
 def end_lease() -> None:

@@ -5,7 +5,7 @@
 CPU time is a multiple of one BLAKE3 pass over the file, which is measured before each edit. The figures are medians
 over the edits. Memory is each node's peak over the whole run, including the first copy.
 
-With --saves, the file then stays open and is saved once a minute. What each node writes, as Linux counts it, is given in
+With --saves, the file stays open and is saved once a minute. What each node writes, as Linux counts it, is given in
 copies of the file per edit and per save.
 """
 
@@ -23,7 +23,7 @@ from statistics import median
 
 from meshnode.bench.nodes import NodeProcess
 from meshnode.bench.two_nodes import pair
-from meshnode.features.whole_files import pages, snapshots
+from meshnode.features.whole_files import inspection, pages
 from meshnode.util.paths import file_size
 
 TIMEOUT_S = 1800.0
@@ -40,7 +40,7 @@ def execute(path: Path, sql: str, *values: object) -> list[tuple[int]]:
 def hash_pass_s(path: Path) -> float:
     """Return the CPU time of reading a file and hashing it."""
     begun = time.process_time()
-    pages.digest_of(snapshots.chunks_of(path))
+    pages.digest_of(inspection.chunks_of(path))
     return time.process_time() - begun
 
 

@@ -1,7 +1,10 @@
 """Earlier releases relay the versions of whole files, and their states on each device."""
 
+import subprocess
+import sys
+
 import pytest
-from support.whole_files import SCHEMA, execute, notes
+from support.whole_files import BALLAST, SCHEMA, execute, notes
 
 from compat.builds import FORMATS, RELEASE_0_2_0, RELEASE_0_3_0, Device
 
@@ -52,3 +55,33 @@ def test_release_0_3_0_takes_turns_with_one_file_and_leaves_a_unit_alone(build_o
             new.run("wait", "--sent", "--timeout", 60)
             assert "from a later release" in old.json("status")["files"][0]["problem"]
     assert "unit" not in notes(theirs)
+
+
+KILLED_IN_A_REVERT = """
+import os, runpy, sys
+from meshnode.features.whole_files import replacement
+moment = sys.argv.pop()
+replacement.replace_file = lambda *paths: (moment == "after the rename" and os.replace(*paths), os._exit(9))
+runpy.run_module("meshnode", run_name="__main__")
+"""
+
+
+@pytest.mark.parametrize(
+    ("left", "expected", "versions"),
+    [("idle", ["one"], 2), ("edited", ["one", "two"], 3), ("before the rename", [], 3), ("after the rename", [], 3)],
+)
+def test_a_file_continues_from_where_release_0_3_0_has_left_it(build_of, tmp_path, left, expected, versions):
+    old, new = Device(tmp_path / "home", build_of(RELEASE_0_3_0)), Device(tmp_path / "home")
+    path = execute(tmp_path / "app.db", f"{SCHEMA}; {BALLAST.format(10)}")
+    old.run("init"), old.run("adopt", path, "--whole")
+    execute(path, "INSERT INTO note VALUES ('one')")
+    second, first = (each["id"] for each in old.json("history"))
+    if left == "edited":  # which pauses, unless the file is known to be the same
+        execute(path, "INSERT INTO note VALUES ('two'); DELETE FROM photo")
+    elif left != "idle":
+        command = [sys.executable, "-c", KILLED_IN_A_REVERT, "--home", old.home, "revert", first, "--yes", left]
+        assert subprocess.run(command, cwd=old.build).returncode == 9
+    assert len(new.json("history")) == versions
+    assert (new.json("status")["files"][0]["state"], notes(path)) == ("up to date", expected)
+    new.run("history", second, "--save", tmp_path / "saved.db")
+    assert notes(tmp_path / "saved.db") == ["one"]

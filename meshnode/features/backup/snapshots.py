@@ -17,6 +17,7 @@ from meshnode.features.adoption.file import app_file
 from meshnode.features.backup import archive
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.findings import Findings
+from meshnode.features.whole_files import inspection
 from meshnode.features.whole_files import snapshots as whole_snapshots
 from meshnode.features.whole_files import status as whole_status
 from meshnode.features.whole_files.state import Defect
@@ -118,7 +119,7 @@ def check_adopted_copies(copies: Iterable[tuple[ApplicationFile, Path]]) -> None
     for file, path in (each for each in copies if each[1].exists()):
         if not isinstance(file, WholeFile):
             _check_structure(DatabaseFile(path), no_progress)
-        elif whole_snapshots.examine(path) is Defect.DAMAGED:
+        elif inspection.examine(path) is Defect.DAMAGED:
             raise DamagedError(f"the database {path} is damaged")
 
 

@@ -48,6 +48,7 @@ from meshnode.store.tables import (
     row_states,
     search_index,
     skipped_versions,
+    whole_files,
     withholding,
 )
 from meshnode.store.tables.definition import ReplicatedTable
@@ -178,6 +179,8 @@ def _forget_row(
     """Remove a row from every table that may hold its key or values. Return the number of events removed."""
     key_bytes = _key_bytes(destination, key)
     garbage.release_row(tx, destination.no, key_bytes)  # lets `collect` below remove even recently added blobs
+    if entry.name == whole_files.TABLE:
+        meta.remove(tx, whole_files.pin_key(entry.schema, str(key.get("id"))))
     events = _remove_events(context, tx, destination.no, key_bytes)
     held.forget(tx, destination.no, key_bytes)
     if destination.has_token:

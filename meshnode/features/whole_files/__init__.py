@@ -16,7 +16,7 @@ base. Or it *installs* the only side, if the file still equals its base and no p
 therefore becomes a second head, and is never overwritten. A *stamp*, the file's inode, size and times, saves reading
 a file that has not changed.
 
-`versions`, `state`, `retention` and `pages` decide. `follower` carries that out, with `handles`, `snapshots` and
-`replacement` for the files and `version_table` and `writing` for the store. The other modules serve the node's
-operations.
+`versions`, `state`, `retention` and `pages` decide. `follower` and `installer` carry that out, with `handles`,
+`snapshots`, `inspection` and `replacement` for the files, and `version_table` and `writing` for the store. The other
+modules serve the node's operations.
 """

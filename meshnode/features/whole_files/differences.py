@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from meshnode.errors import CodecError, DamagedError
-from meshnode.features.whole_files import pages, snapshots, version_table
+from meshnode.features.whole_files import inspection, pages, version_table
 from meshnode.features.whole_files.versions import PLAIN_BYTES, Stored
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.limits import MIB
@@ -93,7 +93,7 @@ class Comparison:
         else:
             folder = stack.enter_context(scratch_folder(self.folder))
             copy = version_table.write_copy(self.tx, stored, file_no, folder, self._check_time)
-            db = stack.enter_context(snapshots.open_copy(copy))
+            db = stack.enter_context(inspection.open_copy(copy))
         db.text_factory = lambda data: data.decode(errors="surrogateescape")
         db.execute("PRAGMA trusted_schema = OFF")
         db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _VALUE_BYTES)
@@ -125,7 +125,7 @@ def _compare_databases(dbs: Sequence[sqlite3.Connection], prefix: str) -> Iterat
         keys = (_names(having[0], sql, table) for sql in (f"{_COLUMNS} WHERE pk", _UNIQUE))
         key = next((each for each in keys if each and set(each) <= set(columns)), ["_rowid_"])
         sql = f"SELECT {', '.join(map(quote, key + columns))} FROM {quote(table)} NOT INDEXED"  # noqa: S608
-        rows = [snapshots.with_stand_ins(db, sql) if db in having and columns else () for db in dbs]
+        rows = [inspection.with_stand_ins(db, sql) if db in having and columns else () for db in dbs]
         yield prefix + (table.rpartition("_")[0] if kinds[table] == "shadow" else table), _compare(rows, columns, "row")
 
 
@@ -134,7 +134,9 @@ def _names(db: sqlite3.Connection, sql: str, table: str) -> list[str]:
 
 
 def _definitions(db: sqlite3.Connection) -> _Rows:
-    yield from ((kind, name, name, sql) for kind, name, _, sql in snapshots.schema_of(db) if str(name)[:7] != "sqlite_")
+    yield from (
+        (kind, name, name, sql) for kind, name, _, sql in inspection.schema_of(db) if str(name)[:7] != "sqlite_"
+    )
     yield from ((name, name, *db.execute(f"PRAGMA {name}").fetchone()) for name in ("user_version", "application_id"))
 
 

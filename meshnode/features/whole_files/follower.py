@@ -7,29 +7,37 @@ import logging
 import math
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.core.context import Context
-from meshnode.errors import BusyError, ClosedError, CodecError, MeshError, StoreError, reason_of
+from meshnode.errors import BusyError, MeshError, StoreError, reason_of
 from meshnode.features.adoption.file import access, app_file
 from meshnode.features.retention.maintenance import collect_blobs
-from meshnode.features.whole_files import decisions, retention, snapshots, state, status, version_table, writing
+from meshnode.features.whole_files import (
+    decisions,
+    installer,
+    retention,
+    snapshots,
+    state,
+    status,
+    version_table,
+    writing,
+)
 from meshnode.features.whole_files.handles import ChangedError, is_open
-from meshnode.features.whole_files.pages import Progress
-from meshnode.features.whole_files.replacement import Replacement, keep_copy, remove_database
 from meshnode.features.whole_files.snapshots import Copy
-from meshnode.features.whole_files.state import Defect, FileState, Installation, Stamp, Step
+from meshnode.features.whole_files.state import Defect, FileState, Stamp, Step
+from meshnode.features.whole_files.unit import Unit
 from meshnode.features.whole_files.versions import Graph, Record, Version, successor
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.blobs import Blob
 from meshnode.runtime.runtime import Runtime
-from meshnode.runtime.storage import CLOSED_MESSAGE, wall_ms
+from meshnode.runtime.storage import wall_ms
 from meshnode.store.blobs import content as blobs
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import whole_files
@@ -38,9 +46,6 @@ from meshnode.store.tables.whole_files import WholeFile
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.paths import file_size
 from meshnode.util.tasks import ChangeNotifier, run_in_thread_shielded
-from meshnode.util.temp_files import remove_leftovers
-
-T = TypeVar("T")
 
 LOG = logging.getLogger("meshnode.node")
 
@@ -59,55 +64,54 @@ class Follower:
     """Syncs one unit. `caught_up` says whether the store has all that one peer has."""
 
     def __init__(self, runtime: Runtime, file: WholeFile, caught_up: Callable[[], Awaitable[bool]]) -> None:
+        self.unit = Unit(runtime, file)
         self.file = file
         self.path = runtime.home.path / file.path
-        self.paths = file.paths(runtime.home.path)
         self.lock = asyncio.Lock()  # held during a round
         self.published = 0  # the number of versions added so far
-        self.phase, self.done, self.total = "", 0, 0
         self._runtime = runtime
         self._caught_up = caught_up
-        self._state = FileState()  # as the store has it; valid during a round
         self._last_own: Version | None = None  # the end of this follower's branch
         self._requested: set[Blob] = set()
         self._next_reading_at = 0.0  # of an open file, unless a caller asks
         self._pinned_for: object = None  # the versions for which the pins were last chosen
-        self._is_cancelled = False
 
     async def follow(self) -> None:
         """Keep the file current until cancelled. While nothing happens, this only looks at the file's stamp."""
+        unit = self.unit
         stamp, changed = None, asyncio.Event()
         quiet_since = retry_at = retry_s = 0.0
         while True:
             await asyncio.sleep(_REST_S)
             await ChangeNotifier.wait(changed, POLL_S)
-            found, now = await asyncio.to_thread(snapshots.stamps_of, self.paths), time.monotonic()
+            found, now = await asyncio.to_thread(snapshots.stamps_of, unit.paths), time.monotonic()
             if found != stamp:
                 stamp, quiet_since, retry_at = found, now, now
                 self._runtime.storage.changed.notify()  # the file's state has changed, although the store has not
-            if (self._state.is_open or await asyncio.to_thread(self._has_wal)) and not retry_s:
+            if (unit.state.is_open or await asyncio.to_thread(self._has_wal)) and not retry_s:
                 retry_at = min(retry_at, now + OPEN_POLL_S)  # a round notices that it was opened or closed
             if changed.is_set() and not retry_s:  # after an error, the pause holds whatever arrives
                 retry_at = now
             changed = self._runtime.storage.changed.listen()
-            if now < retry_at or (found != self._state.stamps and now - quiet_since < QUIET_S):
+            if now < retry_at or (found != unit.state.stamps and now - quiet_since < QUIET_S):
                 continue
             await self.sync(only_if_closed=now < max(quiet_since + OPEN_QUIET_S, self._next_reading_at))
-            has_failed = bool(self._state.error) and not self._state.wait
+            has_failed = bool(unit.state.error) and not unit.state.wait
             retry_s = min(max(2 * retry_s, _RETRY_S[0]), _RETRY_S[1]) if has_failed else 0.0
-            is_unfinished = self._state.error or self._state.stamps is None
+            is_unfinished = unit.state.error or unit.state.stamps is None
             if has_failed:  # rolling back a failed installation must not end the pause
-                stamp = await asyncio.to_thread(snapshots.stamps_of, self.paths)
+                stamp = await asyncio.to_thread(snapshots.stamps_of, unit.paths)
             retry_at = time.monotonic() + retry_s if is_unfinished else math.inf
 
     async def sync(self, *, only_if_closed: bool = False) -> None:
         """Run a round. An error is stored for `status`, and not raised."""
+        unit = self.unit
         async with self.lock:
             error, wait = "", Wait.NONE
             try:
                 if self.file not in await self._runtime.storage.read(whole_files.read_all):  # it has been released
                     return
-                self._state = await self._runtime.storage.read(partial(state.load, file=self.file))
+                unit.state = await self._runtime.storage.read(partial(state.load, file=self.file))
                 for _ in range(_PASSES):
                     if not await self._run_pass(only_if_closed=only_if_closed):
                         break
@@ -116,30 +120,33 @@ class Follower:
             except (MeshError, OSError) as failure:
                 error = reason_of(failure)
             finally:
-                self.phase = ""
-            if error and not wait and error != self._state.error:
+                unit.phase = ""
+            if error and not wait and error != unit.state.error:
                 log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=error)
             try:
-                await self._save(replace(self._state, error=error, wait=wait))
+                await unit.save(replace(unit.state, error=error, wait=wait))
             except MeshError:  # the store cannot be written either, so only try again
-                self._state = replace(self._state, error=error or "the store cannot be written", wait=Wait.NONE)
+                unit.state = replace(unit.state, error=error or "the store cannot be written", wait=Wait.NONE)
 
     def _has_wal(self) -> bool:
-        return any(Path(f"{each.resolve()}-wal").exists() for each in self.paths)
+        return any(Path(f"{each.resolve()}-wal").exists() for each in self.unit.paths)
 
     def _is_open(self, stamps: tuple[Stamp, ...]) -> bool:
         """Return whether a program has the file open. One without a sign of use is left alone. This blocks."""
         with suppress(MeshError, OSError):
-            return (self._state.is_open or stamps != self._state.stamps or self._has_wal()) and is_open(self.paths)
+            return (self.unit.state.is_open or stamps != self.unit.state.stamps or self._has_wal()) and is_open(
+                self.unit.paths
+            )
         return False
 
     async def _run_pass(self, *, only_if_closed: bool) -> bool:
         """Read the file if need be, and take the next step. Return whether the file must be read again."""
+        unit = self.unit
         graph, is_writer = await self._read_table()
-        stamps = await asyncio.to_thread(snapshots.stamps_of, self.paths)
-        await self._save(replace(self._state, is_open=await self._in_thread(partial(self._is_open, stamps))))
-        if stamps != self._state.stamps or await self._has_content_to_store(graph, is_writer=is_writer):
-            if only_if_closed and self._state.is_open:
+        stamps = await asyncio.to_thread(snapshots.stamps_of, unit.paths)
+        await unit.save(replace(unit.state, is_open=await unit.in_thread(partial(self._is_open, stamps))))
+        if stamps != unit.state.stamps or await self._has_content_to_store(graph, is_writer=is_writer):
+            if only_if_closed and unit.state.is_open:
                 raise access.InUseError
             with ExitStack() as stack:
                 folder = await asyncio.to_thread(stack.enter_context, scratch_folder(self._runtime.home.path))
@@ -151,22 +158,23 @@ class Follower:
                         graph, _ = await self._read_table()
                 finally:
                     await run_in_thread_shielded(stack.close)  # deleting a large copy takes a while
-        if self._state.stamps is None:
+        if unit.state.stamps is None:
             return not only_if_closed
         while is_writer and len(graph.sides) > 1 and await self._absorb_unchanged_side():
             graph, _ = await self._read_table()
-        step = state.next_step(self._state, graph)
+        step = state.next_step(unit.state, graph)
         if step is Step.INSTALL:
             try:
-                await self._install(graph, self._state.stamps)
+                await installer.install(unit, graph, unit.state.stamps)
             except ChangedError:
-                await self._save(replace(self._state, stamps=None))
+                await unit.save(replace(unit.state, stamps=None))
         elif step is Step.AWAIT_CONTENT:
             await self._request_content(graph)
-        return self._state.stamps is None
+        return unit.state.stamps is None
 
     async def _read_table(self) -> tuple[Graph, bool]:
         """Read and pin the versions, and relate the last reading to them. Also return whether it may add one."""
+        unit = self.unit
         runtime, schema = self._runtime, self.file.schema
         context = runtime.storage.engine.context
         table, mixed = await runtime.storage.read(
@@ -174,12 +182,12 @@ class Follower:
         )
         if mixed or not table.is_usable:
             raise StoreError(mixed or table.problem)
-        graph, base, is_writer = table.graph, self._state.base, may_write(context)
+        graph, base, is_writer = table.graph, unit.state.base, may_write(context)
         if is_writer and context.site not in table.devices.values():
             await runtime.transact(partial(writing.add_device, schema=schema), rows_of=())
         is_revoked = base is not None and retention.is_revoked(base, context.membership) and bool(graph.heads)
-        await self._save(FileState(gives_way=True) if is_revoked else state.recognized(self._state, graph))
-        in_use = self._state.base, self._state.installation.version if self._state.installation else None
+        await unit.save(FileState(gives_way=True) if is_revoked else state.recognized(unit.state, graph))
+        in_use = unit.state.base, unit.state.installation.version if unit.state.installation else None
         if graph.heads and (inputs := (graph.versions, graph.blobs, in_use)) != self._pinned_for:
             await runtime.storage.transact(lambda at, tx: retention.pin(tx, schema, in_use, at.membership, wall_ms()))
             await collect_blobs(runtime.storage, 0)
@@ -188,45 +196,44 @@ class Follower:
 
     async def _absorb_unchanged_side(self) -> bool:
         """End one side of a conflict, if it has the rows of the common ancestor. Return whether there was one."""
-        schema, home, progress = self.file.schema, self._runtime.home.path, self._progress("")
-        found = await self._read_in_thread(lambda tx: decisions.unchanged_side(tx, schema, home, progress))
+        schema, home, progress = self.file.schema, self._runtime.home.path, self.unit.progress("")
+        found = await self.unit.read_in_thread(lambda tx: decisions.unchanged_side(tx, schema, home, progress))
         return found is not None and await decisions.absorb(self._runtime, schema, *found)
 
     async def _has_content_to_store(self, graph: Graph, *, is_writer: bool) -> bool:
-        step = state.next_step(self._state, graph)
+        step = state.next_step(self.unit.state, graph)
         # Rows arrive in any order, so those that seem to be gone may be on their way.
         return is_writer and (step is Step.PUBLISH or (step is Step.STORE_AGAIN and await self._caught_up()))
 
     async def _read_files(self, graph: Graph, folder: Path) -> Copy:
         """Copy the files, and record what they hold."""
-        like, begun = state.model_for(self._state, graph, len(self.paths)), time.monotonic()
-        take = partial(snapshots.take_unit, self.paths, folder, like, self._progress("copying"))
+        unit = self.unit
+        like, begun = state.model_for(unit.state, graph, len(unit.paths)), time.monotonic()
+        take = partial(snapshots.take_unit, unit.paths, folder, like, unit.progress("copying"))
         try:
-            copy = await self._in_thread(take)
+            copy = await unit.in_thread(take)
         finally:  # a copy that was spoiled has cost as much
             written = await asyncio.to_thread(lambda: sum(map(file_size, folder.iterdir())))
             self._next_reading_at = begun + min(written / OPEN_BYTES_PER_S, _OPEN_INTERVAL_S)
-        if isinstance(copy.reading, Defect) and self._state.base is not None and not self._state.is_suspect:
+        if isinstance(copy.reading, Defect) and unit.state.base is not None and not unit.state.is_suspect:
             await asyncio.sleep(QUIET_S)  # the application may be in the middle of writing a new file
-            if copy.stamps != await asyncio.to_thread(snapshots.stamps_of, self.paths):
+            if copy.stamps != await asyncio.to_thread(snapshots.stamps_of, unit.paths):
                 raise ChangedError
-        for path in self.paths if self._state.installation else ():
-            await asyncio.to_thread(remove_leftovers, path.resolve().parent)
-        read = replace(self._state, digests=copy.digests, stamps=copy.stamps, identities=copy.identities)
-        if read.installation and copy.digests == read.installation.after:
-            await self._finish_installation(read)
+        read = replace(unit.state, digests=copy.digests, stamps=copy.stamps, identities=copy.identities)
+        if read.installation:
+            await installer.recover(unit, read, copy.reading)
         else:
-            is_void = read.installation and read.installation.is_void(copy.digests)
-            await self._save(state.with_reading(replace(read, installation=None) if is_void else read, copy.reading))
+            await unit.save(state.with_reading(read, copy.reading))
         return copy
 
     async def _publish(self, graph: Graph, copy: Copy) -> None:
         """Add the copy as a child of the base, or store the base again if the copy equals it."""
-        storage, base, content = self._runtime.storage, self._state.base, copy.reading
+        unit = self.unit
+        storage, base, content = self._runtime.storage, unit.state.base, copy.reading
         assert not isinstance(content, Defect)
         copies = list(copy.files.values())
-        builds_on, blob = await writing.store(storage, graph, base, copies, content, self._progress("storing"))
-        modified_ms = await asyncio.to_thread(lambda: max(app_file.modified_ms(each.resolve()) for each in self.paths))
+        builds_on, blob = await writing.store(storage, graph, base, copies, content, unit.progress("storing"))
+        modified_ms = await asyncio.to_thread(lambda: max(app_file.modified_ms(each.resolve()) for each in unit.paths))
         written_ms = min(modified_ms, wall_ms())
         loss = await asyncio.to_thread(status.loss_notice, base, content, copy.files)
 
@@ -241,90 +248,18 @@ class Follower:
 
         def add(context: Context, tx: Tx) -> FileState:
             record = replace(describe(context), builds_on=builds_on)
-            published = state.at_version(self._state, writing.add_version(context, tx, self.file.schema, record, blob))
+            published = state.at_version(unit.state, writing.add_version(context, tx, self.file.schema, record, blob))
             state.save(tx, self.file, published)
             if loss:
                 context.record_notice(tx, status.ROWS_REMOVED, None, loss)
             return published
 
         try:
-            self._state = await self._runtime.transact(add, rows_of=())
+            unit.state = await self._runtime.transact(add, rows_of=())
         finally:  # a branch is extended only from a version that is known to be its last
-            is_new = self._state.base is not base and (base is None or base.digest != content.digest)
-            self._last_own = self._state.base if is_new else None
+            is_new = unit.state.base is not base and (base is None or base.digest != content.digest)
+            self._last_own = unit.state.base if is_new else None
         self.published += 1
-
-    async def _install(self, graph: Graph, stamps: tuple[Stamp, ...]) -> None:
-        """Install the current version, or resume an installation. Raises InUseError or ChangedError to wait."""
-        earlier, installation = self._state, self._state.installation
-        target = installation.version if installation else graph.current
-        assert target is not None
-        if await self._in_thread(partial(is_open, self.paths)):
-            raise access.InUseError
-        if any(each.wal for each in stamps) and not isinstance(earlier.reading, Defect):
-            raise ChangedError  # a crash has left it, so reading checkpoints it
-        job = Replacement({path: stamps[self.paths.index(path)] for path in target.record.content.arrange(self.paths)})
-        copies: list[Path] = []
-        try:
-            planned = await self._read_in_thread(partial(self._stage, job, target))
-            if installation is None and state.needs_copy(earlier, graph, target):
-                keep = partial(keep_copy, self._runtime.home.path, wall_ms(), self._progress("copying"))
-                await self._in_thread(lambda: copies.extend(filter(None, map(keep, self.paths))))
-                planned = replace(planned, copies=tuple(map(str, copies)), loss="")
-            # From here on, only the files' content can tell how far the installation has got.
-            await self._save(replace(earlier, installation=installation or planned, stamps=None))
-            await self._in_thread(job.install)
-        finally:
-            try:
-                if job.identities:
-                    new_stamps = tuple(job.new_stamps[each] for each in self.paths) if job.new_stamps else None
-                    await self._finish_installation(replace(self._state, stamps=new_stamps, identities=job.identities))
-                elif not job.has_begun:
-                    await self._save(earlier)
-                    # Every attempt would leave copies. That of a damaged file stays, since it may have the only WAL.
-                    for copy in () if isinstance(earlier.reading, Defect) else copies:
-                        await asyncio.to_thread(remove_database, copy)
-            finally:
-                await run_in_thread_shielded(job.close)
-
-    def _stage(self, job: Replacement, version: Version, tx: Tx) -> Installation:
-        """Stage the files that differ in a version, and describe its installation. This blocks."""
-        content, before = version.record.content, self._state.digests
-        stored = retention.kept(tx, version_table.read(tx, self.file.schema)).get(version.id)
-        if stored is None:
-            raise BusyError(f"version {version.id} is not stored any more")
-        files = dict(zip(content.arrange(self.paths), content.files, strict=True))
-        try:
-            for file_no, (path, file) in enumerate(files.items()):
-                if file.digest != before[self.paths.index(path)]:
-                    job.stage(path, version_table.chunks_of(tx, stored, file_no), file, self._progress("writing"))
-        except CodecError as error:
-            raise StoreError(f"version {version.id} cannot be used, because {error}") from error
-        drafts = {path: job.staged[path].draft.path if path in job.staged else None for path in files}
-        loss = status.loss_notice(self._state.base, content, drafts) if version.record.cause == "edit" else ""
-        uncut = tuple(each.uncut_digest for each in job.staged.values())
-        return Installation(version, before, tuple(files[each].digest for each in self.paths), uncut, (), loss)
-
-    async def _finish_installation(self, finished: FileState) -> None:
-        """Record that all files have the version that was being installed."""
-        installation = finished.installation
-        assert installation is not None
-        if installation.copies:
-            warning = status.unrelated_warning(f"the earlier {self.path}", finished.reading, installation.version)
-            finished = replace(finished, copy=installation.copies[0], warning=warning)
-        finished = replace(finished, installation=None, digests=installation.after)
-        finished = state.at_version(finished, installation.version)
-
-        def record(context: Context, tx: Tx) -> None:
-            state.save(tx, self.file, finished)
-            if copies := " and ".join(installation.copies):
-                text = f"{self.path} was replaced with the mesh's version; its old content is kept in {copies}"
-                context.record_notice(tx, "replaced", None, "; ".join(filter(None, (finished.warning, text))))
-            if installation.loss:
-                context.record_notice(tx, status.ROWS_REMOVED, None, installation.loss)
-
-        await self._runtime.storage.transact(record)
-        self._state = finished
 
     async def _request_content(self, graph: Graph) -> None:
         """Have the current version downloaded, even if its table's attachments are on demand."""
@@ -338,35 +273,3 @@ class Follower:
         if wanted - self._requested:
             await self._runtime.storage.transact(request)
             self._requested = wanted
-
-    async def _save(self, changed: FileState) -> None:
-        if changed != self._state:
-            await self._runtime.storage.transact(lambda _context, tx: state.save(tx, self.file, changed))
-            self._state = changed
-
-    async def _in_thread(self, work: Callable[[], T]) -> T:
-        """Run blocking work. If the caller is cancelled, the work fails at its next report of progress."""
-        self._is_cancelled = False
-        running = asyncio.ensure_future(asyncio.to_thread(work))
-        try:
-            await asyncio.wait({running})
-        except asyncio.CancelledError:
-            self._is_cancelled = True
-            await asyncio.gather(running, return_exceptions=True)
-            raise
-        return running.result()
-
-    async def _read_in_thread(self, query: Callable[[Tx], T]) -> T:
-        def read() -> T:
-            with closing(self._runtime.storage.open_reader()) as reader, reader.snapshot() as tx:
-                return query(tx)
-
-        return await self._in_thread(read)
-
-    def _progress(self, phase: str) -> Progress:
-        def report(done: int, total: int) -> None:
-            if self._is_cancelled:
-                raise ClosedError(CLOSED_MESSAGE)
-            self.phase, self.done, self.total = phase, done, total
-
-        return report

@@ -66,7 +66,7 @@ def open_all(paths: Iterable[Path], lease_s: float = 0, *, write: bool = False) 
             db = stack.enter_context(app_file.open_file(path))
             descriptor = stack.enter_context(file_use.borrow_descriptor(path, write=write))
             if descriptor is None:
-                raise ChangedError
+                raise access.InUseError if write else ChangedError
             handles[path] = Handle(path.resolve(), db, descriptor, os.fstat(descriptor))
         for seconds in sorted({0, lease_s}):  # first only test them all, so that a running application is not delayed
             is_alone = is_alone and all(stack.enter_context(file_use.lease(each, seconds)) for each in existing)

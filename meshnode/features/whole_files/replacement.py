@@ -24,7 +24,7 @@ from typing import Final
 from meshnode.errors import CodecError, MeshError, StoreError
 from meshnode.features.adoption import backups
 from meshnode.features.adoption.file import access, app_file
-from meshnode.features.whole_files import pages, snapshots
+from meshnode.features.whole_files import inspection, pages, snapshots
 from meshnode.features.whole_files.handles import ChangedError, Handle, open_all
 from meshnode.features.whole_files.pages import Progress
 from meshnode.features.whole_files.state import Defect, Identity, Stamp
@@ -63,7 +63,7 @@ class Replacement(ExitStack):
         draft = self._create_beside(path)
         pages.write_verified(draft.file.write, chunks, expected, progress)
         draft.file.flush()
-        if expected.is_database and snapshots.defect_of(draft.path):
+        if expected.is_database and inspection.defect_of(draft.path):
             raise CodecError("it is not an intact database")
         staged = self.staged[path] = _Staged(draft, expected)
         with open_all([path]) as handles:
@@ -98,10 +98,10 @@ class Replacement(ExitStack):
             for suffix in filter(None, SUFFIXES if stamp.wal or not stamp.database else ()):
                 Path(f"{path.resolve()}{suffix}").unlink(missing_ok=True)
         self._stamps = {path: Stamp(stamp.database) for path, stamp in self._stamps.items()}
+        _give_way(handles)  # so that a program which has just started does not meet the lock
         for handle in handles.values():
             _lock_exclusively(handle)
-        if any(map(file_use.is_awaited, handles)):
-            raise access.InUseError
+        _give_way(handles)
         self._check_unchanged(self._stamps)
 
     def _write(self, handles: Mapping[Path, Handle]) -> None:
@@ -142,7 +142,7 @@ class _Staged:
 
     def __init__(self, draft: TempFile, content: Content) -> None:
         self.draft = draft
-        self.header = snapshots.header_of(draft.path)
+        self.header = inspection.header_of(draft.path)
         self.journal: TempFile | None = None
         self.uncut_digest = ""  # of a plain file that has been overwritten, and not truncated yet
         self._content = content
@@ -158,7 +158,7 @@ class _Staged:
         size = self._page_size = pages.page_size_of(handle.header()) or BLOCK_BYTES
         old_pages, total = -(-handle.status.st_size // size), max(handle.status.st_size, self._content.size)
         journal.file.write(_JOURNAL_HEADER.pack(_JOURNAL_MAGIC, _ALL_RECORDS, 0, old_pages, _JOURNAL_HEADER.size, size))
-        self._offsets, chunks = array("q"), snapshots.chunks_of(self.draft.path)
+        self._offsets, chunks = array("q"), inspection.chunks_of(self.draft.path)
         for start in range(0, total, pages.CHUNK_BYTES):
             old, new = handle.read(start, pages.CHUNK_BYTES), next(chunks, b"")
             header_page = {0} if start == 0 else set()  # `overwrite` may change it, even if it does not differ
@@ -208,12 +208,17 @@ class _Staged:
     def _header_for(self, handle: Handle) -> bytes:
         """Return the draft's header, with counters that make a connection which was overlooked drop its caches."""
         header, old, counters = bytearray(self.header), handle.header(), [pages.CHANGE_COUNTER]
-        with suppress(sqlite3.DatabaseError), snapshots.open_copy(self.draft.path) as draft:
-            if snapshots.schema_of(draft) != snapshots.schema_of(handle.db):
+        with suppress(sqlite3.DatabaseError), inspection.open_copy(self.draft.path) as draft:
+            if inspection.schema_of(draft) != inspection.schema_of(handle.db):
                 counters.append(pages.SCHEMA_COOKIE)
         for field in (each for each in counters if header[each] == old[each]):
             header[field] = ((int.from_bytes(old[field]) + 1) % 2**32).to_bytes(4)
         return bytes(header)
+
+
+def _give_way(paths: Iterable[Path]) -> None:
+    if any(map(file_use.is_awaited, paths)):
+        raise access.InUseError
 
 
 def _lock_exclusively(handle: Handle) -> None:
@@ -223,7 +228,7 @@ def _lock_exclusively(handle: Handle) -> None:
             handle.db.execute("PRAGMA journal_mode = MEMORY")  # or locking would create a journal
         handle.db.executescript("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; ROLLBACK")
     except sqlite3.DatabaseError as error:
-        if not snapshots.is_damage(error):  # if SQLite cannot lock it, it cannot commit to it either
+        if not inspection.is_damage(error):  # if SQLite cannot lock it, it cannot commit to it either
             raise
 
 

@@ -51,7 +51,7 @@ def unneeded(graph: Graph, budget_bytes: int) -> list[Version]:
 
 def kept(tx: Tx, table: version_table.VersionTable) -> dict[str, Stored]:
     """Return the versions whose content this device has, by id and newest first."""
-    pins = whole_files.read_pins(tx, Stored, _key(table.schema, "")).values()
+    pins = whole_files.read_pins(tx, Stored, whole_files.pin_key(table.schema)).values()
     found = [*pins, *filter(None, map(table.graph.stored, table.graph.versions))]
     return {each.version.id: each for each in sorted(found, key=lambda each: each.version.order, reverse=True)}
 
@@ -66,8 +66,8 @@ def pin(tx: Tx, schema: str, in_use: Iterable[Version | None], membership: Membe
     required = filter(None, (*heads, *in_use, fork, *table.graph.versions[:KEPT_VERSIONS]))
     wanted = [known[each.id] for each in worth_keeping(versions, now_ms)]
     chosen = _fitting([known[each.id] for each in required if each.id in known], wanted, budget(tx, versions))
-    before = whole_files.read_pins(tx, Stored, _key(schema, ""))
-    after = {_key(schema, each.version.id): each for each in chosen}
+    before = whole_files.read_pins(tx, Stored, whole_files.pin_key(schema))
+    after = {whole_files.pin_key(schema, each.version.id): each for each in chosen}
     for key in before.keys() - after.keys():
         meta.remove(tx, key)
     for key in after.keys() - before.keys():
@@ -95,10 +95,6 @@ def worth_keeping(versions: Sequence[Version], now_ms: int) -> list[Version]:
             recent = sum(number * interval >= now_ms - age for number in last_of)
             wanted += list(reversed(last_of.values()))[: recent + 1]  # one more was current when that time began
     return wanted
-
-
-def _key(schema: str, version_id: str) -> str:
-    return f"{whole_files.PIN}{schema}.{version_id}"
 
 
 def _fitting(required: Sequence[Stored], wanted: Sequence[Stored], room: int) -> list[Stored]:

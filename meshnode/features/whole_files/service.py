@@ -129,7 +129,7 @@ class WholeFileService:
         """Describe the files, with the progress of any round that is copying one."""
         runtime = self._runtime
         views = await runtime.storage.read(lambda tx: status.file_views(tx, runtime.home.path, runtime.membership(tx)))
-        busy = {str(each.path): each for each in self._followers.values() if each.phase}
+        busy = {str(each.path): each.unit for each in self._followers.values() if each.unit.phase}
         return [
             replace(view, phase=each.phase, done=each.done, total=each.total)
             if (each := busy.get(view.database))

@@ -1,4 +1,4 @@
-"""Copy one committed state of an application's files, and examine the copies.
+"""Copy one committed state of an application's files.
 
 Without a WAL, a reader's lock would make the application's commits fail. Such a file is copied without a lock, and the
 copy counts only if nothing was being written before or after it, and the stamp has not changed in between. A check of
@@ -7,38 +7,31 @@ the copy could not replace that: half of a transaction is often a valid database
 
 from __future__ import annotations
 
-import re
 import sqlite3
 import threading
 import time
-import zlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing, suppress
-from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.errors import BusyError, StoreError, UsageError
-from meshnode.features.adoption.file import access, app_file, newer_sqlite
+from meshnode.errors import BusyError, UsageError
+from meshnode.features.adoption.file import access, app_file
 from meshnode.features.whole_files import pages
 from meshnode.features.whole_files.handles import ChangedError, Handle, open_all
+from meshnode.features.whole_files.inspection import as_plain_file, examine, is_damage
 from meshnode.features.whole_files.pages import Progress
 from meshnode.features.whole_files.state import Defect, Identity, Reading, Stamp
-from meshnode.features.whole_files.versions import COUNTED_ROWS, MAX_TABLES, PLAIN_BYTES, Content
+from meshnode.features.whole_files.versions import MAX_TABLES, Content
 from meshnode.home.database_file import create_private
 from meshnode.limits import ATTACHMENT_BYTES
-from meshnode.store.sqlite.database import read_text
-from meshnode.store.tables.definition import quote
 from meshnode.util.file_birth import birth_of
 from meshnode.util.file_locks import is_being_written
 from meshnode.util.paths import file_size
-from meshnode.util.sqlite_uri import sqlite_uri
 
 _COPY_PAGES: Final = 4096
-_DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
-_MISSING_CODE: Final = re.compile(r"no such collation sequence: (.+)|(?:unknown|no such) function: (.+?)(?:\(\))?")
 _TICK_S: Final = 0.02  # two writes within one tick of the kernel's clock get the same time
 _COARSE_TICK_S: Final = 2.0  # of FAT, the coarsest of the file systems that store whole seconds
 _COMMIT_S: Final = 1.0  # a commit becomes visible only after its WAL is on disk
@@ -102,7 +95,7 @@ def take_unit(paths: Sequence[Path], folder: Path, like: Content | None, progres
     digests, readings = {}, list[Reading]()
     for number, (path, copy) in enumerate(copies.items()):
         as_database = examine(copy, MAX_TABLES // len(paths))
-        found = _as_plain_file(copy, as_database) or as_database
+        found = as_plain_file(copy, as_database) or as_database
         digests[path] = found.value if isinstance(found, Defect) else found.digest
         if path == paths[0] or (like and like.files[number].is_database):
             found = as_database
@@ -127,95 +120,8 @@ def name_of(path: Path) -> str:
     return path.name.encode(errors="replace").decode()  # a file's name need not be valid Unicode
 
 
-def open_copy(copy: Path) -> closing[sqlite3.Connection]:
-    """Open a database that nothing else uses."""
-    db = sqlite3.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)
-    db.text_factory = read_text
-    return closing(db)
-
-
-def examine(copy: Path, max_tables: int = MAX_TABLES) -> Reading:
-    """Describe a database that nothing else uses, or say why it cannot be a version."""
-    if defect := defect_of(copy):
-        return defect
-    with open_copy(copy) as db:
-        counts = {key: _count_rows(db, name) for key, name in sorted(table_names(db).items())[:max_tables]}
-    rows = {key: min(count, COUNTED_ROWS) for key, count in counts.items()}
-    all_rows = {key: count for key, count in counts.items() if count >= COUNTED_ROWS}
-    page_size = pages.page_size_of(header_of(copy))
-    return Content(pages.digest_of(chunks_of(copy)), file_size(copy), page_size, rows, all_rows)
-
-
-def defect_of(copy: Path) -> Defect | None:
-    if not file_size(copy):
-        return Defect.EMPTY if copy.exists() else Defect.MISSING
-    if not (page_size := pages.page_size_of(header_of(copy))) or file_size(copy) % page_size:
-        return Defect.DAMAGED
-    try:
-        with open_copy(copy) as db:
-            return _check(db)
-    except sqlite3.Error as error:
-        if is_damage(error):
-            return Defect.DAMAGED
-        raise StoreError(f"cannot check the copy {copy}: {error}") from error
-
-
-def _as_plain_file(copy: Path, as_database: Reading) -> Content | None:
-    """Describe a small file that is not a database, or is one without tables."""
-    if as_database not in (Defect.EMPTY, Defect.DAMAGED) or file_size(copy) > PLAIN_BYTES:
-        return None
-    data = copy.read_bytes()
-    if as_database is Defect.DAMAGED and data.startswith(pages.MAGIC):
-        return None
-    lines = {} if b"\0" in data else {"": min(data.count(b"\n"), COUNTED_ROWS)}
-    return Content(pages.hash_of([data]), len(data), 0, lines)
-
-
 def identity_of(path: Path, header: bytes) -> Identity:
     return Identity(birth_of(path), int.from_bytes(header[pages.CHANGE_COUNTER]), pages.is_wal(header))
-
-
-def header_of(copy: Path) -> bytes:
-    with copy.open("rb") as file:
-        return file.read(pages.HEADER_BYTES)
-
-
-def chunks_of(copy: Path) -> Iterator[bytes]:
-    """Yield the content of one of the node's own copies."""
-    with copy.open("rb") as file:
-        yield from iter(partial(file.read, pages.CHUNK_BYTES), b"")
-
-
-def with_stand_ins(db: sqlite3.Connection, sql: str) -> sqlite3.Cursor:
-    """Run a query, after defining a substitute for each collation and function that only the application has."""
-    defined = set()
-    while True:
-        try:
-            return db.execute(sql)
-        except sqlite3.OperationalError as error:
-            missing = _MISSING_CODE.fullmatch(str(error))
-            if missing is None or missing[0] in defined:
-                raise
-            defined.add(missing[0])
-            if missing[1]:
-                db.create_collation(missing[1], lambda left, right: (left > right) - (left < right))
-            else:
-                db.create_function(missing[2], -1, lambda *_: 0, deterministic=True)
-
-
-def schema_of(db: sqlite3.Connection) -> list[tuple[Any, ...]]:
-    """Return the type, name, root page and SQL of everything that a database defines."""
-    db.execute("PRAGMA writable_schema = ON")  # skips the definitions that this SQLite cannot parse
-    return db.execute("SELECT type, name, rootpage, sql FROM sqlite_master").fetchall()
-
-
-def table_names(db: sqlite3.Connection) -> dict[str, str]:
-    """Return the tables with the application's rows, by hash. Those do not include the indexes of a virtual table."""
-    db.execute("PRAGMA writable_schema = ON")
-    sql = """SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
-        AND (name GLOB '*_content' OR name GLOB '*_docsize' OR name GLOB '*_rowid'
-            OR name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow'))"""
-    return {f"{zlib.crc32(ascii(name).encode()):08x}": name for (name,) in db.execute(sql) if type(name) is str}
 
 
 def _copy_all(copies: Mapping[Path, Path], progress: Progress) -> tuple[dict[Path, Stamp], tuple[Identity, ...]]:
@@ -297,40 +203,3 @@ def _copy_with_wal(db: sqlite3.Connection, counter: bytes, copy: Path, progress:
         for field, value in ((pages.CHANGE_COUNTER, counter), (pages.SCHEMA_COOKIE, cookie.to_bytes(4, signed=True))):
             file.seek(field.start)
             file.write(value)
-
-
-def _check(db: sqlite3.Connection) -> Defect | None:
-    """Return a database's defect, if any. What only the application can check is no damage."""
-    is_parsed = True
-    try:
-        app_file.load_schema(db)
-    except sqlite3.DatabaseError as error:
-        if not newer_sqlite.is_unknown_format(error):
-            raise
-        is_parsed = False
-        db.execute("PRAGMA writable_schema = ON")  # skips the definitions that this SQLite cannot parse
-    if not db.execute("SELECT 1 FROM sqlite_master").fetchone():
-        return Defect.EMPTY
-    db.execute("PRAGMA ignore_check_constraints = ON")
-    try:
-        # Structural damage is reported first, under a heading. Other rows are about the application's constraints.
-        (report,) = with_stand_ins(db, "PRAGMA quick_check").fetchone()
-        faults = str(report).splitlines()[1:] if str(report).startswith("***") else []
-        if any(is_parsed or not each.endswith("never used") for each in faults):  # as a skipped table's pages are
-            return Defect.DAMAGED
-    except sqlite3.OperationalError as error:
-        if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_ERROR:
-            raise
-    return None
-
-
-def _count_rows(db: sqlite3.Connection, table: str) -> int:
-    sql = f"SELECT count(*) FROM {quote(table)} NOT INDEXED"  # noqa: S608
-    try:
-        return int(with_stand_ins(db, sql).fetchone()[0])
-    except sqlite3.DatabaseError:  # a table that cannot be read here may have rows
-        return 1
-
-
-def is_damage(error: BaseException | None) -> bool:
-    return getattr(error, "sqlite_errorcode", 0) & 0xFF in _DAMAGE

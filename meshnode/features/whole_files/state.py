@@ -105,7 +105,10 @@ class Step(Enum):
 def load(tx: Tx, file: WholeFile) -> FileState:
     """Return a file's state. An unreadable one is forgotten, which can cause a conflict but no loss."""
     try:
-        return msgspec.msgpack.decode(meta.read(tx, file.state_key), type=FileState)
+        stored = msgspec.msgpack.decode(meta.read(tx, file.state_key), type=dict)
+        if "base_identity" in stored:  # release 0.3.0 had one file
+            stored |= {"identities": [stored.get("identity")], "base_identities": [stored["base_identity"]]}
+        return msgspec.convert(stored, FileState)
     except (msgspec.DecodeError, TypeError):
         return FileState()
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView
-from meshnode.features.whole_files import snapshots, state, version_table
+from meshnode.features.whole_files import inspection, snapshots, state, version_table
 from meshnode.features.whole_files.snapshots import stamps_of
 from meshnode.features.whole_files.state import Defect, FileState, Reading, Step
 from meshnode.features.whole_files.version_table import VersionTable, device_names
@@ -174,8 +174,8 @@ def loss_notice(base: Version | None, content: Content, copies: Mapping[Path, Pa
     for file_no, key, before, after in content.halved_since(base.record.content) if base else ():
         (path, copy), what = files[file_no], "lines"
         if copy and content.files[file_no].is_database:
-            with snapshots.open_copy(copy) as db:
-                name = snapshots.table_names(db).get(key)
+            with inspection.open_copy(copy) as db:
+                name = inspection.table_names(db).get(key)
             what = f"rows of {quoted(name)}" if name else "rows of a dropped or renamed table"
         losses.append(f"{before - after:,} of {before:,} {what} in {snapshots.name_of(path)}")
     if base is None or not losses:

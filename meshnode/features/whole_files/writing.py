@@ -15,7 +15,7 @@ from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, CodecError, DamagedError
 from meshnode.features.blobs.upload import Upload
 from meshnode.features.retention import eviction, maintenance
-from meshnode.features.whole_files import pages, retention, snapshots, version_table, versions
+from meshnode.features.whole_files import inspection, pages, retention, version_table, versions
 from meshnode.features.whole_files.pages import Progress
 from meshnode.features.whole_files.versions import ID_BYTES, MAX_CHAIN, Chain, Content, Graph, Record, Stored, Version
 from meshnode.model.blobs import Attachment, Blob
@@ -96,7 +96,7 @@ async def store(
         builds_on = await storage.read_isolated(lambda tx: _write_delta(tx, chain, copies, content, delta))
     paths = [delta] if builds_on else copies
     size, job = sum(map(file_size, paths)), Upload(storage)
-    chunks = (chunk for path in paths for chunk in snapshots.chunks_of(path))
+    chunks = (chunk for path in paths for chunk in inspection.chunks_of(path))
     async with aclosing(job.run(chunks, size)) as steps:
         async for done in steps:
             progress(done, size)
@@ -120,7 +120,7 @@ def _write_delta(tx: Tx, chain: Chain, copies: Sequence[Path], content: Content,
         with delta.open("wb") as file:
             for file_no, copy in enumerate(copies):
                 old = version_table.chunks_of(tx, Stored.of(chain[-1], chain), file_no)
-                for entry in pages.delta(old, snapshots.chunks_of(copy), content.page_size, file_no):
+                for entry in pages.delta(old, inspection.chunks_of(copy), content.page_size, file_no):
                     room -= file.write(entry)
                     if room < 0:
                         return None

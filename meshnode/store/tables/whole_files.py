@@ -85,6 +85,10 @@ def forget_state(tx: Tx, file: WholeFile) -> None:
     meta.remove(tx, file.state_key)
 
 
+def pin_key(schema: str, version_id: str = "") -> str:
+    return f"{PIN}{schema}.{version_id}"
+
+
 def read_pins(tx: Tx, kind: type[T], prefix: str = PIN) -> dict[str, T]:
     """Decode the pinned versions whose keys have a prefix, by key. An unreadable one is left out."""
     pins = {}

@@ -6,13 +6,14 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack, closing, nullcontext
+from subprocess import PIPE
 
 import pytest
 from support.whole_files import BALLAST, SCHEMA, crash, execute, notes, query
 
 from meshnode.errors import BusyError, CodecError
 from meshnode.features.adoption.file.access import InUseError
-from meshnode.features.whole_files import replacement, snapshots
+from meshnode.features.whole_files import inspection, replacement, snapshots
 from meshnode.features.whole_files.replacement import Replacement
 from meshnode.features.whole_files.state import Defect
 from meshnode.features.whole_files.versions import Content
@@ -47,7 +48,7 @@ def stage(copy, tmp_path):
         def stage(path, script=NEW):
             content = read(execute(tmp_path / "new.db", script), copy)
             job = stack.enter_context(Replacement({path: snapshots.stamp_of(path)}))
-            job.stage(path, snapshots.chunks_of(copy), content, lambda *_: None)
+            job.stage(path, inspection.chunks_of(copy), content, lambda *_: None)
             return job
 
         yield stage
@@ -145,7 +146,7 @@ def test_a_draft_must_match_its_digest(path, copy):
     expected = read(path, copy)
     read(execute(path, ADD.format("other")), copy)
     with Replacement({}) as job, pytest.raises(CodecError, match="digest"):
-        job.stage(path, snapshots.chunks_of(copy), expected, lambda *_: None)
+        job.stage(path, inspection.chunks_of(copy), expected, lambda *_: None)
 
 
 @pytest.mark.skipif(os.name != "posix", reason="needs modes and symbolic links")
@@ -222,14 +223,25 @@ def test_a_read_only_connection_prevents_replacing(path, stage):
         job.install()
 
 
+@on_linux
+def test_nothing_is_written_through_a_descriptor_that_may_be_the_applications(path, stage, monkeypatch):
+    job = stage(path)
+    monkeypatch.setattr(file_use, "lease", lambda *_: nullcontext(True))
+    with path.open("r+b"), pytest.raises(InUseError):
+        job.install()
+
+
 def test_a_connection_that_was_overlooked_drops_its_pages_and_its_schema(path, stage, monkeypatch):
     job = stage(path, f"CREATE TABLE setting(value); CREATE TABLE note(body); {ADD.format('new')}")  # equal counters
     monkeypatch.setattr(file_use, "is_open", lambda _path: False)
+    monkeypatch.setattr(file_use, "is_awaited", lambda _path: False)
     monkeypatch.setattr(file_use, "lease", lambda *_: nullcontext(True))
-    with closing(sqlite3.connect(path)) as app:
-        assert app.execute("SELECT * FROM note").fetchall() == []
+    script = """import sqlite3, sys
+db = sqlite3.connect(sys.argv[1]); print(db.execute("SELECT * FROM note").fetchall()); db.executescript(input())"""
+    with subprocess.Popen([sys.executable, "-uISc", script, path], stdin=PIPE, stdout=PIPE, text=True) as app:
+        assert app.stdout.readline() == "[]\n"
         job.install()
-        app.executescript(ADD.format("mine"))
+        app.communicate(ADD.format("mine"))
     assert notes(path) == ["new", "mine"]
 
 

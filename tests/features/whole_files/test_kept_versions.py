@@ -85,3 +85,12 @@ async def test_a_large_open_file_waits_for_its_turn_unless_it_is_closed_or_asked
         app.execute("INSERT INTO note VALUES ('stopped')")
         await a.node.close()
     await eventually(lambda: "stopped" in b.notes)
+
+
+async def test_a_forgotten_version_loses_its_pin(pair):
+    a, _ = pair
+    await a.write("secret")
+    secret, first = await a.versions()
+    await a.node.revert(transaction=first)
+    await a.node.forget("meshnode-versions", {"id": secret})
+    assert secret not in await a.versions()

@@ -18,7 +18,7 @@ from unittest.mock import patch
 
 from support.whole_files import BALLAST, SCHEMA, Unit, contents, eventually, notes, query, sharing_unit
 
-from meshnode.features.whole_files import follower, handles, replacement, snapshots, state
+from meshnode.features.whole_files import follower, handles, replacement, snapshots, state, version_table
 from meshnode.testing import LocalMesh
 from meshnode.util import file_use
 
@@ -174,7 +174,7 @@ class Run:
         version = (await file_of(sender)).version
 
         def has_arrived(tx):
-            graph = follower.version_table.read(tx, "main").graph
+            graph = version_table.read(tx, "main").graph
             return any(each.id == version and graph.stored(each) for each in graph.versions)
 
         await eventually(lambda: receiver.node._runtime.storage.read(has_arrived))

@@ -1,0 +1,149 @@
+"""Check and describe the node's own copies of files, which nothing else uses."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+import zlib
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from meshnode.errors import StoreError
+from meshnode.features.adoption.file import app_file, newer_sqlite
+from meshnode.features.whole_files import pages
+from meshnode.features.whole_files.state import Defect, Reading
+from meshnode.features.whole_files.versions import COUNTED_ROWS, MAX_TABLES, PLAIN_BYTES, Content
+from meshnode.store.sqlite.database import read_text
+from meshnode.store.tables.definition import quote
+from meshnode.util.paths import file_size
+from meshnode.util.sqlite_uri import sqlite_uri
+
+_DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+_MISSING_CODE: Final = re.compile(r"no such collation sequence: (.+)|(?:unknown|no such) function: (.+?)(?:\(\))?")
+
+
+def open_copy(copy: Path) -> closing[sqlite3.Connection]:
+    """Open a database that nothing else uses."""
+    db = sqlite3.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)
+    db.text_factory = read_text
+    return closing(db)
+
+
+def examine(copy: Path, max_tables: int = MAX_TABLES) -> Reading:
+    """Describe a database that nothing else uses, or say why it cannot be a version."""
+    if defect := defect_of(copy):
+        return defect
+    with open_copy(copy) as db:
+        counts = {key: _count_rows(db, name) for key, name in sorted(table_names(db).items())[:max_tables]}
+    rows = {key: min(count, COUNTED_ROWS) for key, count in counts.items()}
+    all_rows = {key: count for key, count in counts.items() if count >= COUNTED_ROWS}
+    page_size = pages.page_size_of(header_of(copy))
+    return Content(pages.digest_of(chunks_of(copy)), file_size(copy), page_size, rows, all_rows)
+
+
+def defect_of(copy: Path) -> Defect | None:
+    if not file_size(copy):
+        return Defect.EMPTY if copy.exists() else Defect.MISSING
+    if not (page_size := pages.page_size_of(header_of(copy))) or file_size(copy) % page_size:
+        return Defect.DAMAGED
+    try:
+        with open_copy(copy) as db:
+            return _check(db)
+    except sqlite3.Error as error:
+        if is_damage(error):
+            return Defect.DAMAGED
+        raise StoreError(f"cannot check the copy {copy}: {error}") from error
+
+
+def as_plain_file(copy: Path, as_database: Reading) -> Content | None:
+    """Describe a small file that is not a database, or is one without tables."""
+    if as_database not in (Defect.EMPTY, Defect.DAMAGED) or file_size(copy) > PLAIN_BYTES:
+        return None
+    data = copy.read_bytes()
+    if as_database is Defect.DAMAGED and data.startswith(pages.MAGIC):
+        return None
+    lines = {} if b"\0" in data else {"": min(data.count(b"\n"), COUNTED_ROWS)}
+    return Content(pages.hash_of([data]), len(data), 0, lines)
+
+
+def header_of(copy: Path) -> bytes:
+    with copy.open("rb") as file:
+        return file.read(pages.HEADER_BYTES)
+
+
+def chunks_of(copy: Path) -> Iterator[bytes]:
+    """Yield the content of one of the node's own copies."""
+    with copy.open("rb") as file:
+        yield from iter(partial(file.read, pages.CHUNK_BYTES), b"")
+
+
+def with_stand_ins(db: sqlite3.Connection, sql: str) -> sqlite3.Cursor:
+    """Run a query, after defining a substitute for each collation and function that only the application has."""
+    defined = set()
+    while True:
+        try:
+            return db.execute(sql)
+        except sqlite3.OperationalError as error:
+            missing = _MISSING_CODE.fullmatch(str(error))
+            if missing is None or missing[0] in defined:
+                raise
+            defined.add(missing[0])
+            if missing[1]:
+                db.create_collation(missing[1], lambda left, right: (left > right) - (left < right))
+            else:
+                db.create_function(missing[2], -1, lambda *_: 0, deterministic=True)
+
+
+def schema_of(db: sqlite3.Connection) -> list[tuple[Any, ...]]:
+    """Return the type, name, root page and SQL of everything that a database defines."""
+    db.execute("PRAGMA writable_schema = ON")  # skips the definitions that this SQLite cannot parse
+    return db.execute("SELECT type, name, rootpage, sql FROM sqlite_master").fetchall()
+
+
+def table_names(db: sqlite3.Connection) -> dict[str, str]:
+    """Return the tables with the application's rows, by hash. Those do not include the indexes of a virtual table."""
+    db.execute("PRAGMA writable_schema = ON")
+    sql = """SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
+        AND (name GLOB '*_content' OR name GLOB '*_docsize' OR name GLOB '*_rowid'
+            OR name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow'))"""
+    return {f"{zlib.crc32(ascii(name).encode()):08x}": name for (name,) in db.execute(sql) if type(name) is str}
+
+
+def _check(db: sqlite3.Connection) -> Defect | None:
+    """Return a database's defect, if any. What only the application can check is no damage."""
+    is_parsed = True
+    try:
+        app_file.load_schema(db)
+    except sqlite3.DatabaseError as error:
+        if not newer_sqlite.is_unknown_format(error):
+            raise
+        is_parsed = False
+        db.execute("PRAGMA writable_schema = ON")  # skips the definitions that this SQLite cannot parse
+    if not db.execute("SELECT 1 FROM sqlite_master").fetchone():
+        return Defect.EMPTY
+    db.execute("PRAGMA ignore_check_constraints = ON")
+    try:
+        # Structural damage is reported first, under a heading. Other rows are about the application's constraints.
+        (report,) = with_stand_ins(db, "PRAGMA quick_check").fetchone()
+        faults = str(report).splitlines()[1:] if str(report).startswith("***") else []
+        if any(is_parsed or not each.endswith("never used") for each in faults):  # as a skipped table's pages are
+            return Defect.DAMAGED
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_ERROR:
+            raise
+    return None
+
+
+def _count_rows(db: sqlite3.Connection, table: str) -> int:
+    sql = f"SELECT count(*) FROM {quote(table)} NOT INDEXED"  # noqa: S608
+    try:
+        return int(with_stand_ins(db, sql).fetchone()[0])
+    except sqlite3.DatabaseError:  # a table that cannot be read here may have rows
+        return 1
+
+
+def is_damage(error: BaseException | None) -> bool:
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF in _DAMAGE
