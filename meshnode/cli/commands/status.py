@@ -77,6 +77,8 @@ def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
         print_message(f"  table {cell(table)} stays local: {why}")
     for line in file.versions:
         print_message(f"  {line}")
+    if file.companions:
+        print(f"  together with {printable(', '.join(file.companions))}")
     if file.problem:
         print_message(f"  not current: {file.problem}")
     for device in file.devices:
@@ -84,7 +86,8 @@ def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
     if file.advice:
         print(f"  {printable(file.advice)}")
     if file.backup and os.path.exists(file.backup):
-        print(f"  its earlier content is kept in {printable(file.backup)}")
+        others = ", beside that of the other files" if file.companions else ""
+        print(f"  its earlier content is kept in {printable(file.backup)}{others}")
 
 
 def _print_available(database: AvailableDatabaseView) -> None:
@@ -92,7 +95,8 @@ def _print_available(database: AvailableDatabaseView) -> None:
     schema = "" if database.schema == "main" else f" --schema {shlex.quote(database.schema)}"
     print(printable(f"{database.description}."))
     if database.whole:
-        print_message(f"  To sync it here, run `meshnode adopt FILE{schema} --whole --existing replace`.")
+        others = " --with FILE" * len(database.companions)
+        print_message(f"  To sync it here, run `meshnode adopt FILE{schema} --whole{others} --existing replace`.")
         return
     print_message(f"  To sync it here, let its application create the file, and run `meshnode adopt FILE{schema}`.")
 

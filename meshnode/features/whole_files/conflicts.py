@@ -174,7 +174,8 @@ class FileConflict:
         found = [self._difference(self.sides[0][0], side, None) for side in self.sides[1:]]
         tables = sorted({table for differing, is_complete in found if is_complete for table in differing})
         more = f" and {len(tables) - _LISTED:,} more" if len(tables) > _LISTED else ""
-        differ = f" Tables that differ: {', '.join(tables[:_LISTED])}{more}." if tables else ""
+        kinds = "Tables and files" if self.sides[0][0].record.content.parts else "Tables"
+        differ = f" {kinds} that differ: {', '.join(tables[:_LISTED])}{more}." if tables else ""
         if self.sides[0][0].record.content.is_unrelated_to(self.sides[1][0].record.content):
             differ = " They have no table in common: if they are different databases, give each its own --schema."
         return f"The file was changed {' and '.join(changes)}. Each device keeps its own until you choose one.{differ}"

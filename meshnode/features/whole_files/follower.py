@@ -235,7 +235,7 @@ class Follower:
         builds_on, blob = await writing.store(storage, graph, base, copies, content, unit.progress("storing"))
         modified_ms = await asyncio.to_thread(lambda: max(app_file.modified_ms(each.resolve()) for each in unit.paths))
         written_ms = min(modified_ms, wall_ms())
-        loss = await asyncio.to_thread(status.loss_notice, base, content, copy.files)
+        loss = await asyncio.to_thread(status.loss_notice, graph, base, content, copy.files)
 
         def describe(context: Context) -> Record:
             if base is not None and base.digest == content.digest:

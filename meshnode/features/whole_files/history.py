@@ -19,7 +19,7 @@ from meshnode.features.whole_files.version_table import VersionTable, device_nam
 from meshnode.features.whole_files.versions import Stored, Version, line_of
 from meshnode.home.directory import Home
 from meshnode.home.output_file import OutputFile, check_output_path
-from meshnode.model.formatting import pluralize, quoted, time_text
+from meshnode.model.formatting import first_names, pluralize, quoted, time_text
 from meshnode.model.membership import Membership
 from meshnode.model.site import site_text
 from meshnode.store.log import event_log
@@ -48,11 +48,14 @@ def version_views(tx: Tx, membership: Membership) -> list[TransactionView]:
     tables, views = version_table.read_all(tx), []
     names = device_names(tx, membership) if tables else {}
     for table in tables:
-        name = _file_name(tx, table.schema)
-        for version in {each.name: each for each in reversed(_known(tx, table))}.values():  # once, if stored again
+        name, known = _file_name(tx, table.schema), {each.id: each for each in _known(tx, table)}
+        for version in {each.name: each for each in reversed(known.values())}.values():  # once, if stored again
             site = table.graph.origin(version).site
             size = pluralize(version.record.content.size, "byte")
-            label = f"{_CAUSES[version.record.cause]} {name}, {size}"
+            parent = known.get(version.record.parent or "")
+            unchanged = parent.record.content.parts if parent else ()
+            changed = [each.name for each in version.record.content.parts if each not in unchanged]
+            label = f"{_CAUSES[version.record.cause]} {first_names(changed) or name}, {size}"
             row = ChangedRow(table="", key={"id": version.id}, label=label, action="version")
             views.append(
                 TransactionView(

@@ -18,6 +18,7 @@ from meshnode.features.whole_files.state import Defect, FileState, Installation,
 from meshnode.features.whole_files.unit import Unit
 from meshnode.features.whole_files.versions import Graph, Version
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import run_in_thread_shielded
 from meshnode.util.temp_files import remove_leftovers
@@ -72,7 +73,8 @@ async def recover(unit: Unit, read: FileState, reading: Reading) -> None:
 def _stage(unit: Unit, job: Replacement, version: Version, tx: Tx) -> Installation:
     """Stage the files that differ in a version, and describe its installation. This blocks."""
     content, before = version.record.content, unit.state.digests
-    stored = retention.kept(tx, version_table.read(tx, unit.file.schema)).get(version.id)
+    table = version_table.read(tx, unit.file.schema)
+    stored = retention.kept(tx, table).get(version.id)
     if stored is None:
         raise BusyError(f"version {version.id} is not stored any more")
     files = dict(zip(content.arrange(unit.paths), content.files, strict=True))
@@ -83,7 +85,7 @@ def _stage(unit: Unit, job: Replacement, version: Version, tx: Tx) -> Installati
     except CodecError as error:
         raise StoreError(f"version {version.id} cannot be used, because {error}") from error
     drafts = {path: job.staged[path].draft.path if path in job.staged else None for path in files}
-    loss = status.loss_notice(unit.state.base, content, drafts) if version.record.cause == "edit" else ""
+    loss = status.loss_notice(table.graph, unit.state.base, content, drafts) if version.record.cause == "edit" else ""
     uncut = tuple(each.uncut_digest for each in job.staged.values())
     return Installation(version, before, tuple(files[each].digest for each in unit.paths), uncut, (), loss)
 
@@ -103,6 +105,9 @@ async def _finish(unit: Unit, finished: FileState) -> None:
         if copies := " and ".join(installation.copies):
             text = f"{unit.paths[0]} was replaced with the mesh's version; its old content is kept in {copies}"
             context.record_notice(tx, "replaced", None, "; ".join(filter(None, (finished.warning, text))))
+        told = notices.latest_of(tx, b"", [status.ROWS_REMOVED])
+        if installation.version.record.cause == "revert" and any(f" in {each.name}" in told for each in unit.paths):
+            notices.end(tx, status.ROWS_REMOVED)
         if installation.loss:
             context.record_notice(tx, status.ROWS_REMOVED, None, installation.loss)
 

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from meshnode.features.whole_files import version_table
-from meshnode.features.whole_files.versions import Graph, Stored, Version, common_ancestor, line_of
+from meshnode.features.whole_files.versions import Graph, Stored, Version, before_plain_edits, common_ancestor, line_of
 from meshnode.limits import MIB
 from meshnode.model.blobs import Blob
 from meshnode.model.hlc import Hlc
@@ -88,6 +88,7 @@ def worth_keeping(versions: Sequence[Version], now_ms: int) -> list[Version]:
     # The later of each pair shows that the earlier is worth keeping.
     halvings = [(old, new) for new, old in steps if any(new.record.content.halved_since(old.record.content))]
     wanted = [*tips[:KEPT_VERSIONS], *chain(*halvings[:KEPT_VERSIONS]), *versions[-1:]]
+    wanted += [before_plain_edits(old, versions) for old, _ in halvings[:KEPT_VERSIONS]]
     wanted += [each for each in versions if each.record.parent is None]  # as a device adopted it
     for interval, age in _INTERVALS:
         for line in lines:

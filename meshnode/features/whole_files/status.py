@@ -15,7 +15,7 @@ from meshnode.features.whole_files import inspection, snapshots, state, version_
 from meshnode.features.whole_files.snapshots import stamps_of
 from meshnode.features.whole_files.state import Defect, FileState, Reading, Step
 from meshnode.features.whole_files.version_table import VersionTable, device_names
-from meshnode.features.whole_files.versions import Content, Version
+from meshnode.features.whole_files.versions import Content, Graph, Version, before_plain_edits
 from meshnode.model.formatting import first_names, quoted
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
@@ -168,7 +168,7 @@ def unrelated_warning(file: str, reading: Reading | None, version: Version) -> s
     )
 
 
-def loss_notice(base: Version | None, content: Content, copies: Mapping[Path, Path | None]) -> str:
+def loss_notice(graph: Graph, base: Version | None, content: Content, copies: Mapping[Path, Path | None]) -> str:
     """Name the tables that new content has halved, or return "". `copies` has that of each file, if it differs."""
     losses, files = [], list(copies.items())
     for file_no, key, before, after in content.halved_since(base.record.content) if base else ():
@@ -180,7 +180,10 @@ def loss_notice(base: Version | None, content: Content, copies: Mapping[Path, Pa
         losses.append(f"{before - after:,} of {before:,} {what} in {snapshots.name_of(path)}")
     if base is None or not losses:
         return ""
-    return f"`meshnode revert {base.id}` brings back what a version has removed: {first_names(losses)}"
+    text = f"a version has removed {first_names(losses, 3)}: `meshnode revert {base.id}` undoes it and any later one"
+    if (earlier := before_plain_edits(base, graph.versions)).digest != base.digest:
+        text += f", and `meshnode revert {earlier.id}` also the edit of a related file that may have caused it"
+    return text
 
 
 def _other_files(content: Content) -> Problem:
@@ -256,6 +259,8 @@ def _paused(reading: Reading, faulty_files: str = "") -> _Assessment:
         problem = replace(problem, text=faulty_files or problem.text)
     elif reading.has_rows:
         text = "it may be another database now, since it was lost, damaged or replaced"
+        if reading.parts:
+            text = f"one of {first_names([quoted(each.name) for each in reading.parts])} was lost, damaged or replaced"
         problem = Problem("file-replaced", text, _TAKE_EITHER)
     else:
         problem = Problem("no-rows", "it has no rows any more", _TAKE_EITHER)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import takewhile
 from operator import attrgetter, itemgetter
 from pathlib import Path
 from typing import Annotated, Final, Literal, TypeAlias
@@ -284,6 +285,15 @@ def line_of(head: Version, known: Iterable[Version]) -> list[Version]:
         if line[-1].descends_from(each) and by_id.get(line[-1].record.parent or "", each) is each:
             line.append(each)
     return line
+
+
+def before_plain_edits(version: Version, known: Iterable[Version]) -> Version:
+    """Return the earliest version since which only plain files have changed. Those can make an application delete."""
+
+    def databases(of: Version) -> list[str]:
+        return [each.digest if each.is_database else "" for each in of.record.content.files]
+
+    return list(takewhile(lambda each: databases(each) == databases(version), line_of(version, known)))[-1]
 
 
 def common_ancestor(heads: Sequence[Version], known: Iterable[Version]) -> tuple[Version | None, bool]:

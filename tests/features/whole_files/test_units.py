@@ -72,6 +72,22 @@ async def test_a_device_installs_nothing_until_it_has_named_every_file(pair):
         await pair[1].adopt()
 
 
+async def test_a_loss_after_an_edit_of_a_plain_file_names_the_version_before_both_until_it_is_back(units):
+    a, b = units
+    a.do(BALLAST.format(4))
+    await a.write("feed")
+    good = (await a.file()).version
+    a.paths[2].write_text("")
+    await sync(a, b)
+    assert (await b.node.activity()).transactions[0].rows[0].label.startswith("edit of list.txt,")
+    a.do("DELETE FROM photo")
+    await sync(a, b)
+    assert f"revert {good}` also" in (await b.node.notices(kind="rows-removed"))[0].sample
+    await b.node.revert(transaction=good)
+    await sync(b, a)
+    assert [await each.node.notices(kind="rows-removed") for each in units] == [[], []]
+
+
 async def test_a_lost_companion_pauses_the_unit(units):
     a, b = units
     for lose in (os.unlink, lambda path: path.write_bytes(b""), lambda path: path.write_bytes(b"garbage")):
@@ -79,7 +95,7 @@ async def test_a_lost_companion_pauses_the_unit(units):
         await b.reaches("paused")
         await b.adopt(existing="replace")
     os.replace(execute(b.path.with_name("new"), f"{SCHEMA}; DELETE FROM setting"), b.paths[1])
-    assert "another database" in (await b.reaches("paused")).problem
+    assert "'data.db' and 'list.txt' was lost" in (await b.reaches("paused")).problem
     assert await b.versions() == [(await a.file()).version]
 
 

@@ -17,14 +17,16 @@ def main():
     parser.add_argument("--scenario", type=int, nargs="*", default=range(len(SCENARIOS)), help="default: all")
     parser.add_argument("--step", type=int, default=1, help="the first step to try")
     parser.add_argument("--stride", type=int, default=1, help="the distance between the steps to try")
+    parser.add_argument("--within", default="", help="try only the steps within this function")
     options, has_failed = parser.parse_args(), False
     for number in options.scenario:
+        scenario = SCENARIOS[number]._replace(within=options.within)
         with tempfile.TemporaryDirectory() as folder:
             try:
-                result = dict(asyncio.run(run(SCENARIOS[number], Path(folder), options.step, options.stride)))
+                result = dict(asyncio.run(run(scenario, Path(folder), options.step, options.stride)))
             except AssertionError as error:
                 result, has_failed = f"FAILED: {error}", True
-        print(number, *SCENARIOS[number], result, flush=True)
+        print(number, *scenario, result, flush=True)
     return int(has_failed)
 
 

@@ -40,6 +40,7 @@ class Scenario(NamedTuple):
     mode: str = "delete"
     files: int = 1
     has_leases: bool = False
+    within: str = ""  # only the steps within this function
 
 
 SCENARIOS = [
@@ -113,7 +114,7 @@ class Run:
             self.application.proceed()
             stack = traceback.walk_stack(frame)
             place = tuple(f"{at.f_code.co_name}:{line}" for at, line in stack if at.f_code.co_filename in SOURCES)
-            if place and place not in seen:
+            if place not in seen and any(each.startswith(self.scenario.within) for each in place):
                 seen.add(place)
                 if len(seen) == step:
                     self.place = f"{function.__name__} in {' < '.join(place)}"
@@ -202,6 +203,7 @@ async def run(scenario, folder, first=1, stride=1):
                 while await running.try_step(step):
                     step += stride
             except AssertionError as error:
-                replay = f"python tests/sim/turns --scenario {SCENARIOS.index(scenario)} --step {step}"
+                number = SCENARIOS.index(scenario._replace(within=""))
+                replay = f"python tests/sim/turns --scenario {number} --within '{scenario.within}' --step {step}"
                 raise AssertionError(f"{error}, at {running.place}: {replay}") from error
     return +running.outcomes

@@ -9,8 +9,10 @@ from sim.turns.run import Scenario, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs file leases")]
 
-COMMIT, HALF = Scenario("read-open", "commit"), Scenario("read-open", "begin", "memory")
-RACE, MIXTURE = Scenario("replace", "commit"), Scenario("replace", "crash-and-commit", files=3)
+COMMIT = Scenario("read-open", "commit", within="take_unit")
+HALF = Scenario("read-open", "begin", "memory", within="_copy:")
+RACE = Scenario("replace", "commit", within="install")
+MIXTURE = Scenario("replace", "crash-and-commit", files=3, within="_write")
 
 
 async def test_a_commit_at_every_step_of_reading(tmp_path):
@@ -22,10 +24,10 @@ async def test_a_commit_at_every_step_of_reading(tmp_path):
     ("scenario", "outcome"),
     [
         (HALF, "up to date"),
-        (Scenario("read-open", "commit", "wal", 3), "up to date"),
+        (Scenario("read-open", "commit", "wal", 3, within="_copy:"), "up to date"),
         (RACE, "conflict"),
-        (Scenario("replace", "open", "wal", has_leases=True), "conflict"),
-        (Scenario("replace", "crash", "wal", 3), "up to date"),
+        (Scenario("replace", "open", "wal", has_leases=True, within="install"), "conflict"),
+        (Scenario("replace", "crash", "wal", 3, within="_write"), "up to date"),
         (MIXTURE, "paused"),
     ],
     ids=str,
