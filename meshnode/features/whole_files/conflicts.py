@@ -149,6 +149,8 @@ class FileConflict:
         """Show what a side has changed since the common ancestor, or without one, how it differs from another side."""
         head, other = side[0], next(each for each in self.sides if each is not side)
         fork, _ = common_ancestor([each[0] for each in self.sides], (each.version for each in self._kept.values()))
+        if fork and len(fork.record.content.files) != len(head.record.content.files):
+            fork = None  # it would only show that a file was added
         since = f"the common version of {time_text(fork.record.time_ms)}" if fork else f"{self.devices(other)}'s"
         changes, is_complete = self._difference(fork or other[0], side, folder)
         note = f"Version {head.id}, {pluralize(head.record.content.size, 'byte')}, compared with {since}."

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, MeshError, StoreError, reason_of
-from meshnode.features.adoption.file import access, app_file
+from meshnode.features.adoption.file import access
 from meshnode.features.retention.maintenance import collect_blobs
 from meshnode.features.whole_files import (
     decisions,
@@ -233,8 +233,9 @@ class Follower:
         assert not isinstance(content, Defect)
         copies = list(copy.files.values())
         builds_on, blob = await writing.store(storage, graph, base, copies, content, unit.progress("storing"))
-        modified_ms = await asyncio.to_thread(lambda: max(app_file.modified_ms(each.resolve()) for each in unit.paths))
-        written_ms = min(modified_ms, wall_ms())
+        written_ms = min(await asyncio.to_thread(snapshots.written_ms, unit.paths, or_moved=bool(base)), wall_ms())
+        if base is not None and written_ms < base.record.time_ms:  # on Windows, a rename changes none of a file's times
+            written_ms = wall_ms()
         loss = await asyncio.to_thread(status.loss_notice, graph, base, content, copy.files)
 
         def describe(context: Context) -> Record:

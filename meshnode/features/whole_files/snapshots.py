@@ -66,6 +66,13 @@ def stamp_of(path: Path) -> Stamp:
     return Stamp(part(path), wal[:3] if wal and wal[1] else ())  # SQLite changes the ctime of a WAL by opening it
 
 
+def written_ms(paths: Iterable[Path], *, or_moved: bool) -> int:
+    """Return when one of the files was last written, or also moved into place, which changes only its ctime."""
+    times = slice(2, None if or_moved else 3)
+    found_ns = (ns for each in stamps_of(paths) for ns in (*each.database[times], *each.wal[times]))
+    return max(found_ns, default=0) // 10**6
+
+
 def settles_in_s(stamps: Iterable[Stamp]) -> float:
     """Return how long it takes until a further write is certain to change a stamp, and earlier ones are visible."""
     waits = [0.0]

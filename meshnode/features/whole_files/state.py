@@ -157,12 +157,17 @@ def recognized(state: FileState, graph: Graph) -> FileState:
 
 
 def _looks_lost(content: Content, earlier: Content, state: FileState) -> bool:
-    """Return whether a unit has lost all its rows, or a database that may be another file half of a table's."""
-    identities = zip(state.identities, state.base_identities, strict=False)
-    same_files = {file_no for file_no, (now, then) in enumerate(identities) if now.continues(then)}
+    """Return whether a unit has lost all its rows, or one of its files may be another and has lost too much.
+
+    For a database, that is half of a table. A plain file is often saved under a new inode, so it must be empty.
+    """
+    identities = dict(enumerate(zip(state.identities, state.base_identities, strict=False)))
     for file_no, (new, old) in enumerate(zip(content.files, earlier.files, strict=False)):
+        now, then = identities.get(file_no, (Identity(), Identity()))
         has_halved = any(2 * new.rows.get(table, 0) <= count for table, count in old.rows.items() if count)
-        if has_halved and old.is_database and file_no not in same_files:
+        if old.is_database and has_halved and not now.continues(then):
+            return True
+        if old.size and not new.size and now.birth != then.birth:
             return True
     return earlier.has_rows and not content.has_rows
 

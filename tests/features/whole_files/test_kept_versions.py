@@ -19,7 +19,7 @@ DAY_MS = 86_400_000
 async def test_yesterday_comes_back_after_its_rows_were_deleted(mesh, tmp_path, monkeypatch):
     monkeypatch.setattr(retention, "KEPT_VERSIONS", 2)
     now, days_ago = wall_ms(), 30
-    monkeypatch.setattr(follower.app_file, "modified_ms", lambda _path: now - days_ago * DAY_MS)
+    monkeypatch.setattr(follower, "wall_ms", lambda: now - days_ago * DAY_MS)
     a, b = await sharing(mesh, tmp_path)
     days_ago = 2
     await a.write("chapter")

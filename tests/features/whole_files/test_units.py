@@ -1,5 +1,6 @@
 """Files that belong together have one version and one conflict, and are never installed or published in part."""
 
+import asyncio
 import os
 import shutil
 
@@ -10,6 +11,7 @@ from support.whole_files import BALLAST, SCHEMA, Unit, contents, execute, notes,
 from meshnode import NotFoundError, UsageError
 from meshnode.features.whole_files import replacement
 from meshnode.features.whole_files.versions import PLAIN_BYTES
+from meshnode.runtime.storage import wall_ms
 
 pytestmark = pytest.mark.slow
 
@@ -88,6 +90,21 @@ async def test_a_loss_after_an_edit_of_a_plain_file_names_the_version_before_bot
     assert [await each.node.notices(kind="rows-removed") for each in units] == [[], []]
 
 
+async def test_a_file_that_is_emptied_or_moved_into_place_is_dated_by_that(units):
+    a, _ = units
+    (older := a.path.with_name("older")).write_text("older")
+    await a.write("good")
+    for change in (lambda path: path.write_text(""), older.replace):
+        before = wall_ms()
+        await asyncio.sleep(0.02)
+        change(a.paths[2])
+        await a.node.revert(to_ms=before, file=a.path)
+        assert contents(a.paths) == [["good"]] * 3
+    older.touch()
+    older.replace(a.paths[2])
+    assert (await a.reaches("paused")).cause.code == "file-replaced"
+
+
 async def test_a_lost_companion_pauses_the_unit(units):
     a, b = units
     for lose in (os.unlink, lambda path: path.write_bytes(b""), lambda path: path.write_bytes(b"garbage")):
@@ -150,9 +167,8 @@ async def test_adopt_names_other_databases_and_refuses_what_cannot_join(mesh, tm
 
 
 async def test_a_restored_home_recreates_all_files(mesh, units, tmp_path):
-    a, b = units
+    _, b = units
     await b.write("backed-up")
-    await a.node.close()
     assert (await b.node.backup(tmp_path / "backup")).adopted == list(map(str, b.paths))
     await b.node.close()
     shutil.rmtree(b.node.home.path), shutil.rmtree(b.path.parent)

@@ -10,7 +10,7 @@ from sim.turns.run import Scenario, run
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs file leases")]
 
 COMMIT = Scenario("read-open", "commit", within="take_unit")
-HALF = Scenario("read-open", "begin", "memory", within="_copy:")
+HALF = Scenario("read-open", "begin", "memory", within="_copy_all")
 RACE = Scenario("replace", "commit", within="install")
 MIXTURE = Scenario("replace", "crash-and-commit", files=3, within="_write")
 
