@@ -15,14 +15,15 @@ RACE = Scenario("replace", "commit", within="install")
 MIXTURE = Scenario("replace", "crash-and-commit", files=3, within="_write")
 
 
-async def test_a_commit_at_every_step_of_reading(tmp_path):
-    assert (await run(COMMIT, tmp_path))["up to date"] > 15
+async def test_commits_while_the_node_reads(tmp_path):
+    assert (await run(COMMIT, tmp_path, stride=5))["up to date"] > 3
 
 
 @pytest.mark.full
 @pytest.mark.parametrize(
     ("scenario", "outcome"),
     [
+        (COMMIT, "up to date"),
         (HALF, "up to date"),
         (Scenario("read-open", "commit", "wal", 3, within="_copy:"), "up to date"),
         (RACE, "conflict"),
