@@ -29,9 +29,8 @@ def sent_result(mesh: MeshSnapshot, config: Config) -> WaitResult:
     lacking = [peer.name or peer.short for peer in peers if _lacks_changes(peer) and not peer.in_folder]
     if not lacking or any(_can_relay(mesh, peer) for peer in peers):
         return WaitResult(complete=True, members=len(peers))
-    reason = (
-        f"some changes have not reached {first_names(lacking)}{' or the sync folder' if config.sync_folder else ''}"
-    )
+    folder = " or the sync folder" if config.sync_folder else ""
+    reason = f"some changes have not reached {first_names(lacking)}{folder}"
     return WaitResult(complete=False, members=len(peers), reason=reason)
 
 

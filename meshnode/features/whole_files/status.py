@@ -91,6 +91,8 @@ def own_state(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> tu
     version = Hlc(*known.base.hlc) if known.base else ZERO
     if view.state == states.PAUSED:
         return DatabaseState.PAUSED, version
+    if view.state == states.IN_USE and view.cause and view.cause.code == NEWER_VERSION:
+        return DatabaseState.OPEN, version  # the version shows that it is also behind
     if view.state == states.UP_TO_DATE:
         return DatabaseState.OPEN if known.is_open else DatabaseState.CURRENT, version
     is_changed = stamps_of(file.paths(home)) != known.stamps or state.next_step(known, graph) is Step.PUBLISH

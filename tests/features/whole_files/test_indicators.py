@@ -136,6 +136,18 @@ async def test_all_indicators_agree(mesh, tmp_path, monkeypatch, situation):
             assert (await a.file()).may_open == (state == "current")
 
 
+async def test_a_save_here_does_not_hide_that_the_file_is_open_there(pair):
+    a, b = pair
+
+    async def warns():
+        file = await a.file()
+        return not file.may_open and "must be closed to get its newer version on b" in file.advice
+
+    with ExitStack() as stack:
+        await open_and_outdated(a, b, stack)
+        await eventually(warns)
+
+
 async def test_a_device_that_cannot_store_changes_is_not_up_to_date(mesh, monkeypatch, caplog):
     a, b = mesh
     await a.add_table("notes", {"id": "INTEGER"}, {"body": "TEXT"})
