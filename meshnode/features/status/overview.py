@@ -34,7 +34,7 @@ from meshnode.store.sqlite.meta import may_publish
 
 
 def read_peers(mesh: MeshSnapshot, home: Home) -> list[PeerView]:
-    return peers_with_states(_read_sync_facts(mesh, home, row_queries.table_views(mesh.tx, rows_counted=0)))
+    return peers_with_states(_read_sync_facts(mesh, home, row_queries.table_views(mesh.tx, count_rows=False)))
 
 
 def _read_sync_facts(mesh: MeshSnapshot, home: Home, tables: list[TableView]) -> Status:
