@@ -69,9 +69,9 @@ class AffectedRows:
         return decided
 
     def only_adds_rows(self) -> bool:
-        """Return whether every row so far is new, and is shown with all its parents."""
+        """Return whether every row so far is new or has waited for its parent, and is shown with all its parents."""
         is_plain = not any(each.unmet or each.base.hidden or each.base.mapped for each in self.verdicts.values())
-        return is_plain and not any(self.before.values())
+        return is_plain and all(each is None or each.hidden is Hidden.ORPHAN for each in self.before.values())
 
     def _save_region(self, region: _Region, incoming: Collection[RowId]) -> list[RowId]:
         """Save the region's base rows, and return those that the checkout must look at.
