@@ -229,6 +229,10 @@ async def _adoption(ask: Asker, file: Path) -> None:
     await ask("adopt-file", file=str(file))
     await ask("adopted-files")
     await ask("release-file", file=str(file))
+    await ask("adopt-file", file=str(file), whole=True, schema="whole")
+    (adopted,) = await ask("adopted-files")
+    assert await ask("save-version", version=adopted["version"], file=f"{file}.saved") == [f"{file}.saved"]
+    await ask("release-file", file=str(file))
 
 
 async def _members(ask: Asker) -> None:
