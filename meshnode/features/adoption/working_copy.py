@@ -361,7 +361,7 @@ class WorkingCopy:
         """
         clock, is_commit = workspace.context.clock, self.session.has_boundaries and self.undo_stack.is_signing
         # History would list single writes to one table in one millisecond as one transaction.
-        signed = signing.sign(workspace, clock.physical + 1 if is_commit else 0)
+        signed = signing.sign(workspace, not_before_ms=clock.physical + 1) if is_commit else signing.sign(workspace)
         if signed.events and not signed.more:
             self.session.signed.append((clock, workspace.context.env.wall_ms()))
             return signed._replace(span=(clock, workspace.context.clock))

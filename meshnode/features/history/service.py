@@ -104,9 +104,7 @@ class RevertService:
             for step in chain(*steps):
                 _check_reverted(step.view)
                 orphans.add(step)
-            if orphans.warnings():
-                raise UsageError("the commit cannot be reverted: other rows now refer to a row that it would delete")
-            tally.add_warnings(scope.warnings())
+            tally.add_warnings([*scope.warnings(), *orphans.warnings()])
             return tally, steps
 
         def write(context: Context, tx: Tx) -> Span:
@@ -130,7 +128,7 @@ class RevertService:
 
 def _check_reverted(row: RevertedRow) -> None:
     if row.action == "skip":
-        raise UsageError(f"the commit cannot be reverted: {row.table} {row.label}: {row.reason}")
+        raise UsageError(f"the last change cannot be undone: {row.table} {row.label}: {row.reason}")
 
 
 def _write_batch(batch: Sequence[Sequence[RevertStep]], context: Context, tx: Tx) -> list[RevertedRow]:

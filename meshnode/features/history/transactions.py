@@ -108,7 +108,7 @@ def in_span(tx: Tx, site: bytes, span: Span) -> LoggedTransaction:
     """Return a site's events in a span as one transaction. Raises NotFoundError if some have left the log."""
     entries = list(takewhile(lambda each: each.hlc <= span[1], _walk(tx, site, span[0], backward=False)))
     if not entries or _split_at_pauses(entries)[0].is_partial:
-        raise NotFoundError("the commit cannot be reverted, because it has left the history")
+        raise NotFoundError("the last change cannot be undone, because it has left the history")
     return LoggedTransaction(entries, is_partial=False)
 
 

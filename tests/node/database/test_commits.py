@@ -158,13 +158,11 @@ def test_a_step_that_cannot_be_undone_is_passed_over_the_second_time(desk, db):
     assert undo_all(db) == ["c"]
 
 
-def test_undo_does_not_delete_a_row_that_has_gained_a_child(desk, db):
+def test_undo_warns_if_it_deletes_a_row_that_has_gained_a_child(desk, db):
     sql(db, LEGS, insert("a"))
     desk.wait_synced()
     desk.table("legs").upsert({"id": 1, "entry": 1})
-    with pytest.raises(UsageError, match="now refer to"):
-        db.undo()
-    assert memos(db) == ["a"]
+    assert "deletes the parent of 1 row of legs" in " ".join(db.undo().warnings)
 
 
 def test_edits_under_merge_rules_can_be_undone_and_redone_repeatedly(desk, tmp_path):
