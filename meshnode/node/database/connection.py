@@ -1,6 +1,6 @@
 """An SQLite connection that records the boundary of each commit in the file, and otherwise acts like sqlite3's.
 
-It never waits for the node. It steps in at two points:
+It does not wait for the node, except as `new_tables.py` says. It steps in at two points:
 
 - Before a transaction, it buffers its unfinished reads and prepares any new table. A read holds a snapshot, on which
   SQLite refuses to write once the node has written another device's change.

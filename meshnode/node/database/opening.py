@@ -15,6 +15,7 @@ from meshnode.features.adoption.profiles import catalog
 from meshnode.home.database_file import create_private
 from meshnode.model.declarations import Declarations
 from meshnode.model.profiles import Profile
+from meshnode.node.database.new_tables import table_names
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
@@ -56,7 +57,7 @@ async def adopt(
         raise NotFoundError(f"{path} was released meanwhile")
     if follower := adoption.follower_of(file.no):
         follower.warn()
-    return OwnFile(runtime, adoption, file.no, path)
+    return OwnFile(runtime, adoption, file.no, path, await asyncio.to_thread(table_names, path))
 
 
 def _released_profile(tx: Tx, file_no: int) -> Profile | None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
 import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -17,7 +19,9 @@ from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.session import Session
 from meshnode.home.database_file import DatabaseFile
 from meshnode.model.profiles import Ids, Profile
+from meshnode.node.database.new_tables import NewTables
 from meshnode.node.database.readers import Readers
+from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage
 from meshnode.store.tables.adopted_files import Wait
@@ -36,7 +40,7 @@ class _Schema(NamedTuple):
 class OwnFile:
     """The node's side of a `Database`. It is also the host of the file's queries."""
 
-    def __init__(self, runtime: Runtime, adoption: AdoptionService, file_no: int, path: Path) -> None:
+    def __init__(self, runtime: Runtime, adoption: AdoptionService, file_no: int, path: Path, tables: set[str]) -> None:
         self._runtime = runtime
         self._adoption = adoption
         self._file_no = file_no
@@ -44,7 +48,8 @@ class OwnFile:
         self.shared = adoption.shared[file_no]
         self._connections: WeakSet[sqlite3.Connection] = WeakSet()
         self._connections_lock = threading.Lock()
-        self.readers = Readers(runtime, self.for_reading)
+        self.readers = Readers(runtime, self.for_reading, self._wait_for_rows)
+        self._new_tables = NewTables(tables, self.settle)
         self._schema = _Schema(-1, 0, {}, ())
 
     @property
@@ -74,11 +79,23 @@ class OwnFile:
         follower = self.follower
         if follower is None or self._ended() or self.shared.block or follower.last_step.wait is Wait.MIGRATION:
             return None
-        if watch and app_file.schema_version(db) != self._schema.version:
+        if watch and (version := app_file.schema_version(db)) != self._schema.version:
+            self._wait_for_rows(version)
             ((timeout_ms,),) = db.execute("PRAGMA busy_timeout").fetchall()
             with app_file.open_file(self.path, timeout_ms / 1000) as own:
                 self._schema = _prepare(own, follower.copy.session)
         return commits.Recorder(db, self._schema.tables, self._schema.fingerprint)
+
+    async def settle(self) -> None:
+        """Bring the file and the store up to date with each other."""
+        if follower := self.follower:
+            await follower.settle(time.monotonic() + FLUSH_S)
+
+    def _wait_for_rows(self, schema_version: int | None) -> bool:
+        follower = self.follower
+        if follower is None or self.shared.block or follower.copy.session.record:  # a block waits at its end
+            return False
+        return self._new_tables.wait_for_rows(self.storage, follower.copy.session, schema_version)
 
     def notice_statement(self, sql: str) -> None:
         """Have the next transaction read the file's version again, if this statement may change it."""
@@ -98,6 +115,7 @@ class OwnFile:
         return self._runtime.closed
 
     async def _query_files(self) -> list[DatabaseFile]:
+        await asyncio.to_thread(self.readers.query, "SELECT 1", (), dict)  # waits for the rows of new tables
         return [self.for_reading()]
 
     def for_reading(self) -> DatabaseFile:

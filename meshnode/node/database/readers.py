@@ -38,7 +38,8 @@ def checked_query(sql: str, params: Params, row: type[Any]) -> SqlQuery:
 class Readers:
     """A pool of connections to one file. Create it on the node's event loop, and use it on any thread."""
 
-    def __init__(self, runtime: Runtime, file: Callable[[], DatabaseFile]) -> None:
+    def __init__(self, runtime: Runtime, file: Callable[[], DatabaseFile], wait: Callable[[int | None], bool]) -> None:
+        self._wait = wait  # given the schema version; returns whether the file may have new rows
         self._runtime, self._file, self._loop = runtime, file, asyncio.get_running_loop()
         self._idle: list[Reader] = []
 
@@ -55,12 +56,13 @@ class Readers:
         try:
             reader.abort_when(is_over)
             with reader.snapshot() as tx:
-                page = query.run(tx, ReadCache.of(tx))
+                cache = ReadCache.of(tx)
+                page = query.run(tx, cache)
         finally:
             idle.append(reader)
             if idle is not self._idle:  # `close` has run meanwhile
                 _close_all(idle)
-        return list(page.rows(None))
+        return self.query(sql, params, row, is_over) if self._wait(cache.schema_version) else list(page.rows(None))
 
     def close(self) -> None:
         """Close the idle connections now, and the others after their queries."""

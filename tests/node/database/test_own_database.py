@@ -198,9 +198,16 @@ def test_a_deleted_file_is_filled_again(mesh, desk, tmp_path):
     for file in tmp_path.glob("a.db*"):
         file.unlink()
     desk = mesh.restart(desk)
-    db = ledger(desk, tmp_path / "a.db")
-    desk.wait_synced()
-    assert db.query("SELECT memo FROM entries") == [{"memo": "Bus"}]
+    assert ledger(desk, tmp_path / "a.db").query("SELECT memo FROM entries") == [{"memo": "Bus"}]
+
+
+def test_a_new_table_has_the_rows_of_the_mesh_before_its_first_write(mesh, tmp_path):
+    mesh.add("lap")
+    for at, node in enumerate(mesh):
+        db = ledger(node, tmp_path / f"{at}.db")
+        sql(db, "INSERT INTO entries (memo) SELECT 'Welcome' WHERE NOT EXISTS (SELECT 1 FROM entries)")
+        mesh.wait_synced()
+        assert memos(db) == ["Welcome"]
 
 
 def test_a_table_rebuild_is_not_captured_halfway(desk, tmp_path):
