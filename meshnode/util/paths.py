@@ -35,6 +35,14 @@ def absolute_as_written(given: str | os.PathLike[str], what: str) -> str:
     return os.fspath(given) if Path(given).is_absolute() else os.path.abspath(path)
 
 
+def inode(path: Path) -> int:
+    """Return the number that tells the file from one that replaces it, or 0 if it is unknown."""
+    try:
+        return path.stat().st_ino % 2**63
+    except OSError:
+        return 0
+
+
 def file_size(path: Path) -> int:
     """Return a file's size, or 0 if it is missing or inaccessible."""
     try:

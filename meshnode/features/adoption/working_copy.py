@@ -73,6 +73,7 @@ from meshnode.model.problems import Problem, Remedy, as_problem
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue, Wait
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.util.paths import inode
 
 UNLINKED: Final = "unlinked"
 """The notice kind for rows of a local table whose parent was either deleted or given another key."""
@@ -169,7 +170,7 @@ class WorkingCopy:
 
         `store_unchanged` says that the last round left no work, and that the store has nothing new for the file.
         """
-        self.session.inode = app_file.inode(self._path)  # before opening, so that a later replacement is noticed
+        self.session.inode = inode(self._path)  # before opening, so that a later replacement is noticed
         self.has_signed_writes = False
         asked = None
         try:

@@ -25,6 +25,7 @@ from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, queries
 from meshnode.util.file_watch import database_stamp
+from meshnode.util.paths import inode
 from meshnode.util.tasks import ChangeNotifier
 
 LOOK_S: Final = 0.5  # poll interval for unreplicated tables, whose writers send no notification
@@ -165,7 +166,7 @@ class LiveQuery:
         self._limits = limits
         self._misfit = misfit
         self._file, *self._other_files = files
-        self._inode = _inode(self._file)
+        self._inode = inode(self._file.path)
         self._reader = self._file.reader()
         self._last: Page | None = None
         self._version: _VersionCounters | None = None
@@ -190,7 +191,7 @@ class LiveQuery:
 
     def poll(self) -> list[Any] | None:
         """Return the rows, or None if they are unchanged. Raises UsageError if SQLite rejects the query."""
-        is_replaced = _inode(self._file) not in (self._inode, None)
+        is_replaced = inode(self._file.path) not in (self._inode, 0)
         if is_replaced or self._stamp_when_closed is not None:  # the latter if `poll_and_close` closed the file
             self.reconnect()
         try:
@@ -206,7 +207,7 @@ class LiveQuery:
     def reconnect(self) -> None:
         """Open the file again, and let the next poll run the query."""
         self._reader.close()
-        self._inode = _inode(self._file)
+        self._inode = inode(self._file.path)
         self._reader = self._file.reader()
         self._version = self._stamp_when_closed = None
 
@@ -266,13 +267,6 @@ class LiveQuery:
             (before.change, *numbers),
         ).fetchone()[0]
         return newest is not None or queries.oldest_change(tx) > before.change + 1
-
-
-def _inode(file: DatabaseFile) -> int | None:
-    try:
-        return file.path.stat().st_ino
-    except OSError:
-        return None
 
 
 def _rows_equal(before: Sequence[object], now: Sequence[object]) -> bool:

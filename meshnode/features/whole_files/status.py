@@ -96,9 +96,8 @@ def own_state(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> tu
     if view.state == states.UP_TO_DATE:
         return DatabaseState.OPEN if known.is_open else DatabaseState.CURRENT, version
     is_changed = stamps_of(file.paths(home)) != known.stamps or state.next_step(known, graph) is Step.PUBLISH
-    return DatabaseState.UNSENT if is_changed and not (
-        known.gives_way or known.installation
-    ) else DatabaseState.BEHIND, version
+    is_being_replaced = known.gives_way or known.installation is not None
+    return DatabaseState.UNSENT if is_changed and not is_being_replaced else DatabaseState.BEHIND, version
 
 
 def is_in_store(tx: Tx, home: Path, file: WholeFile) -> bool:

@@ -43,12 +43,8 @@ def add_version(context: Context, tx: Tx, schema: str, record: Record, blob: Blo
     version = next((each for each in table.graph.versions if each.id == row_id), None)
     if version is None:
         raise BusyError(table.problem)
-    _delete(
-        context,
-        tx,
-        schema,
-        [each.id for each in retention.unneeded(table.graph, retention.budget(tx, table.graph.versions))],
-    )
+    unneeded = retention.unneeded(table.graph, retention.budget(tx, table.graph.versions))
+    _delete(context, tx, schema, [each.id for each in unneeded])
     return version
 
 

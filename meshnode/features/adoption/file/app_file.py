@@ -166,14 +166,6 @@ def modified_ms(path: Path) -> int:
     return max((each.st_mtime_ns // 1_000_000 for each in found if each.st_size), default=0)
 
 
-def inode(path: Path) -> int:
-    """Return the number that tells the file from one that replaces it, or 0 if it is unknown."""
-    try:
-        return path.stat().st_ino % 2**63
-    except OSError:
-        return 0
-
-
 def has_table(db: sqlite3.Connection, name: str) -> bool:
     sql = "SELECT 1 FROM main.sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
     return bool(db.execute(sql, (name,)).fetchall())
