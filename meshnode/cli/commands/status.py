@@ -96,7 +96,7 @@ def _print_available(database: AvailableDatabaseView) -> None:
     print(printable(f"{database.description}."))
     if database.whole:
         others = " --with FILE" * len(database.companions)
-        print_message(f"  To sync it here, run `meshnode adopt FILE{schema} --whole{others} --existing replace`.")
+        print_message(f"  To sync it here, run `meshnode adopt FILE{others}{schema} --whole --existing replace`.")
         return
     print_message(f"  To sync it here, let its application create the file, and run `meshnode adopt FILE{schema}`.")
 
