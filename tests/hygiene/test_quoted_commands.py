@@ -24,6 +24,8 @@ def strings(node):
     elif isinstance(node, ast.Constant) and isinstance(node.value, str):
         yield node.value
     else:
+        if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Remedy":
+            yield from (f"`meshnode {command}`" for command in strings(node.args[0]))
         for child in ast.iter_child_nodes(node):
             yield from strings(child)
 
