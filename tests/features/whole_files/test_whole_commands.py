@@ -86,8 +86,8 @@ async def test_a_node_killed_during_replacement_leaves_the_old_file_or_the_new_o
             a.add(turn)
             async with Process.on_loopback(b.home, *ports[::-1]) as victim:
                 waiting = asyncio.create_task(writer.client.wait(timeout_s=30))
-                inode = b.path.stat().st_ino
-                while not any(b.path.parent.glob(".meshnode-draft.*")) and b.path.stat().st_ino == inode:  # noqa: ASYNC110
+                modified = b.path.stat().st_mtime_ns
+                while not any(b.path.parent.glob(".meshnode-draft.*")) and b.path.stat().st_mtime_ns == modified:  # noqa: ASYNC110
                     await asyncio.sleep(0.001)
                 await asyncio.sleep(chance.random() * 0.06)
                 os.kill(victim.pid, signal.SIGKILL)
