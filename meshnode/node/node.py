@@ -215,7 +215,7 @@ class Node(LocalNode):
         declared = arguments.parse(local, synced, merge)
         path = path_of(file, "file").absolute()
         adopted = await opening.adopt(self._runtime, self._services, path, name, declared, profile)
-        return database.Database(adopted, self._services)
+        return database.Database(self, adopted)
 
     def on_status(
         self, callback: Callable[[SyncStatus], object], *, failed: ErrorCallback | None = None

@@ -18,7 +18,7 @@ from meshnode.node.database.connection import Connection
 from meshnode.node.database.migration import MigrationBlock
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.database.readers import checked_query
-from meshnode.node.services import Services
+from meshnode.node.local import LocalNode
 from meshnode.store.sqlite.database import BUSY_MS
 from meshnode.util.sqlite_uri import sqlite_uri
 
@@ -26,8 +26,8 @@ from meshnode.util.sqlite_uri import sqlite_uri
 class Database:
     """An application's own SQLite file, from `node.database`. Write to it with SQL, on connections from `connect`."""
 
-    def __init__(self, file: OwnFile, services: Services) -> None:
-        self._services = services
+    def __init__(self, node: LocalNode, file: OwnFile) -> None:
+        self._services = node._services
         self._file = file
         self._connection_class = type("Connection", (Connection,), {"file": file})
 
