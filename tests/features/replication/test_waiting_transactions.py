@@ -120,6 +120,32 @@ async def test_a_file_shows_an_edit_and_its_transaction_after_the_row(tmp_path):
         assert await in_file(files[2], "SELECT * FROM tasks ORDER BY id") == [("a", "beans", 1), ("b", "peas", None)]
 
 
+async def test_a_new_file_waits_for_a_transaction_that_began_to_arrive_before_it_existed(tmp_path):
+    async def install(node, statement="SELECT 1"):
+        database = await node.database(node.home.path / "bank.db")
+        async with database.migration():
+            await asyncio.to_thread(own_database.sql, database, "CREATE TABLE legs (id TEXT PRIMARY KEY, cents)")
+        await asyncio.to_thread(own_database.sql, database, statement)
+        await database._file.settle()
+        return database
+
+    async with LocalMesh("desk", "lap") as mesh:
+        desk, lap = mesh
+        await mesh.wait_synced()
+        await lap.set_online(False)
+        await install(desk, "INSERT INTO legs VALUES ('a', -30), ('b', 30)")
+        checked = lap.storage.engine.verify([await desk.storage.read(lambda tx: event_log.read_at(tx, 1))])
+        peer = desk.storage.engine.context.site
+        await lap.storage.transact(
+            lambda context, tx: commit_events(context, tx, checked, author_stream=True, scope=Scope(), peer=peer)
+        )
+        database = await install(lap)
+        assert await database.query("SELECT id FROM legs") == []
+        await lap.set_online(True)
+        await mesh.wait_synced()
+        assert await database.query("SELECT id FROM legs ORDER BY id") == [{"id": "a"}, {"id": "b"}]
+
+
 @pytest.mark.parametrize("route", ["connection", "bundle"])
 async def test_an_edit_stops_waiting_for_an_insert_that_was_compacted(tmp_path, route):
     @dataclass

@@ -34,14 +34,15 @@ from meshnode.features.adoption.file.paths import Root
 from meshnode.features.adoption.file.row_checks import RowChecks
 from meshnode.features.adoption.file.setup import Traces
 from meshnode.features.adoption.file.tables import AppTable, Reference
+from meshnode.model.changeset import is_state, mark_of_rank
 from meshnode.model.collations import Collation, fold_case
 from meshnode.model.profiles import Ids, TableProfile
 from meshnode.model.tokens import plain_name, token_column, token_name
-from meshnode.store.log import schema_records
+from meshnode.store.log import changesets, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import pending_rows, token_keys
+from meshnode.store.tables import pending_rows, row_states, token_keys
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions
 from meshnode.store.tables.affinity import Affinity, affinity_of
 from meshnode.store.tables.definition import Column, quote
@@ -198,6 +199,18 @@ def finish_scans(tx: Tx, file_no: int, table_nos: Collection[int], skipped: Coll
             save(tx, no, file_no, replace(scanned, only_grew=False))
         if no in table_nos:
             pending_rows.add_table(tx, no)
+            if binding.scan is Scan.MATCH:
+                _queue_with_changesets(tx, no)
+
+
+def _queue_with_changesets(tx: Tx, table_no: int) -> None:
+    """Queue the rows that arrived before the file had their table with their changesets, so that those appear whole."""
+    arriving_states = list(filter(is_state, changesets.incomplete(tx)))
+    sql = "SELECT key, state FROM meshnode_rows LEFT JOIN meshnode_base USING (table_no, key)"
+    for key, packed in tx.execute(f"{sql} WHERE table_no = ? AND meshnode_base.key IS NULL", (table_no,)):
+        marks = filter(None, map(mark_of_rank, row_states.unpack_state(packed).ranks()))
+        for changeset in (*arriving_states, *sorted({mark.changeset for mark in marks})):
+            pending_rows.add(tx, [(table_no, key)], changeset)
 
 
 def mesh_name(options: FileOptions, table: str) -> tuple[str, str]:

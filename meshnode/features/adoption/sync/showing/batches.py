@@ -57,9 +57,7 @@ def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
     for row in pending_rows.of_file(tx, workspace.file_no):
         if row in delayed or row in rows or row in awaiting_table or waits.delays(row):
             continue
-        # The rows of a large changeset that arrived before the file had their table are queued alone.
-        may_be_part = len(rows) > 2 * BATCH_ROWS and not pending_rows.changesets_of(tx, row)
-        is_full = (len(rows) >= BATCH_ROWS and not may_be_part) or size >= BATCH_BYTES
+        is_full = len(rows) >= BATCH_ROWS or size >= BATCH_BYTES
         if is_full:
             break
         group = _connected(workspace, [row], [], visited_changesets) if has_changesets else {row: None}
