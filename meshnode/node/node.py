@@ -165,7 +165,7 @@ class Node(LocalNode):
         await self._shutdown()
 
     async def close(self) -> None:
-        """Send the last changes to connected peers, for up to 4 seconds, and finish pending writes. Idempotent."""
+        """Send the last changes to connected peers, within a time limit, and finish pending writes. Idempotent."""
         self._entered = True  # so that it cannot be started later
         await self._shutdown()
 
