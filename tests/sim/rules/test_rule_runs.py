@@ -13,6 +13,7 @@ from meshnode.features.status.wait import WaitService
 from meshnode.merge import rules
 from meshnode.merge.heads import RowHeads
 from meshnode.model.schema_records import MergeRule
+from meshnode.store.tables import merge_queue
 from sim.apps.actions import send_bundle
 from sim.apps.faults import increments_dropped
 from sim.apps.notes import KEPT
@@ -39,7 +40,8 @@ def write_backs_outlast_wait():
     finish = write_backs.WriteBacks.finish
 
     async def late(self):
-        await asyncio.sleep(4)
+        if await self._runtime.storage.read(merge_queue.count):  # the delay starts when there is work
+            await asyncio.sleep(4)
         await finish(self)
 
     with (
