@@ -9,6 +9,7 @@ import pytest
 
 from meshnode import NotFoundError
 from meshnode.api.views.common import RowChange
+from meshnode.store.log import watermarks
 from meshnode.store.sqlite import row_hashes
 from meshnode.store.tables import queries
 
@@ -108,6 +109,7 @@ async def test_a_conflict_costs_the_same_after_many_edits(steps, devices, clock,
 
 async def test_status_costs_the_same_once_the_rows_are_too_many_to_count(steps, devices, clock, monkeypatch):
     monkeypatch.setattr(queries, "ROWS_COUNTED", SIZES[0])
+    monkeypatch.setattr(watermarks, "LATEST_LOOKED_AT", SIZES[0])
     (a,) = await start(devices, clock, "a")
     costs = []
     for size in SIZES:
