@@ -7,7 +7,7 @@ import pytest
 from sim.apps.commands import choose
 from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 
 INSERT = "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')"
 MOVE, EDIT = "UPDATE t0 SET id = 2", "UPDATE t0 SET a = 'v3'"

@@ -12,7 +12,7 @@ from sim.apps.scenarios import EVERYDAY_SEEDS, SCHEMA, act, play
 from sim.apps.schema import Schema, Table
 from sim.faults import events_not_counted
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 
 CAUGHT_BY = {
     "wait_ends": faults.hidden_row_delays_checkout,
@@ -115,7 +115,6 @@ def test_one_checker_alone_catches_its_fault(checker):
     assert failed == {checker} | ({"nothing_lost"} if checker == "references_hold" else set())
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("fault", "checker"),
     [
