@@ -41,6 +41,7 @@ async def test_no_console_window_is_opened(start, tmp_path, monkeypatch):
         flags.append(creation_flags)
         raise FileNotFoundError
 
+    (tmp_path / "home").mkdir()
     monkeypatch.setattr("_winapi.CreateProcess", create_process)
     with suppress(FileNotFoundError, MeshError):
         await start(tmp_path / "home")
