@@ -33,7 +33,7 @@ from meshnode.features.adoption.migrations.created_tables import check_moved_ids
 from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.root_rows import RootRows
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows, bindings, key_changes
+from meshnode.features.adoption.sync import bindings, key_changes
 from meshnode.features.adoption.sync.bindings import BoundTable, Scan
 from meshnode.features.adoption.sync.capturing import path_spellings
 from meshnode.features.adoption.sync.capturing.capture import Capture, Seeds, VersionChanged
@@ -330,11 +330,9 @@ class FileReader:
 
     def _missing(self, table: BoundTable) -> Iterator[tuple[bytes, tuple[Any, ...]]]:
         """Yield the encoded key and the file's key of each shown base row that the file lacks."""
-        after = b""
-        while page := self._session.run(lambda workspace: base_rows.page(workspace.tx, table.no, after, PAGE_ROWS)):  # noqa: B023
-            shown = ((key, table.app.key_of(base.file_row)) for key, base in page if not base.hidden)
-            yield from (each for each in shown if self._is_gone(table, each[1]))
-            after = page[-1][0]
+        bases = self._session.bases(table.no, PAGE_ROWS)
+        shown = ((key, table.app.key_of(base.file_row)) for key, base in bases if not base.hidden)
+        yield from (each for each in shown if self._is_gone(table, each[1]))
 
     def _is_gone(self, table: BoundTable, key: Key) -> bool:
         return key not in self._images[table.no] and app_file.read_row(self._db, table.app, key) is None

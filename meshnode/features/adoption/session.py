@@ -24,6 +24,7 @@ from meshnode.features.adoption.file.id_blocks import IdBlocks, slot_of
 from meshnode.features.adoption.file.migration_record import MigrationRecord, Phase
 from meshnode.features.adoption.migrations.versions import AppVersion, version_of
 from meshnode.features.adoption.questions import QuestionError
+from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.bindings import Binding, BoundTable, Scan, read_bindings
 from meshnode.features.adoption.sync.showing import checkout
 from meshnode.features.adoption.sync.workspace import Workspace
@@ -242,3 +243,10 @@ class Session:
     def largest_ids(self, workspace: Workspace) -> dict[int, int]:
         """Return the largest id in the store of each numbered table, hidden rows included."""
         return {table.no: table.largest_id(workspace.tx) for table in self.numbered}
+
+    def bases(self, table_no: int, page_rows: int) -> Iterator[tuple[bytes, base_rows.BaseRow]]:
+        """Yield a table's base rows with their keys, reading each page in a transaction of its own."""
+        after = b""
+        while page := self.run(lambda workspace: base_rows.page(workspace.tx, table_no, after, page_rows)):  # noqa: B023
+            yield from page
+            after = page[-1][0]

@@ -9,17 +9,14 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 
 from meshnode.features.adoption.file import app_file
 from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows
 from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.sync.bindings import Scan
 from meshnode.features.adoption.sync.starters.lists import StarterRows
 from meshnode.features.adoption.sync.starters.originals import digest, plain_forms
-from meshnode.features.adoption.sync.workspace import Workspace
 
 _PAGE_ROWS: Final = 256
 
@@ -65,14 +62,7 @@ def _removed_cells(
         noted = app_file.noted_rows(db, table, session.state.captured_to)
         if all(row.values is not None for row in noted):
             return
-    after = b""
-    while page := session.run(partial(_page, no, after)):
-        for key, base in page:
+    for key, base in session.bases(no, _PAGE_ROWS):
+        if base.hidden in (Hidden.NO, Hidden.DELETED):  # the latter, if an interrupted capture has seen it
             is_gone = table is None or app_file.read_row(db, table, table.key_of(base.file_row)) is None
-            if base.hidden in (Hidden.NO, Hidden.DELETED):  # the latter, if an interrupted capture has seen it
-                yield key, base, [*binding.key, *binding.columns, *dropped] if is_gone else dropped
-        after = page[-1][0]
-
-
-def _page(table_no: int, after: bytes, workspace: Workspace) -> list[tuple[bytes, BaseRow]]:
-    return base_rows.page(workspace.tx, table_no, after, _PAGE_ROWS)
+            yield key, base, [*binding.key, *binding.columns, *dropped] if is_gone else dropped
