@@ -134,7 +134,7 @@ def test_clauses_cited_in_the_source_are_in_the_protocol():
     protocol = read(PROTOCOL)
     number = r"(\d+(?:\.\d+)*)"
     sections = set(re.findall(rf"^#+ {number}", protocol, re.MULTILINE))
-    assert set(re.findall(rf"profile §{number}", source)) <= sections
+    assert set(re.findall(rf"(?:profile|protocol) §{number}", source)) <= sections
     assert set(re.findall(rf"SSP/1 §{number}", source)) <= set(re.findall(rf"\| SSP/1 §{number}", protocol))
     body = protocol.partition("\n## Appendix")[0]
     assert set(re.findall(rf"(?<!SSP/1 )(?<!RFC \d{{4}} )§{number}", body)) <= sections
