@@ -1,4 +1,4 @@
-"""A peer that floods the node or never acknowledges costs at most one window (profile §8.11).
+"""A peer that floods the node or never acknowledges costs at most one window (protocol §8.11).
 
 `MESHNODE_CASES=16` sends a gigabyte to a node whose writer is blocked.
 """

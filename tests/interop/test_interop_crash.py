@@ -1,4 +1,4 @@
-"""Durability after a kill, checked by an independent peer (NEOTH commit contract, profile §8)."""
+"""Durability after a kill, checked by an independent peer (NEOTH commit contract, protocol §8)."""
 
 from __future__ import annotations
 

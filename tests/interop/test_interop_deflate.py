@@ -1,4 +1,4 @@
-"""The feature `deflate`, checked by an independent peer (profile §19)."""
+"""The feature `deflate`, checked by an independent peer (protocol §19)."""
 
 from __future__ import annotations
 

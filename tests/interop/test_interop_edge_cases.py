@@ -1,4 +1,4 @@
-"""Edge cases of delivery and membership, checked by an independent peer (profile §3, §4, §6, §8, §9)."""
+"""Edge cases of delivery and membership, checked by an independent peer (protocol §3, §4, §6, §8, §9)."""
 
 from __future__ import annotations
 

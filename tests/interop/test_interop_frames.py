@@ -1,4 +1,4 @@
-"""Malformed frames from an independent peer (profile §7, §8, §12)."""
+"""Malformed frames from an independent peer (protocol §7, §8, §12)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Admission, duplicate connections and pairing, checked by an independent peer (profile §7, §10)."""
+"""Admission, duplicate connections and pairing, checked by an independent peer (protocol §7, §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A device has its invite's role from the start (profile §9.2)."""
+"""A device has its invite's role from the start (protocol §9.2)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The node as a joiner and as a dialer, seen by an independent inviter of an independent mesh (profile §7, §10)."""
+"""The node as a joiner and as a dialer, seen by an independent inviter of an independent mesh (protocol §7, §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records signed by a junior or stolen authority cannot take over the mesh (profile §9)."""
+"""Records signed by a junior or stolen authority cannot take over the mesh (protocol §9)."""
 
 from __future__ import annotations
 
@@ -162,7 +162,7 @@ async def test_repeated_self_retirements_are_bounded(tmp_path: Path) -> None:
         assert (await members(here))[flooder.site.site.hex()] == ("member", True)
 
 
-# --- notifying retired devices (profile §9.5)
+# --- notifying retired devices (protocol §9.5)
 
 
 async def test_a_retired_site_receives_its_retirement_records(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The feature `offer`, seen by an independent peer on the wire (profile §14)."""
+"""The feature `offer`, seen by an independent peer on the wire (protocol §14)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Invite approval and nearby pairing with an independent peer over QUIC (profile §10)."""
+"""Invite approval and nearby pairing with an independent peer over QUIC (protocol §10)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def tries_of(here: Here, invite_id: str) -> int:
     return stored.tries
 
 
-async def test_approval_works_with_a_base_profile_peer(tmp_path: Path) -> None:
+async def test_approval_works_with_a_core_protocol_peer(tmp_path: Path) -> None:
     """The peer is unaware of approval and simply waits for the reply."""
     async with running(tmp_path) as here:
         view = await here.node.invite(60_000, confirm=True)

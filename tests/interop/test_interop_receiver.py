@@ -1,4 +1,4 @@
-"""The node as a receiver, seen by an independent peer (profile §6, §8 Receiver, §9)."""
+"""The node as a receiver, seen by an independent peer (protocol §6, §8 Receiver, §9)."""
 
 from __future__ import annotations
 

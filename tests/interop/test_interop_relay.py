@@ -1,4 +1,4 @@
-"""Relayed watermarks and purging, checked by an independent peer (profile §6, §9)."""
+"""Relayed watermarks and purging, checked by an independent peer (protocol §6, §9)."""
 
 from __future__ import annotations
 

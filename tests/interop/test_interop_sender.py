@@ -1,4 +1,4 @@
-"""The node as a sender, seen by an independent peer (profile §8, Sender and Resuming)."""
+"""The node as a sender, seen by an independent peer (protocol §8, Sender and Resuming)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An avahi-daemon on the same host lists the node's service and does not interfere with it (profile §11)."""
+"""An avahi-daemon on the same host lists the node's service and does not interfere with it (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When mDNS is blocked, a node reports the reason, keeps working and recovers automatically (profile §11)."""
+"""When mDNS is blocked, a node reports the reason, keeps working and recovers automatically (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sync resumes promptly after cable, interface and address changes, and after sleep (profile §11)."""
+"""Sync resumes promptly after cable, interface and address changes, and after sleep (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A thousand fake announcements per second use bounded CPU and cause no dials (profile §11)."""
+"""A thousand fake announcements per second use bounded CPU and cause no dials (protocol §11)."""
 
 from __future__ import annotations
 

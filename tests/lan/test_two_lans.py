@@ -1,4 +1,4 @@
-"""A node on two networks relays between them, even if their addresses overlap (profile §11)."""
+"""A node on two networks relays between them, even if their addresses overlap (protocol §11)."""
 
 from __future__ import annotations
 

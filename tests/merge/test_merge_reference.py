@@ -1,4 +1,4 @@
-"""Compare the row fold with the reference model of profile §5, in any order and batching, without a database."""
+"""Compare the row fold with the reference model of protocol §5, in any order and batching, without a database."""
 
 from __future__ import annotations
 

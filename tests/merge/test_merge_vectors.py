@@ -1,4 +1,4 @@
-"""Run the merge vectors in many orders, singly and in batches, with duplicates (profile §5)."""
+"""Run the merge vectors in many orders, singly and in batches, with duplicates (protocol §5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A row's state depends only on the set of its events (SSP/1 §13.5, profile §5)."""
+"""A row's state depends only on the set of its events (SSP/1 §13.5, protocol §5)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Events = list[tuple[bytes, dict[str, Any] | None]]
 
 
 def _expected(events: Events) -> tuple[bool, dict[str, Any], bool]:
-    """Compute existence, surviving values and tombstone presence directly from the profile's rules."""
+    """Compute existence, surviving values and tombstone presence directly from the protocol's rules."""
     tombstone = max((rank for rank, columns in events if columns is None), default=b"")
     upserts = [(rank, columns) for rank, columns in events if columns is not None]
     exists = max((rank for rank, _ in upserts), default=b"") > tombstone

@@ -1,4 +1,4 @@
-"""A record is signed only if it would take effect, and the error names who could sign it (profile §9)."""
+"""A record is signed only if it would take effect, and the error names who could sign it (protocol §9)."""
 
 from __future__ import annotations
 

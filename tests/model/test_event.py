@@ -1,4 +1,4 @@
-"""Event encoding, and each restriction of profile §4 for both the author and the receiver."""
+"""Event encoding, and each restriction of protocol §4 for both the author and the receiver."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Membership evaluation: conformance vectors in any order, and its invariants (profile §9)."""
+"""Membership evaluation: conformance vectors in any order, and its invariants (protocol §9)."""
 
 from __future__ import annotations
 

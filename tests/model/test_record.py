@@ -1,4 +1,4 @@
-"""Record fields, the size limit, the order of checks, and self-certifying bindings (profile §7, §9)."""
+"""Record fields, the size limit, the order of checks, and self-certifying bindings (protocol §7, §9)."""
 
 from __future__ import annotations
 
@@ -127,7 +127,7 @@ def test_issuing_an_invalid_record_is_refused(body: record.Body) -> None:
 @law
 @given(hlcs, st.binary(min_size=32, max_size=32))
 def test_a_vouch_with_a_mismatched_key_still_parses(issued: Hlc, public_key: bytes) -> None:
-    # A mismatch makes the record ineffective, not malformed (profile §9).
+    # A mismatch makes the record ineffective, not malformed (protocol §9).
     body = record.Vouch(OTHER.site, public_key, "", issued)
     assert opened(record.seal_record(KEY, MESH, body)).body == body
 

@@ -1,4 +1,4 @@
-"""Scope patterns: exact names or `*`, `!` excludes, the last match wins, and no match excludes (profile §8)."""
+"""Scope patterns: exact names or `*`, `!` excludes, the last match wins, and no match excludes (protocol §8)."""
 
 from __future__ import annotations
 

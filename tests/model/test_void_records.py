@@ -1,4 +1,4 @@
-"""What a void record can and cannot cancel (profile §16)."""
+"""What a void record can and cannot cancel (protocol §16)."""
 
 from support.records import FOUNDER, MESH_ID, founding, site_key, vouch
 

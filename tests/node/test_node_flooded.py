@@ -1,4 +1,4 @@
-"""A flood of handshakes does not keep members from connecting (profile §7, §12)."""
+"""A flood of handshakes does not keep members from connecting (protocol §7, §12)."""
 
 from __future__ import annotations
 

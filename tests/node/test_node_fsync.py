@@ -1,4 +1,4 @@
-"""No ack is sent before its frame is fsynced to the WAL (NEOTH commit contract, profile §8).
+"""No ack is sent before its frame is fsynced to the WAL (NEOTH commit contract, protocol §8).
 
 The receiver runs under strace and is otherwise idle, and the sender sends one frame at a time. The trace and the test
 share a clock, so a frame's system calls are those between its write and its settlement.

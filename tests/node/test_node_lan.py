@@ -1,4 +1,4 @@
-"""Three hosts on a LAN discover, pair and sync without configured addresses (profile §10, §11)."""
+"""Three hosts on a LAN discover, pair and sync without configured addresses (protocol §10, §11)."""
 
 from __future__ import annotations
 

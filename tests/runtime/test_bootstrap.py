@@ -1,4 +1,4 @@
-"""Homes whose initialization was interrupted, or that later lost a file (profile §8, §9)."""
+"""Homes whose initialization was interrupted, or that later lost a file (protocol §8, §9)."""
 
 from __future__ import annotations
 

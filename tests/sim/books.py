@@ -81,7 +81,7 @@ class Books:
         self.left_out: defaultdict[int, set[bytes]] = defaultdict(set)  # by node, history that it declined
         self.taken_out: defaultdict[int, set[bytes]] = defaultdict(set)  # by node, events recorded as removed
         self.memberships: list[Membership] = []  # every membership that any node has used
-        self.reissued: set[bytes] = set()  # signed together with a void record (profile §16)
+        self.reissued: set[bytes] = set()  # signed together with a void record (protocol §16)
         self._voids: dict[bytes, object] = {}  # by site, as of the last read of its log
         self.clocks_fallen: defaultdict[int, list[tuple[Event, Event]]] = defaultdict(list)
 
@@ -134,12 +134,12 @@ class Books:
     def wrote_blindly(self, event: Event, claimed: Hlc) -> bool:
         """Return whether a watermark passed the event because its author lost its disk and kept writing.
 
-        A group advances with its author's stream (profile §6), which contains only what the author has. If the author
+        A group advances with its author's stream (protocol §6), which contains only what the author has. If the author
         wrote one event while lacking another, the later of the two moves watermarks past the earlier.
         """
         below = self.unseen.get(event.data, frozenset())
         return any(
-            event.hlc <= other.hlc <= claimed  # equal if a slow clock made the author reuse an HLC (profile §4)
+            event.hlc <= other.hlc <= claimed  # equal if a slow clock made the author reuse an HLC (protocol §4)
             and other.table == event.table
             and (other.data in below or event.data in self.unseen.get(other.data, ()))
             for other in self.authored[event.site]

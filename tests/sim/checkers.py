@@ -89,7 +89,7 @@ class Settled(Checker):
 
 
 class _Passed(NamedTuple):
-    """A stream's cursors for the sender's own events and for other sites' events (profile §14)."""
+    """A stream's cursors for the sender's own events and for other sites' events (protocol §14)."""
 
     epoch: bytes
     own: int = 0
@@ -102,7 +102,7 @@ class _Passed(NamedTuple):
 
 
 class CursorsBehindPeers(Checker):
-    """A cursor passes an event only if the peer holds it or has a valid reason not to (profile §8)."""
+    """A cursor passes an event only if the peer holds it or has a valid reason not to (protocol §8)."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -175,7 +175,7 @@ class CursorsBehindPeers(Checker):
             ),
             "dropped and requested again": lambda: asks_for(receiver, event),
             "history declined": declined,
-            # The receiver will learn that from the sender's hello (profile §14).
+            # The receiver will learn that from the sender's hello (protocol §14).
             "lost with the receiver's disk": lambda: (
                 event.data in books.lost[receiver.number] and will_ask_for_everything(receiver, sender)
             ),
@@ -270,7 +270,7 @@ class NothingAcknowledgedIsLost(Checker):
 
 
 class PositionsUsedOnce(Checker):
-    """A log position is never reused, even after its event is removed (profile §1)."""
+    """A log position is never reused, even after its event is removed (protocol §1)."""
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
         self._check(node)
@@ -285,7 +285,7 @@ class PositionsUsedOnce(Checker):
 
 
 class WatermarksTrue(Checker):
-    """A node holds every event up to a group's watermark, or has a valid reason not to (profile §6, SSP/1 §14.2)."""
+    """A node holds every event up to a group's watermark, or has a valid reason not to (protocol §6, SSP/1 §14.2)."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -337,7 +337,7 @@ class WatermarksTrue(Checker):
             "dropped by a relay": lambda: any(
                 books.may_not_have(other, event) for other in self.world.nodes if other.is_up
             ),
-            # Watermarks do not name the records they assume (profile §6.2). `Convergence` checks arrival.
+            # Watermarks do not name the records they assume (protocol §6.2). `Convergence` checks arrival.
             "once revoked": lambda: books.was_barred(event),
             # In both cases, the stream is complete as far as its author knows.
             "author wrote after losing it": lambda: books.wrote_blindly(event, hlc),
@@ -390,7 +390,7 @@ class HonestGroupsMove(Checker):
     def _asks_in_vain(self, node: Node) -> bool:
         """Return whether a request for the node's own events will never be answered.
 
-        Such a node reports no watermarks for itself (profile §6.2). Neither the hostile member nor a peer known only
+        Such a node reports no watermarks for itself (protocol §6.2). Neither the hostile member nor a peer known only
         through bundles answers requests.
         """
         near = {number for edge in self.world.network.edges if node.number in edge for number in edge}
@@ -419,7 +419,7 @@ class ClocksRise(Checker):
 
 
 class RecordsFirst(Checker):
-    """A node is never sent an event before the vouch for its signer (profile §8)."""
+    """A node is never sent an event before the vouch for its signer (protocol §8)."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -491,7 +491,7 @@ class FrontierIsOurs(Checker):
 
 
 class Bounded(Checker):
-    """Tables that grow with peer input stay within their limits (profile §12)."""
+    """Tables that grow with peer input stay within their limits (protocol §12)."""
 
     EVERY: Final = 50  # jobs
 

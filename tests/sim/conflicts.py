@@ -32,7 +32,7 @@ class ConflictsTrue(Checker):
     """A conflict marked as certain is real, and a value that lost without being seen is in a conflict at its author.
 
     In a real conflict, neither author had merged the other's event when it wrote. Acks and frames can prove this only
-    for databases that were not lost (profile §5.9).
+    for databases that were not lost (protocol §5.9).
     """
 
     def __init__(self, world: World) -> None:

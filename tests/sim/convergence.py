@@ -1,4 +1,4 @@
-"""Check that all live nodes converge on the same events and rows (profile §5)."""
+"""Check that all live nodes converge on the same events and rows (protocol §5)."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ Rows = dict[str, dict[Any, tuple[Any, ...]]]
 
 
 class Convergence(Checker):
-    """All live nodes end with the same events and records, and with the rows that profile §5 derives from them.
+    """All live nodes end with the same events and records, and with the rows that protocol §5 derives from them.
 
     Two kinds of event may be missing:
 
     - Redundant events of a table that was compacted, or was excluded and later requested (feature `covering`).
     - If some connections lack the feature `offer`: events that their author lost with its disk. Without offers, a peer
       reports only the author's newest event, in a hello or watermark, which reveals nothing once the author has written
-      again, and it returns the author's events only on request (profile §8). The author may then lack them, as may
+      again, and it returns the author's events only on request (protocol §8). The author may then lack them, as may
       nodes reachable only through it. The exception does not apply if a peer did reveal the loss, or had the events
       when the author requested them.
     """

@@ -188,7 +188,7 @@ def own_frontier_slot_merged() -> Iterator[None]:
 
 @contextmanager
 def merely_offered_declined() -> Iterator[None]:
-    """An event that any peer has offered is declined afterwards, even if it never arrived (profile §14)."""
+    """An event that any peer has offered is declined afterwards, even if it never arrived (protocol §14)."""
     really_wanted, offered = inbox.wanted_indexes, defaultdict[bytes, set[bytes]](set)
 
     def decline(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tuple[int, ...]:

@@ -127,13 +127,13 @@ class Liar:
         self._hostile.ended(self)
 
     def _take(self, stream: str, data: bytes) -> list[tuple[Frame, bytes]]:
-        """Return the complete frames, checking that the honest node encoded each as profile §8 requires."""
+        """Return the complete frames, checking that the honest node encoded each as protocol §8 requires."""
         buffer, found = self._buffers[stream] + data, []
         while len(buffer) >= 4 and len(buffer) >= (end := 4 + int.from_bytes(buffer[:4], "big")):
             cbor, buffer = buffer[4:end], buffer[end:]
             frame = strictly(cbor)
             if not SHAPES[frame["t"]](frame):
-                raise Violation("Shapes", f"node {self.side.peer.number} sent no frame of profile §8: {frame}")
+                raise Violation("Shapes", f"node {self.side.peer.number} sent no frame of protocol §8: {frame}")
             found.append((frame, cbor))
         self._buffers[stream] = buffer
         return found

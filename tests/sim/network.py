@@ -1,4 +1,4 @@
-"""Simulated connections that show network faults as they appear through QUIC (profile §7).
+"""Simulated connections that show network faults as they appear through QUIC (protocol §7).
 
 Streams are reliable and ordered. Lost, duplicated and reordered datagrams therefore appear as delay, arbitrary
 chunking, one stream overtaking the other, or a broken connection that loses the data in flight. A cut direction stalls.
@@ -56,7 +56,7 @@ class Host(Protocol):
     def is_up(self) -> bool: ...
 
     def refuses(self, peer: Host) -> bool:
-        """Return whether this host rejects the peer during the handshake (profile §7)."""
+        """Return whether this host rejects the peer during the handshake (protocol §7)."""
 
     def is_linked(self, peer: Host) -> bool:
         """Return whether this host considers itself connected to the peer."""

@@ -63,7 +63,7 @@ class Node:
         return self.process is not None
 
     def refuses(self, peer: Host) -> bool:
-        """Refuse connections from retired sites (profile §7)."""
+        """Refuse connections from retired sites (protocol §7)."""
         return self.running.context.membership.retired(peer.site) is not None
 
     def is_linked(self, peer: Host) -> bool:

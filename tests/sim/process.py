@@ -209,7 +209,7 @@ class Process:
 
     @property
     def linked_to(self) -> list[bytes]:
-        """The connected peers that this node advertises (profile §14)."""
+        """The connected peers that this node advertises (protocol §14)."""
         return [end.peer.site for end in self.ends.values() if end.session.hello is not None]
 
     def tell_links(self) -> None:
@@ -242,7 +242,7 @@ class Process:
                 end.log_grew()
 
     def membership_changed(self) -> None:
-        """Disconnect retired peers and request newly acceptable events (profile §9)."""
+        """Disconnect retired peers and request newly acceptable events (protocol §9)."""
         self.submit("introduction", self._shown, self._introduce_as)
         for end in list(self.ends.values()):
             if self.context.membership.retired(end.peer.site) is not None:
@@ -259,7 +259,7 @@ class Process:
         self._introduction = shown if sum(map(len, shown)) + 8 * len(shown) < INTRODUCE_BYTES else ()
 
     def rolled_back(self, peer: bytes) -> None:
-        """Block writes until a peer that has later events of this site returns them (profile §8)."""
+        """Block writes until a peer that has later events of this site returns them (protocol §8)."""
         if peer not in self._rolled_back_by:
             self._rolled_back_by.add(peer)
             self._asked.add(peer)

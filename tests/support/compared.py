@@ -1,4 +1,4 @@
-"""Both sides of a set reconciliation in one process, over plain sets or real databases (profile §15)."""
+"""Both sides of a set reconciliation in one process, over plain sets or real databases (protocol §15)."""
 
 from __future__ import annotations
 

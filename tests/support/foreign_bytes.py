@@ -1,6 +1,6 @@
-"""Encoding for the independent peer: deterministic CBOR, signed structures, frame schemas (profile §2 to §4, §8).
+"""Encoding for the independent peer: deterministic CBOR, signed structures, frame schemas (protocol §2 to §4, §8).
 
-Written from the profile's text, sharing no code with the node under test.
+Written from the protocol's text, sharing no code with the node under test.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ BINDING = "sovm/ssp-transport-binding-v1"
 Frame = dict[str, Any]
 Hlc = tuple[int, int]
 
-# The exact fields of each frame in profile §8, with a validator for each field.
+# The exact fields of each frame in protocol §8, with a validator for each field.
 _U64 = 2**64
 
 
@@ -129,7 +129,7 @@ CONTROL = {"introduce", "hello", "ack", "nak", "watermarks", "links", "request",
 
 
 def _is_offered(value: Any) -> bool:
-    """Validate an offer's `events`: per author, ascending delta-encoded times; at most 1024 (profile §14)."""
+    """Validate an offer's `events`: per author, ascending delta-encoded times; at most 1024 (protocol §14)."""
     return (
         type(value) is dict
         and 1 <= sum(map(len, value.values())) <= 3 * 1024
@@ -152,7 +152,7 @@ def _is_ascending(most: int) -> Callable[[Any], bool]:
     return lambda value: type(value) is list and len(value) <= most and value == sorted(set(value))
 
 
-# The `offer` feature (profile §14) adds two frames, and a key that appears only in the ack of an offer.
+# The `offer` feature (protocol §14) adds two frames, and a key that appears only in the ack of an offer.
 OFFER_SHAPES: dict[str, Callable[[Any], bool]] = {
     "offer": _exactly(t=_is_t, epoch=_is_epoch, no=_is_uint, events=_is_offered),
     "links": _exactly(t=_is_t, sites=lambda value: _list_of(_is_site)(value) and _is_ascending(64)(value)),
@@ -182,7 +182,7 @@ def short_ids(offer: Frame) -> list[bytes]:
 
 
 def encode(value: Any) -> bytes:
-    """Encode deterministic CBOR (profile §2). cbor2's key order is correct because each map has one key type."""
+    """Encode deterministic CBOR (protocol §2). cbor2's key order is correct because each map has one key type."""
     return cbor2.dumps(value, canonical=True)
 
 
@@ -211,7 +211,7 @@ def now_ms() -> int:
 
 
 class Site:
-    """An Ed25519 site key (profile §3)."""
+    """An Ed25519 site key (protocol §3)."""
 
     def __init__(self, seed: bytes) -> None:
         self._key = Ed25519PrivateKey.from_private_bytes(seed)
@@ -229,7 +229,7 @@ class Site:
         return self._key.sign(data)
 
     def seal(self, mesh: bytes, content_type: str, payload: Any, *, raw: bytes | None = None) -> bytes:
-        """Build an untagged COSE_Sign1 (profile §4, §9). `raw` replaces the encoded payload."""
+        """Build an untagged COSE_Sign1 (protocol §4, §9). `raw` replaces the encoded payload."""
         protected = encode({1: -8, 3: content_type, 4: self.site})
         body = raw if raw is not None else encode(payload)
         return encode([protected, {}, body, self.sign(encode(["Signature1", protected, mesh, body]))])

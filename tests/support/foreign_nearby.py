@@ -1,4 +1,4 @@
-"""An independent implementation of nearby pairing, as guest and as host (profile §10.4)."""
+"""An independent implementation of nearby pairing, as guest and as host (protocol §10.4)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An independent implementation of pairing, as joiner and as inviter (profile §10)."""
+"""An independent implementation of pairing, as joiner and as inviter (protocol §10)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from support.foreign_peer import Foreigner
 from support.foreign_wire import Certificate, Wire, bound_site, certificate_for, connection, spki_of
 from support.seeded import random_bytes
 
-# --- pairing as the joiner (profile §10)
+# --- pairing as the joiner (protocol §10)
 
 
 @dataclass
@@ -67,7 +67,7 @@ class Pairing:
         return list(frame["records"])
 
     def transcript(self) -> bytes:
-        """Return the transcript T of profile §10."""
+        """Return the transcript T of protocol §10."""
         return encode(
             [
                 "meshnode pairing v1",

@@ -1,7 +1,7 @@
-"""An independent sync peer, written from the profile's text (profile §8).
+"""An independent sync peer, written from the protocol's text (protocol §8).
 
 `Foreigner` keeps the stream state that outlives a connection. `Link` is one `ssp/1` connection and validates every
-incoming frame against profile §8. Tests drive both step by step.
+incoming frame against protocol §8. Tests drive both step by step.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from support.seeded import random_bytes
 
 @dataclass
 class Inbound:
-    """This peer's position in the node's event stream (profile §8, Receiver)."""
+    """This peer's position in the node's event stream (protocol §8, Receiver)."""
 
     epoch: bytes
     next: int = 1
@@ -135,7 +135,7 @@ class Foreigner:
                 left.remove(record)
 
     def take_invite(self, text: str) -> Frame:
-        """Read an invite string (profile §10)."""
+        """Read an invite string (protocol §10)."""
         scheme, _, coded = text.partition(":")
         assert scheme == "meshnode-invite"
         assert coded == coded.lower()
@@ -191,7 +191,7 @@ class Foreigner:
 
 
 class Link:
-    """One `ssp/1` connection. Frames from the node are validated against the profile as they are read."""
+    """One `ssp/1` connection. Frames from the node are validated against the protocol as they are read."""
 
     def __init__(self, peer: Foreigner, wire: Wire, *, opened_by_us: bool) -> None:
         self.peer, self.wire = peer, wire
@@ -306,7 +306,7 @@ class Link:
         assert data[0] is not None
         frame = strictly(data[0])
         assert frame["t"] in CONTROL, f"{frame['t']} on the control stream"
-        assert self._shapes[frame["t"]](frame), f"not as profile §8 spells it: {frame}"
+        assert self._shapes[frame["t"]](frame), f"not as protocol §8 spells it: {frame}"
         if frame["t"] == "introduce":
             assert not self.log, "an introduce comes once, before hello"
             assert len(data[0]) <= 64 * 1024
@@ -334,7 +334,7 @@ class Link:
         assert frame["t"] not in CONTROL, f"{frame['t']} on the event stream"
         if "deflated" in frame:
             self._inflate(frame)
-        assert self._shapes[frame["t"]](frame), f"not as profile §8 spells it: {frame}"
+        assert self._shapes[frame["t"]](frame), f"not as protocol §8 spells it: {frame}"
         if frame["t"] == "open":
             self.opened, self._expected = frame, frame["next"]
             held = self.peer.inbound

@@ -1,4 +1,4 @@
-"""Transport for the independent peer: plain aioquic with its own certificates and mutual TLS (profile §7)."""
+"""Transport for the independent peer: plain aioquic with its own certificates and mutual TLS (protocol §7)."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def spki_of(certificate: x509.Certificate) -> bytes:
 def certificate_for(
     site: Site, mesh: bytes, *, ed25519: bool = False, binding: bytes | str | None = "own", **changes: Any
 ) -> Certificate:
-    """Create a TLS identity (profile §7). `binding` replaces the extension's value; None omits the extension."""
+    """Create a TLS identity (protocol §7). `binding` replaces the extension's value; None omits the extension."""
     key: Any = Ed25519PrivateKey.generate() if ed25519 else ec.generate_private_key(ec.SECP256R1())
     spki = digest(key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
     if binding == "own":

@@ -1,4 +1,4 @@
-"""The reference model: each row as a plain fold over a set of events, written from profile §5 alone."""
+"""The reference model: each row as a plain fold over a set of events, written from protocol §5 alone."""
 
 from __future__ import annotations
 

@@ -157,7 +157,7 @@ class Run:
         self.deliver(list(self.events.values()))
 
     def _verdicts(self, event: Event) -> tuple[str, ...]:
-        """Return the allowed verdicts for an event (profile §6), and record it as a fact if it is retained."""
+        """Return the allowed verdicts for an event (protocol §6), and record it as a fact if it is retained."""
         table = event.table if event.schema == "main" else f"{event.schema}.{event.table}"
         judge, key, known = self.tables.get(table), event.key or {}, event.event_id in self.facts
         if not self.stands(event.site, (*event.hlc,)):
@@ -262,7 +262,7 @@ def _look(tx: Tx, schema: str, name: str) -> tuple[dict[Key, list[tuple[str, str
 
 
 def _digest_of(rows: Iterable[Row], judge: SqliteOracle) -> bytes:
-    """Compute the table digest (profile §5.8) independently with cbor2, whose key order matches §2."""
+    """Compute the table digest (protocol §5.8) independently with cbor2, whose key order matches §2."""
     pairs = {cbor2.dumps(row.key, canonical=True): [row.key, _stored(row, judge)] for row in rows}
     return blake3(cbor2.dumps([pairs[key] for key in sorted(pairs)], canonical=True)).digest()
 

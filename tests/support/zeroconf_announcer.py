@@ -1,4 +1,4 @@
-"""Announce a service with zeroconf directly, without meshnode's discovery code (profile §11).
+"""Announce a service with zeroconf directly, without meshnode's discovery code (protocol §11).
 
 `python -m support.zeroconf_announcer '{"who": 2, "addresses": ["10.47.0.2", ...]}'` announces site `who` of the test
 mesh at these addresses, and withdraws the announcement when stdin closes.

@@ -1,4 +1,4 @@
-"""The resume decision and the rate limit on rewinds (profile §8, "Resuming")."""
+"""The resume decision and the rate limit on rewinds (protocol §8, "Resuming")."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The send window follows the peer's speed without leaving it idle (profile §8.11)."""
+"""The send window follows the peer's speed without leaving it idle (protocol §8.11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One session against a scripted peer: frames sent, their order, and protocol errors (profile §8)."""
+"""One session against a scripted peer: frames sent, their order, and protocol errors (protocol §8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One session with the feature `offer` against a scripted peer: links, waiting, wanted, watermarks (profile §14)."""
+"""One session with the feature `offer` against a scripted peer: links, waiting, wanted, watermarks (protocol §14)."""
 
 from __future__ import annotations
 

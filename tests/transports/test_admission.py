@@ -1,4 +1,4 @@
-"""Which peers a transport admits as links (profile §7.2)."""
+"""Which peers a transport admits as links (protocol §7.2)."""
 
 from __future__ import annotations
 

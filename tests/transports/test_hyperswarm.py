@@ -1,4 +1,4 @@
-"""Real nodes sync through the real Hyperswarm package, behind NAT and on a private DHT (profile §7.8)."""
+"""Real nodes sync through the real Hyperswarm package, behind NAT and on a private DHT (protocol §7.8)."""
 
 from __future__ import annotations
 

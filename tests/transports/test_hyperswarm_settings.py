@@ -1,4 +1,4 @@
-"""Hyperswarm's settings, options and missing software. No test here starts a Hyperswarm process (profile §7.8)."""
+"""Hyperswarm's settings, options and missing software. No test here starts a Hyperswarm process (protocol §7.8)."""
 
 from __future__ import annotations
 

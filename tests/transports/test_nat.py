@@ -1,4 +1,4 @@
-"""Real nodes pair and sync over iroh from behind NAT, and move between networks (profile §7.7)."""
+"""Real nodes pair and sync over iroh from behind NAT, and move between networks (protocol §7.7)."""
 
 from __future__ import annotations
 

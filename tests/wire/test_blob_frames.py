@@ -1,4 +1,4 @@
-"""References in events, and the requests on a blob stream (profile §24)."""
+"""References in events, and the requests on a blob stream (protocol §24)."""
 
 import pytest
 from blake3 import blake3

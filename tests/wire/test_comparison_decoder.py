@@ -1,4 +1,4 @@
-"""Round trips and validation of the frames of feature `verify` (profile §15)."""
+"""Round trips and validation of the frames of feature `verify` (protocol §15)."""
 
 from __future__ import annotations
 

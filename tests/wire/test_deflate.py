@@ -1,4 +1,4 @@
-"""Events are compressed only if that helps, and decompress to the same bytes (profile §19)."""
+"""Events are compressed only if that helps, and decompress to the same bytes (protocol §19)."""
 
 from __future__ import annotations
 

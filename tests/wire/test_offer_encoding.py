@@ -1,4 +1,4 @@
-"""Round trips and validation of the frames of feature `offer` (profile §14)."""
+"""Round trips and validation of the frames of feature `offer` (protocol §14)."""
 
 from __future__ import annotations
 

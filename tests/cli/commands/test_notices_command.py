@@ -1,4 +1,4 @@
-"""Listing, acknowledging and following notices (profile §6)."""
+"""Listing, acknowledging and following notices (protocol §6)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An error or a power loss before any SQL statement leaves a consistent state that can be resumed (profile §8)."""
+"""An error or a power loss before any SQL statement leaves a consistent state that can be resumed (protocol §8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Only the site that a key names as its origin can write or delete the row (profile §5.11)."""
+"""Only the site that a key names as its origin can write or delete the row (protocol §5.11)."""
 
 from contextlib import contextmanager
 from unittest.mock import patch

@@ -1,4 +1,4 @@
-"""Storage quotas per member are inclusive, and events over quota are resent (profile §6, §12)."""
+"""Storage quotas per member are inclusive, and events over quota are resent (protocol §6, §12)."""
 
 from __future__ import annotations
 

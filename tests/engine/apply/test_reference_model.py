@@ -1,4 +1,4 @@
-"""Compare the engine with a plain fold over the event set, for any delivery order (profile §5).
+"""Compare the engine with a plain fold over the event set, for any delivery order (protocol §5).
 
 Tables, writes, migrations, crashes and deliveries are random (`support.plans`). `MESHNODE_CASES=20` runs 20 times as
 many cases, and `MESHNODE_SEED=7` selects different ones.

@@ -1,4 +1,4 @@
-"""Verdicts and side effects for the shared vectors, each verdict of profile §6 and each case of SSP/1 §13.6."""
+"""Verdicts and side effects for the shared vectors, each verdict of protocol §6 and each case of SSP/1 §13.6."""
 
 from __future__ import annotations
 
@@ -133,7 +133,7 @@ def test_all_in_one_batch_get_the_same_verdicts(tmp_path: Path) -> None:
         assert verdict.removesuffix(":skew") == expected, case["name"]
 
 
-# --- the table of profile §6
+# --- the table of protocol §6
 
 
 @dataclass(frozen=True)
@@ -234,7 +234,7 @@ def _watermark(bench: Bench, site: int, table: str = "t") -> int | None:
 
 @pytest.mark.parametrize("verdict", LINES)
 def test_verdict(verdict: str, tmp_path: Path) -> None:
-    """Retention, watermark and notice match the verdict's row in profile §6."""
+    """Retention, watermark and notice match the verdict's row in protocol §6."""
     bench, line = _plain(tmp_path), LINES[verdict]
     data = line.give(bench)
     log, receipts = bench.sql("SELECT count(*) FROM meshnode_log"), bench.sql("SELECT count(*) FROM meshnode_receipts")
@@ -287,7 +287,7 @@ def test_13_6_beyond_the_skew_bound(tmp_path: Path) -> None:
 
 
 def test_13_6_signature_verification_fails(tmp_path: Path) -> None:
-    """Dropped with a notice. No watermark moves, and the site's real events still apply (profile §6)."""
+    """Dropped with a notice. No watermark moves, and the site's real events still apply (protocol §6)."""
     bench = _plain(tmp_path)
     assert bench.deliver([forged(bench), upsert(bench, at=AFTER)]) == ["dropped:bad-signature", "applied"]
     assert bench.notices()["bad-signature"].site == site_key(2).site  # the peer that delivered it

@@ -1,4 +1,4 @@
-"""Identical batches are read and compressed once, and invalidated when the log changes (profile §8)."""
+"""Identical batches are read and compressed once, and invalidated when the log changes (protocol §8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Negotiation, staging, replay and erasure of compressed batches (profile §19)."""
+"""Negotiation, staging, replay and erasure of compressed batches (protocol §19)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes converge over overlapping connections and in any order of meeting (profile §8)."""
+"""Nodes converge over overlapping connections and in any order of meeting (protocol §8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two and three real engines joined by sessions: delivery, loss, restore, requests, records (profile §8; NEOTH)."""
+"""Two and three real engines joined by sessions: delivery, loss, restore, requests, records (protocol §8; NEOTH)."""
 
 from __future__ import annotations
 

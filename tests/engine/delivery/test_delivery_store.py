@@ -1,4 +1,4 @@
-"""The delivery transactions, without sessions: no-ops, durability and limits (profile §8; NEOTH commit contract)."""
+"""The delivery transactions, without sessions: no-ops, durability and limits (protocol §8; NEOTH commit contract)."""
 
 from __future__ import annotations
 
@@ -237,7 +237,7 @@ def test_a_resend_that_the_filter_now_excludes_is_dropped(node: Node) -> None:
 
 
 def test_a_rewind_sends_the_log_before_rejected_and_requested_events(node: Node) -> None:
-    """The peer treats a new stream as complete, so later events would move its watermark over a gap (profile §6)."""
+    """The peer treats a new stream as complete, so later events would move its watermark over a gap (protocol §6)."""
     written = [node.write(f"n{number}", "x").data for number in range(3)]
     stream = opened(node)
     records, batch = frames_of(advance(node, stream.epoch))

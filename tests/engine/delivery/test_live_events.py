@@ -1,4 +1,4 @@
-"""Feature `live`: new writes overtake a backlog without advancing watermarks (profile §6, §18)."""
+"""Feature `live`: new writes overtake a backlog without advancing watermarks (protocol §6, §18)."""
 
 from __future__ import annotations
 

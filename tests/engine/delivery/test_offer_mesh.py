@@ -1,4 +1,4 @@
-"""Feature `offer` delivers each event once and promptly in several mesh topologies (profile §14)."""
+"""Feature `offer` delivers each event once and promptly in several mesh topologies (protocol §14)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The transactions of feature `offer`: offering, declining and crash safety (profile §14)."""
+"""The transactions of feature `offer`: offering, declining and crash safety (protocol §14)."""
 
 from __future__ import annotations
 

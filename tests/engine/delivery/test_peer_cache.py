@@ -1,4 +1,4 @@
-"""The bounded cache of a peer's positions, event IDs and frontier counters (profile §14)."""
+"""The bounded cache of a peer's positions, event IDs and frontier counters (protocol §14)."""
 
 from __future__ import annotations
 

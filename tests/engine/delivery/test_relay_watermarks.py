@@ -1,4 +1,4 @@
-"""A relay's watermarks are adopted only after its earlier frames are committed (profile §6)."""
+"""A relay's watermarks are adopted only after its earlier frames are committed (protocol §6)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Storing, validating and delivering table definitions and version changes (profile §21)."""
+"""Storing, validating and delivering table definitions and version changes (protocol §21)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ingesting membership records: storage, evaluation, quotas and effects (profile §9)."""
+"""Ingesting membership records: storage, evaluation, quotas and effects (protocol §9)."""
 
 from __future__ import annotations
 

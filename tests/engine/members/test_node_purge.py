@@ -1,4 +1,4 @@
-"""A running node automatically purges a retired member's writes after the cutoff (profile §9)."""
+"""A running node automatically purges a retired member's writes after the cutoff (protocol §9)."""
 
 from __future__ import annotations
 

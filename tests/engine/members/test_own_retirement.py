@@ -1,4 +1,4 @@
-"""Producing and verifying the proof that a site is retired (profile §9.5)."""
+"""Producing and verifying the proof that a site is retired (protocol §9.5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Revoked events are removed from the log, and rows revert as if they had never arrived (profile §9)."""
+"""Revoked events are removed from the log, and rows revert as if they had never arrived (protocol §9)."""
 
 from __future__ import annotations
 

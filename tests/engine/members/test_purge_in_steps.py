@@ -328,7 +328,7 @@ def test_a_row_forgotten_during_a_purge_stays_forgotten(bench: Bench, after: int
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("after", [1, 5, 8, 15, 20, 28])
 def test_a_site_readmitted_during_a_purge_regains_all_its_events(bench: Bench, after: int) -> None:
-    """Removed events are requested again, and the others still apply to their rows (profile §9)."""
+    """Removed events are requested again, and the others still apply to their rows (protocol §9)."""
     before = state(bench)[:2]
     meanwhile(bench, {after: lambda: judge_anew(bench, ALL)})
     verdicts = bench.deliver(written(bench), author_stream=False)

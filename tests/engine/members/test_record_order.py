@@ -1,4 +1,4 @@
-"""The membership vectors give the same stored result in any order or batching, and after a restart (profile §9)."""
+"""The membership vectors give the same stored result in any order or batching, and after a restart (protocol §9)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which tables can be replicated. Each refusal names the column and the reason (profile §5)."""
+"""Which tables can be replicated. Each refusal names the column and the reason (protocol §5)."""
 
 from __future__ import annotations
 

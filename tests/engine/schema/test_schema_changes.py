@@ -1,4 +1,4 @@
-"""Rows are updated from the log after the application alters its tables (SSP/1 §13.6, profile §5)."""
+"""Rows are updated from the log after the application alters its tables (SSP/1 §13.6, protocol §5)."""
 
 from __future__ import annotations
 
@@ -374,7 +374,7 @@ STEPS = st.one_of(st.sampled_from(sorted(CHANGES)), st.lists(EVENTS, min_size=1,
 @settings(max_examples=40, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(STEPS, min_size=2, max_size=10))
 def test_any_order_of_migrations_and_events(steps: list[Any]) -> None:
-    """State is a pure function of the delivered events and the schema (profile §5)."""
+    """State is a pure function of the delivered events and the schema (protocol §5)."""
     with tempfile.TemporaryDirectory() as folder:
         bench = Bench(Path(folder))
         bench.engine.register_table(PLAIN)

@@ -1,4 +1,4 @@
-"""Bundles as a second transport path: repeated until acknowledged, idempotent, and nothing lost (profile §8)."""
+"""Bundles as a second transport path: repeated until acknowledged, idempotent, and nothing lost (protocol §8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real nodes recover from a clock that was ahead (profile §16)."""
+"""Real nodes recover from a clock that was ahead (protocol §16)."""
 
 import shutil
 import time

@@ -1,4 +1,4 @@
-"""A delete against an offline edit leaves the whole row or none (profile §5.10)."""
+"""A delete against an offline edit leaves the whole row or none (protocol §5.10)."""
 
 from __future__ import annotations
 

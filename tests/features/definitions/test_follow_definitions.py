@@ -1,4 +1,4 @@
-"""Which definitions create or alter a table, and what the node publishes in turn (profile §21)."""
+"""Which definitions create or alter a table, and what the node publishes in turn (protocol §21)."""
 
 from __future__ import annotations
 

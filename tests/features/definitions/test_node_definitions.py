@@ -1,4 +1,4 @@
-"""Tables reach other nodes over connections and in bundles (profile §21)."""
+"""Tables reach other nodes over connections and in bundles (protocol §21)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The dial plan's choice of targets, address order and backoff (profile §11)."""
+"""The dial plan's choice of targets, address order and backoff (protocol §11)."""
 
 from __future__ import annotations
 

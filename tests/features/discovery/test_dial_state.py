@@ -1,4 +1,4 @@
-"""The dial plan explains why each target is or is not being dialed (profile §11)."""
+"""The dial plan explains why each target is or is not being dialed (protocol §11)."""
 
 from __future__ import annotations
 

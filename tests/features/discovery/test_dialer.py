@@ -1,4 +1,4 @@
-"""The dialer races addresses, cancels the losers, reports results and survives failures (profile §11)."""
+"""The dialer races addresses, cancels the losers, reports results and survives failures (protocol §11)."""
 
 from __future__ import annotations
 

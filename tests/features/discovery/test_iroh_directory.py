@@ -1,4 +1,4 @@
-"""Members that do not use iroh themselves exchange signed iroh addresses over QUIC (profile §23)."""
+"""Members that do not use iroh themselves exchange signed iroh addresses over QUIC (protocol §23)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Links are probed only when their path may have changed (profile §7.5, §11)."""
+"""Links are probed only when their path may have changed (protocol §7.5, §11)."""
 
 from __future__ import annotations
 

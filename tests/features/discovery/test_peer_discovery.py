@@ -1,4 +1,4 @@
-"""Peer discovery's response to new peer addresses and local network changes (profile §11)."""
+"""Peer discovery's response to new peer addresses and local network changes (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Discovery, dialing and transport together on a LAN: one link per pair, whatever the network does (profile §7)."""
+"""Discovery, dialing and transport together on a LAN: one link per pair, whatever the network does (protocol §7)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real endpoints skip an address at which a different site answers (profile §7, §11)."""
+"""Real endpoints skip an address at which a different site answers (protocol §7, §11)."""
 
 from __future__ import annotations
 

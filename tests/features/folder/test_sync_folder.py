@@ -1,4 +1,4 @@
-"""Real nodes that sync through a folder (profile §8.13)."""
+"""Real nodes that sync through a folder (protocol §8.13)."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""Copies of a device stop publishing until the user keeps one or gives it a new identity (profile §8)."""
+"""Copies of a device stop publishing until the user keeps one or gives it a new identity (protocol §8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Export and import leave a device active in exactly one place at every step (profile §3, §8)."""
+"""Export and import leave a device active in exactly one place at every step (protocol §3, §8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Roles, vouches, retirement and leaving on running nodes (profile §9)."""
+"""Roles, vouches, retirement and leaving on running nodes (protocol §9)."""
 
 from __future__ import annotations
 

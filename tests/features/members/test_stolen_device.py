@@ -1,4 +1,4 @@
-"""Retiring a stolen first device with the recovery key, in real processes (profile §9).
+"""Retiring a stolen first device with the recovery key, in real processes (protocol §9).
 
 Every node purges the thief's writes and keeps earlier ones. The recovered device rejoins as a new site with its rows.
 """

@@ -1,4 +1,4 @@
-"""Invites that require approval (profile §10.3)."""
+"""Invites that require approval (protocol §10.3)."""
 
 from __future__ import annotations
 

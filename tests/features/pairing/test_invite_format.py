@@ -1,4 +1,4 @@
-"""Invite text and pairing proofs: the vectors, and every way of mistyping (profile §10)."""
+"""Invite text and pairing proofs: the vectors, and every way of mistyping (protocol §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The invite handshake over an in-memory connection, with honest and hostile peers (profile §10)."""
+"""The invite handshake over an in-memory connection, with honest and hostile peers (protocol §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finding an open device by name or id (profile §10.4, §11)."""
+"""Finding an open device by name or id (protocol §10.4, §11)."""
 
 from __future__ import annotations
 

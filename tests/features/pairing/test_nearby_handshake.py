@@ -1,4 +1,4 @@
-"""Nearby pairing over an in-memory connection, with honest and hostile peers (profile §10.4)."""
+"""Nearby pairing over an in-memory connection, with honest and hostile peers (protocol §10.4)."""
 
 from __future__ import annotations
 

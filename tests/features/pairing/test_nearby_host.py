@@ -1,4 +1,4 @@
-"""Opening and closing nearby pairing on a running node (profile §10.4)."""
+"""Opening and closing nearby pairing on a running node (protocol §10.4)."""
 
 from __future__ import annotations
 

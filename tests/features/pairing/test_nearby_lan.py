@@ -1,4 +1,4 @@
-"""Nearby pairing through the CLI on two LAN hosts, without configured addresses (profile §10.4, §11)."""
+"""Nearby pairing through the CLI on two LAN hosts, without configured addresses (protocol §10.4, §11)."""
 
 from __future__ import annotations
 

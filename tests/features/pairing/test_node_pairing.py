@@ -1,4 +1,4 @@
-"""`invite` and `join` as separate processes on loopback (profile §10)."""
+"""`invite` and `join` as separate processes on loopback (protocol §10)."""
 
 from __future__ import annotations
 

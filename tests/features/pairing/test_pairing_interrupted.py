@@ -1,4 +1,4 @@
-"""Pairing can be finished or retried after either side stops at any step (profile §10)."""
+"""Pairing can be finished or retried after either side stops at any step (protocol §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The invite handshake over real QUIC: bindings, close codes and the first sync (profile §7, §10)."""
+"""The invite handshake over real QUIC: bindings, close codes and the first sync (protocol §7, §10)."""
 
 from __future__ import annotations
 

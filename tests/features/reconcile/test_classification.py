@@ -1,4 +1,4 @@
-"""Comparing two engines finds each planted difference and classifies its cause (profile §15)."""
+"""Comparing two engines finds each planted difference and classifies its cause (protocol §15)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`verify` between nodes over QUIC: reports, repair and limits (profile §15)."""
+"""`verify` between nodes over QUIC: reports, repair and limits (protocol §15)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The range search is exact, exchanges little, and is bounded against a lying peer (profile §15)."""
+"""The range search is exact, exchanges little, and is bounded against a lying peer (protocol §15)."""
 
 from __future__ import annotations
 

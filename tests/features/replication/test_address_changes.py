@@ -1,4 +1,4 @@
-"""Sync resumes after an address change under load, and works with a small MTU (profile §7).
+"""Sync resumes after an address change under load, and works with a small MTU (protocol §7).
 
 Keep-alives and the idle timeout are put out of reach, so recovery cannot rely on them. The timers that it does use are
 tested in virtual time, in `test_liveness_probe.py` and `test_replaced_links.py`.

@@ -1,4 +1,4 @@
-"""In a fully connected mesh, delayed offers do not delay `wait` (profile §14.5)."""
+"""In a fully connected mesh, delayed offers do not delay `wait` (protocol §14.5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Six nodes converge with `max_links` set to two or three (profile §12)."""
+"""Six nodes converge with `max_links` set to two or three (protocol §12)."""
 
 from __future__ import annotations
 

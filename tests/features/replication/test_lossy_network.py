@@ -1,4 +1,4 @@
-"""Two nodes sync despite packet loss, delay and NAT rebinding (profile §7)."""
+"""Two nodes sync despite packet loss, delay and NAT rebinding (protocol §7)."""
 
 from __future__ import annotations
 

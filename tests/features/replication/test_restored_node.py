@@ -1,4 +1,4 @@
-"""A node restored from an older database recovers its members and history (profile §7.2, §8.8)."""
+"""A node restored from an older database recovers its members and history (protocol §7.2, §8.8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Horizons, eviction, rehydration and compaction over a real database (profile §5; SSP/1 §13.4, §13.5)."""
+"""Horizons, eviction, rehydration and compaction over a real database (protocol §5; SSP/1 §13.4, §13.5)."""
 
 from __future__ import annotations
 
@@ -259,7 +259,7 @@ def test_compaction_keeps_values_of_unknown_columns(bench: Bench) -> None:
 
 
 def test_compaction_keeps_values_that_a_stricter_peer_would_show(bench: Bench) -> None:
-    """A STRICT INTEGER column ignores the later text and shows the earlier number (profile §5)."""
+    """A STRICT INTEGER column ignores the later text and shows the earlier number (protocol §5)."""
     bench.deliver([bench.event(2, 10, ROW, {"a": 1}), bench.event(2, 20, ROW, {"a": "text"})])
     assert compact(bench) == 0
     bench.deliver([bench.event(2, 30, ROW, {"a": None})])  # every column type accepts null

@@ -1,4 +1,4 @@
-"""Forgetting a row discards the frames in flight that carry it, and their epoch (profile §8; NEOTH)."""
+"""Forgetting a row discards the frames in flight that carry it, and their epoch (protocol §8; NEOTH)."""
 
 from __future__ import annotations
 

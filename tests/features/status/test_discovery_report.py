@@ -1,4 +1,4 @@
-"""`discover` lists members and non-members and explains each dial state (profile §11)."""
+"""`discover` lists members and non-members and explains each dial state (protocol §11)."""
 
 from __future__ import annotations
 

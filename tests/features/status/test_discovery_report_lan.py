@@ -1,4 +1,4 @@
-"""`discover` on a real network with a running node, a stopped node and no home (profile §11)."""
+"""`discover` on a real network with a running node, a stopped node and no home (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Row explanations report the state and clock of each column (profile §5)."""
+"""Row explanations report the state and clock of each column (protocol §5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Parsing, filtering and ordering of addresses (profile §11)."""
+"""Parsing, filtering and ordering of addresses (protocol §11)."""
 
 from __future__ import annotations
 

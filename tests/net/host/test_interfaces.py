@@ -1,4 +1,4 @@
-"""Interface selection for discovery, and the reasons given for skipped interfaces (profile §11)."""
+"""Interface selection for discovery, and the reasons given for skipped interfaces (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A hung name lookup delays only the callers that need that name (profile §11)."""
+"""A hung name lookup delays only the callers that need that name (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Verification, merging and limits of cached announcements (profile §11, §12)."""
+"""Verification, merging and limits of cached announcements (protocol §11, §12)."""
 
 from __future__ import annotations
 

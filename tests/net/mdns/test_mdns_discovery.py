@@ -1,4 +1,4 @@
-"""Discovery with a fake responder: retries, status, floods and network changes (profile §11)."""
+"""Discovery with a fake responder: retries, status, floods and network changes (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Discovery over real multicast DNS between network namespaces: found, lost, moved, forged, degraded (profile §11)."""
+"""Discovery over real multicast DNS between network namespaces: found, lost, moved, forged, degraded (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""mDNS processing time is limited per host and in total (profile §11, §12)."""
+"""mDNS processing time is limited per host and in total (protocol §11, §12)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Certificate and transport binding verification, without a network (profile §7.1, §7.2)."""
+"""Certificate and transport binding verification, without a network (protocol §7.1, §7.2)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Both sides keep the same one of two duplicate links (profile §7.5)."""
+"""Both sides keep the same one of two duplicate links (protocol §7.5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Links deliver bytes in order, bound their buffers and report their close once (profile §7)."""
+"""Links deliver bytes in order, bound their buffers and report their close once (protocol §7)."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ async def test_ping() -> None:
 
 
 async def test_a_silent_link_times_out() -> None:
-    """Keep-alive after 0.1 s, lost 0.2 s later: the profile's 15 s and 45 s, scaled."""
+    """Keep-alive after 0.1 s, lost 0.2 s later: the protocol's 15 s and 45 s, scaled."""
     async with station(CAROL, keep_alive_s=0.1, silence_s=0.3) as carol, station(ALICE) as alice:
         await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
         theirs = await carol.first()

@@ -1,4 +1,4 @@
-"""Many concurrent dials between two sites leave the same single link on both sides (profile §7.5)."""
+"""Many concurrent dials between two sites leave the same single link on both sides (protocol §7.5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Path MTU discovery, black hole fallback and tracking of overdue acks (profile §7.6)."""
+"""Path MTU discovery, black hole fallback and tracking of overdue acks (protocol §7.6)."""
 
 from __future__ import annotations
 

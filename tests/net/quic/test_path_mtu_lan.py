@@ -1,4 +1,4 @@
-"""Path MTU discovery on real interfaces, including a change during a transfer (profile §7.6)."""
+"""Path MTU discovery on real interfaces, including a change during a transfer (protocol §7.6)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Delayed acknowledgements and pacing, in virtual time (profile §7)."""
+"""Delayed acknowledgements and pacing, in virtual time (protocol §7)."""
 
 from __future__ import annotations
 

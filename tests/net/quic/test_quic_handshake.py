@@ -1,4 +1,4 @@
-"""Each refused handshake gets the right close code, and the listener keeps running (profile §7.2)."""
+"""Each refused handshake gets the right close code, and the listener keeps running (protocol §7.2)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hostile input is ignored or closes its connection, and the listener keeps running (profile §7)."""
+"""Hostile input is ignored or closes its connection, and the listener keeps running (protocol §7)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Endpoint behaviour at each of its limits (profile §7, §12)."""
+"""Endpoint behaviour at each of its limits (protocol §7, §12)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A link on a lossy path stays open exactly as long as some packets arrive (profile §7)."""
+"""A link on a lossy path stays open exactly as long as some packets arrive (protocol §7)."""
 
 from __future__ import annotations
 

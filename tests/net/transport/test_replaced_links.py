@@ -1,4 +1,4 @@
-"""Both sides replace a dead link within 3 s, in every role and over thousands of timings (profile §7.5).
+"""Both sides replace a dead link within 3 s, in every role and over thousands of timings (protocol §7.5).
 
 The production link registry runs on both sides in virtual time, over simulated links.
 """

@@ -1,4 +1,4 @@
-"""Side streams: ordering, back-pressure, closing and limits (profile §7.3)."""
+"""Side streams: ordering, back-pressure, closing and limits (protocol §7.3)."""
 
 from __future__ import annotations
 

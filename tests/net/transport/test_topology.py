@@ -1,4 +1,4 @@
-"""The ring topology keeps a mesh connected with fewer links than members (profile §7.5, §12)."""
+"""The ring topology keeps a mesh connected with fewer links than members (protocol §7.5, §12)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The dual-stack UDP socket, source address selection and address formats (profile §7)."""
+"""The dual-stack UDP socket, source address selection and address formats (protocol §7)."""
 
 from __future__ import annotations
 

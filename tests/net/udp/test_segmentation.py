@@ -1,4 +1,4 @@
-"""UDP GSO and GRO, and the fallbacks for platforms without them (profile §7)."""
+"""UDP GSO and GRO, and the fallbacks for platforms without them (protocol §7)."""
 
 from __future__ import annotations
 

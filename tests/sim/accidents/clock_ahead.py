@@ -1,4 +1,4 @@
-"""One device writes with its clock a year ahead, and the clock is then corrected (profile §16)."""
+"""One device writes with its clock a year ahead, and the clock is then corrected (protocol §16)."""
 
 from dataclasses import replace
 from unittest.mock import patch

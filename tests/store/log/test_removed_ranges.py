@@ -1,4 +1,4 @@
-"""Only positions that were recorded as removed may be missing (profile §8)."""
+"""Only positions that were recorded as removed may be missing (protocol §8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writer fairness: a full lane delays other lanes by only a few jobs (profile §8.11)."""
+"""Writer fairness: a full lane delays other lanes by only a few jobs (protocol §8.11)."""
 
 from __future__ import annotations
 

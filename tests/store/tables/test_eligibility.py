@@ -1,4 +1,4 @@
-"""Each reason why a table cannot be replicated, at registration and after a later schema change (profile §5)."""
+"""Each reason why a table cannot be replicated, at registration and after a later schema change (protocol §5)."""
 
 from __future__ import annotations
 
