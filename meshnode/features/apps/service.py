@@ -1,6 +1,6 @@
 """Operations for attached apps, each of which follows and writes one schema.
 
-Acknowledgements to peers depend only on the log (profile §8), never on an app's progress. The node stores nothing per
+Acknowledgements to peers depend only on the log (protocol §8), never on an app's progress. The node stores nothing per
 app: an app that is too far behind, or at a position that this database never had, receives a snapshot.
 """
 

@@ -1,4 +1,4 @@
-"""Attachments, and the transfer of blobs between members (profile §24).
+"""Attachments, and the transfer of blobs between members (protocol §24).
 
 `exchange.py` answers requests and runs a `fetcher.py` on each connection. `outgoing.py` decides what a peer may get,
 and `wanted.py` what this node downloads.

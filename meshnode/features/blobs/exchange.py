@@ -1,4 +1,4 @@
-"""Run the blob tasks of every connection: serving, fetching and confirming (profile §24.3)."""
+"""Run the blob tasks of every connection: serving, fetching and confirming (protocol §24.3)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Length-prefixed messages on a side stream, their pacing, and the requesting end of a blob stream (profile §24.3)."""
+"""Length-prefixed messages on a side stream, their pacing, and the requesting end of a blob stream (protocol §24.3)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The bundle format: one direction of a sync session, stored in a signed file (profile §8.12, path `bundle`).
+"""The bundle format: one direction of a sync session, stored in a signed file (protocol §8.12, path `bundle`).
 
 ```
 file      = "meshnode bundle\n" frame*         a frame as on a stream: 4 bytes of length, big-endian, then CBOR (§7)

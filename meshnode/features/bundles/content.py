@@ -1,4 +1,4 @@
-"""Carry blobs in a bundle, and the list of those that its writer wants (profile §24.4).
+"""Carry blobs in a bundle, and the list of those that its writer wants (protocol §24.4).
 
 Both travel in extra `introduce` frames before the real one. A reader without blobs keeps only the last of those.
 """

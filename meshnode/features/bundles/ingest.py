@@ -136,7 +136,7 @@ def _requests_untrusted(asks: BundleRequests) -> Iterator[Request]:
 
 
 def _admit_untrusted(context: Context, tx: Tx, head: Bundle, introduction: Sequence[bytes]) -> None:
-    """Require the writer to be a member, according to the stored records and its introduction (profile §7)."""
+    """Require the writer to be a member, according to the stored records and its introduction (protocol §7)."""
     membership, name = context.membership, short_text(head.site)
     if membership.retired(context.site) is not None:
         raise MembershipError(RETIRED_HERE)

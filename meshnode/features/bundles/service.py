@@ -1,4 +1,4 @@
-"""Operations that export and import event bundles, with file access off the event loop (profile §8.12)."""
+"""Operations that export and import event bundles, with file access off the event loop (protocol §8.12)."""
 
 from __future__ import annotations
 

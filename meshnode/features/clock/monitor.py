@@ -1,4 +1,4 @@
-"""Compare a running node's clock with its peers' clocks, and start recovery once one confirms it (profile §16)."""
+"""Compare a running node's clock with its peers' clocks, and start recovery once one confirms it (protocol §16)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recover from a clock that was ahead: void and reissue what it dated, and rewind the HLC (profile §16)."""
+"""Recover from a clock that was ahead: void and reissue what it dated, and rewind the HLC (protocol §16)."""
 
 from __future__ import annotations
 
@@ -240,7 +240,7 @@ def _reissue_records(
     """
     limit, last = future_limit(now_ms), ZERO
     new_ids: dict[bytes, bytes] = {}
-    new_dates: dict[tuple[bytes, Hlc], Hlc] = {}  # a reader's vouch and role must keep sharing one (profile §9.2)
+    new_dates: dict[tuple[bytes, Hlc], Hlc] = {}  # a reader's vouch and role must keep sharing one (protocol §9.2)
     for record in records:
         body = record.body
         assert isinstance(body, Vouch | Role | Retirement)

@@ -1,4 +1,4 @@
-"""Operations that inspect and repair this device's clock (profile §16)."""
+"""Operations that inspect and repair this device's clock (protocol §16)."""
 
 from __future__ import annotations
 

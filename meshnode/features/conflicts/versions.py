@@ -1,4 +1,4 @@
-"""Versions of one row by different origins, and the operator's choice between them (profile §5.11).
+"""Versions of one row by different origins, and the operator's choice between them (protocol §5.11).
 
 Each origin has its own version of the same content, and versions that differ are a conflict.
 

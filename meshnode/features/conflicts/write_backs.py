@@ -1,4 +1,4 @@
-"""Merge concurrent edits by their columns' rules, and write the result as an ordinary event (profile §27.6).
+"""Merge concurrent edits by their columns' rules, and write the result as an ordinary event (protocol §27.6).
 
 The engine queues each row in which a column with a rule has a losing edit, and keeps that conflict unlisted. A row is
 then merged on another thread, and written if it has not changed in between. What cannot be merged is listed. Each

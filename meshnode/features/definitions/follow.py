@@ -1,4 +1,4 @@
-"""Create the tables that members define, and add or rename the columns that they add or rename (profile §21).
+"""Create the tables that members define, and add or rename the columns that they add or rename (protocol §21).
 
 The SQL is generated from validated names and types. Nothing is dropped, and an incompatible definition changes nothing.
 """
@@ -185,7 +185,7 @@ def are_compatible(definitions: Iterable[TableDefinition]) -> bool:
 
 
 def has_usable_key(definition: TableDefinition) -> bool:
-    """Return whether a member's definition uses the reserved key columns correctly (profile §5.10).
+    """Return whether a member's definition uses the reserved key columns correctly (protocol §5.10).
 
     A table named `t:meshnode-token` must end its key with a token column, such as `id:meshnode-token`, which tells
     apart rows that got the same id. No other table may have an internal key column.

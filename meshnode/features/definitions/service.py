@@ -1,4 +1,4 @@
-"""Keep this device's tables and its published definitions up to date (profile §21).
+"""Keep this device's tables and its published definitions up to date (protocol §21).
 
 An *exchange* applies the members' table definitions and publishes ours, in one transaction. It runs whenever a
 definition, a table, the policy or the membership changes.

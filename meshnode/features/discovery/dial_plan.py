@@ -1,4 +1,4 @@
-"""Decide which peers to dial, at which addresses and when. No I/O (profile §7.5, §11).
+"""Decide which peers to dial, at which addresses and when. No I/O (protocol §7.5, §11).
 
 Each target has its own exponential backoff with full jitter, so that a mesh does not reconnect all at once after an
 outage. New information about a target resets its backoff.
@@ -99,7 +99,7 @@ class DialPlan:
         self._max_links = max_links
 
     def set_stored_addresses(self, site: bytes, addresses: Iterable[Address], now: float) -> None:
-        """Set a site's stored addresses, newest first. They are dialed even without mDNS (profile §11)."""
+        """Set a site's stored addresses, newest first. They are dialed even without mDNS (protocol §11)."""
         target = self._targets.get(site)
         if target is not None:
             target.worked = tuple(dict.fromkeys(addresses))[:ADDRESSES_PER_SITE]
@@ -270,7 +270,7 @@ class DialPlan:
             target.due = now + self._policy.settled_s * (0.5 + self._random() / 2)
             return
         target.error, target.yields = why, False
-        # A duplicate is not a failure, because the other link is or was alive (profile §7.5).
+        # A duplicate is not a failure, because the other link is or was alive (protocol §7.5).
         target.failures += code is not CloseCode.DUPLICATE
         is_persistent = code in PERSISTENT_FAILURES
         policy = self._policy

@@ -1,4 +1,4 @@
-"""Run one dial plan per transport, each with its own backoff, racing a target's addresses (profile §7.9, §11).
+"""Run one dial plan per transport, each with its own backoff, racing a target's addresses (protocol §7.9, §11).
 
 The QUIC plan ignores the other transports' links, so it keeps looking for a LAN path. The other plans count every link.
 """
@@ -30,7 +30,7 @@ LAN_HEAD_START_S = 1.0  # lets a LAN path connect before iroh is tried
 logger = logging.getLogger("meshnode.net")
 
 # Dials one address and returns the peer's site once the link is live, or raises TransportError. It calls its third
-# argument as soon as the peer is authenticated, because resolving a duplicate link can take longer (profile §7.5). It
+# argument as soon as the peer is authenticated, because resolving a duplicate link can take longer (protocol §7.5). It
 # must be safe to cancel.
 Dial = Callable[[DialAddress, bytes | None, Callable[[], None]], Awaitable[bytes]]
 

@@ -1,4 +1,4 @@
-"""The dial plan's data types: targets, attempts, backoff settings and diagnostics (profile §11)."""
+"""The dial plan's data types: targets, attempts, backoff settings and diagnostics (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keep the members' signed iroh addresses, and exchange them over every link (profile §23).
+"""Keep the members' signed iroh addresses, and exchange them over every link (protocol §23).
 
 Nodes that do not use iroh also store and forward them, so that two members need never have met.
 """

@@ -1,4 +1,4 @@
-"""Find and dial members, using mDNS, stored addresses and static peers (profile §11)."""
+"""Find and dial members, using mDNS, stored addresses and static peers (protocol §11)."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ class PeerDiscovery:
         return replace(snapshot, dialing=self.plans.reasons(), owners=self.plans.owners)
 
     def announce_nearby(self, port: int) -> None:
-        """Announce the nearby pairing port, or withdraw it if `port` is 0 (profile §10.4)."""
+        """Announce the nearby pairing port, or withdraw it if `port` is 0 (protocol §10.4)."""
         self._nearby_port = port
         if self._discovery is not None and self._service is not None:
             self._service = replace(self._service, nearby=port)
@@ -243,7 +243,7 @@ class PeerDiscovery:
         return NetworkSnapshot(time.monotonic(), time.time(), used)
 
     def _network_changed(self) -> None:
-        """Probe all links and retry failed dials, since any route may have changed (profile §7.5)."""
+        """Probe all links and retry failed dials, since any route may have changed (protocol §7.5)."""
         self._transports.rerouted()
         for link in self._transports.links():
             self._prober.probe(link.site)

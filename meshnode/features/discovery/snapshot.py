@@ -1,4 +1,4 @@
-"""Snapshots of discovery state, and one-off browsing without a running node (profile §11)."""
+"""Snapshots of discovery state, and one-off browsing without a running node (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks of the home: its permissions, settings, keys and identity (profile §3, §8, §9)."""
+"""Checks of the home: its permissions, settings, keys and identity (protocol §3, §8, §9)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks of clocks, peer connections and membership (SSP/1 §5.1, profile §8, §9, §11)."""
+"""Checks of clocks, peer connections and membership (SSP/1 §5.1, protocol §8, §9, §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks of network interfaces, mDNS and the transports (profile §7.7, §7.8, §11).
+"""Checks of network interfaces, mDNS and the transports (protocol §7.7, §7.8, §11).
 
 They announce nothing, start no process and contact no server.
 """

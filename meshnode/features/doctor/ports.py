@@ -1,4 +1,4 @@
-"""Checks of the node process and of the ports that it uses (profile §7). Every port bound here is released."""
+"""Checks of the node process and of the ports that it uses (protocol §7). Every port bound here is released."""
 
 from __future__ import annotations
 

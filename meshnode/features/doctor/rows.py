@@ -89,7 +89,7 @@ async def check_withheld(context: DiagnosticContext) -> list[FindingView]:
 
 
 async def check_conflicts(context: DiagnosticContext) -> list[FindingView]:
-    """Report unresolved conflicts (profile §5.9). One is only `possible` if its writes may not have been concurrent."""
+    """Report open conflicts (protocol §5.9). One is only `possible` if its writes may not have been concurrent."""
     counts = (await context.status()).conflicts
     if not counts.to_decide:
         return passed("conflicts", "no unresolved conflicts")

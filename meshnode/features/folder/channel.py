@@ -1,4 +1,4 @@
-"""The subfolder that one device writes and one other device reads: its key and its files (profile §8.13).
+"""The subfolder that one device writes and one other device reads: its key and its files (protocol §8.13).
 
 Files are encrypted with libsodium's secretstream, and bound to their names.
 """

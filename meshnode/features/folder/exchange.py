@@ -1,4 +1,4 @@
-"""Read one peer's files, and keep the files for it current (profile §8.13).
+"""Read one peer's files, and keep the files for it current (protocol §8.13).
 
 Each blob has its own file, so that replacing a bundle does not upload it again. That file holds the blob's parts, each
 with a length prefix. The proof that a device has left also has its own file, because members refuse its bundles.

@@ -273,7 +273,7 @@ class TableHistory:
         return [*sorted(self._doubts), *self.completeness.old_peer_warnings(at_ms)]
 
     def _was_created_after(self, key: bytes, cutoff: Cutoff) -> bool:
-        """Return whether the row was created after the cutoff. A token in its key has that time (profile §5.10)."""
+        """Return whether the row was created after the cutoff. A token in its key has that time (protocol §5.10)."""
         # If only one site's events are undone, the row may remain however late it was created.
         if not self.table.has_token or cutoff.site is not None:
             return False

@@ -1,4 +1,4 @@
-"""The `resume` operation, which declares this copy to be the device (profile §8.8)."""
+"""The `resume` operation, which declares this copy to be the device (protocol §8.8)."""
 
 from __future__ import annotations
 

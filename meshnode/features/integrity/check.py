@@ -1,6 +1,6 @@
 """`check`: recompute rows, clocks and watermarks from the retained events and report differences. Read-only.
 
-State is a pure function of the delivered events (profile §5), so any state that the log does not reproduce is a
+State is a pure function of the delivered events (protocol §5), so any state that the log does not reproduce is a
 difference. State whose events are below a horizon, evicted, forgotten, compacted or purged cannot be verified. It is
 accepted and counted as `assumed`.
 """

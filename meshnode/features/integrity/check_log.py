@@ -1,4 +1,4 @@
-"""Check the log's signatures, indexed columns, gaps and counters (profile §1, §8).
+"""Check the log's signatures, indexed columns, gaps and counters (protocol §1, §8).
 
 A log row's *labels* are the columns that repeat parts of its event for indexing: site, clock, id prefix and table.
 """
@@ -183,7 +183,7 @@ def _parse_unverified(data: bytes) -> Event | None:
 
 
 def check_held(tx: Tx, findings: Findings) -> None:
-    """Recount the events that wait for a missing table. Their counters limit each site's disk usage (profile §6)."""
+    """Recount the events that wait for a missing table. Their counters limit each site's disk usage (protocol §6)."""
     counters_sql = "SELECT site_no, table_no, events, bytes FROM meshnode_held WHERE events > 0"
     recounted = {(site, table): (events, size) for site, table, events, size in tx.execute(held.COUNT_SQL)}
     recorded = {(site, table): (events, size) for site, table, events, size in tx.execute(counters_sql)}

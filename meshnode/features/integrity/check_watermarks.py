@@ -1,4 +1,4 @@
-"""Check that no applied watermark claims more than the log supports (SSP/1 §14.2, profile §6).
+"""Check that no applied watermark claims more than the log supports (SSP/1 §14.2, protocol §6).
 
 A watermark is wrong if an event at or below it is held, was rejected and never arrived, or is missing although a row
 depends on it. It is also wrong if it exceeds the highest HLC reached or, for this node's own events, the clock. A

@@ -1,8 +1,8 @@
 """Repair a database in place, from its log and from peers, in bounded transactions.
 
-The log is the source of truth (profile §5). Rows that disagree with it are rewritten, except that a cell whose event
+The log is the source of truth (protocol §5). Rows that disagree with it are rewritten, except that a cell whose event
 was lost keeps its clock and value until the event returns. Lost positions are skipped from then on, since the user
-asked for the repair (profile §8), and every peer is asked for its full history. Unsupported watermarks are reset (SSP/1
+asked for the repair (protocol §8), and each peer is asked for its full history. Unsupported watermarks are reset (SSP/1
 §14.2).
 """
 

@@ -1,4 +1,4 @@
-"""Preserve rows that one device deleted while another edited them (profile §5.10, §10.5).
+"""Preserve rows that one device deleted while another edited them (protocol §5.10, §10.5).
 
 The cells that the edit left alone are only in the log, below the tombstone, and a merge discards that part of the log.
 """

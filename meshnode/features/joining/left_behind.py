@@ -1,4 +1,4 @@
-"""Find what a merge would leave in the old mesh (profile §10.5).
+"""Find what a merge would leave in the old mesh (protocol §10.5).
 
 These are rows whose large values or attachments have not arrived (§24), and *foreign* rows, whose key names another
 device as the only one that may sign them (§5.11).

@@ -1,4 +1,4 @@
-"""Collect the writes that still decide a device's rows, and sign them again for its new mesh (profile §10.5).
+"""Collect the writes that still decide a device's rows, and sign them again for its new mesh (protocol §10.5).
 
 The tables keep their values and the change feed gets no entries: only the ranks in the row states change.
 """
@@ -105,7 +105,7 @@ def _logged_events(tx: Tx, site: bytes, advance: Callable[[int], None]) -> Itera
         event = event_log.parse(event_log.checked_bytes(tx, position, data, prefix))
         advance(1)
         if ORIGIN in (event.key or ()) and (event.site != site or is_forged(event)):
-            continue  # only its origin may sign it (profile §5.11)
+            continue  # only its origin may sign it (protocol §5.11)
         yield table_no, event.key_bytes, event.rank, position, state
 
 

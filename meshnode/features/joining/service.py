@@ -1,4 +1,4 @@
-"""Operations that move a device, with its rows, into another mesh (profile §10.5)."""
+"""Operations that move a device, with its rows, into another mesh (protocol §10.5)."""
 
 from __future__ import annotations
 

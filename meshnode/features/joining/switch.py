@@ -1,4 +1,4 @@
-"""Back a home up, and move its database to another mesh within one transaction (profile §10.5). This code blocks."""
+"""Back a home up, and move its database to another mesh within one transaction (protocol §10.5). This code blocks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Issue the membership records that add, promote, demote and retire devices (profile §9)."""
+"""Issue the membership records that add, promote, demote and retire devices (protocol §9)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Read the membership: the member list, its warnings, and who has acknowledged a retirement (profile §9).
+"""Read the membership: the member list, its warnings, and who has acknowledged a retirement (protocol §9).
 
 Nothing here loads the engine.
 """

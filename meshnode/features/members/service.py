@@ -1,4 +1,4 @@
-"""Operations that change the membership (profile §9)."""
+"""Operations that change the membership (protocol §9)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""List, approve and deny joiners whose invite requires confirmation (profile §10.3)."""
+"""List, approve and deny joiners whose invite requires confirmation (protocol §10.3)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Send and await frames on the single stream of a pairing handshake (profile §10)."""
+"""Send and await frames on the single stream of a pairing handshake (protocol §10)."""
 
 from __future__ import annotations
 

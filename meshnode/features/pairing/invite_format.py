@@ -1,4 +1,4 @@
-"""Encode and parse the text of an invite, which is also the content of its QR code (profile §10)."""
+"""Encode and parse the text of an invite, which is also the content of its QR code (protocol §10)."""
 
 from __future__ import annotations
 

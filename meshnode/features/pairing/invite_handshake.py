@@ -1,4 +1,4 @@
-"""Run the state machines of `invite_protocol` over a connection, with timeouts and close codes (profile §10)."""
+"""Run the state machines of `invite_protocol` over a connection, with timeouts and close codes (protocol §10)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from meshnode.util.tasks import racing
 from meshnode.wire.frames import PairHello
 
 _REFUSAL = "pairing refused"  # the same for every refusal with code 2, so that it reveals nothing
-WAITING = "waiting for confirmation"  # close reason for a proven joiner that awaits approval (profile §10.3)
+WAITING = "waiting for confirmation"  # close reason for a proven joiner that awaits approval (protocol §10.3)
 DECLINED: Final = "declined"  # close reason after the user denied it
 ASKED_S = 2.0  # delay after which the joiner reports that it may be waiting for approval
 # Close codes after which the joiner retries immediately.

@@ -1,4 +1,4 @@
-"""Join a mesh with an invite: find the inviter, run the handshake and initialize the home (profile §10)."""
+"""Join a mesh with an invite: find the inviter, run the handshake and initialize the home (protocol §10)."""
 
 from __future__ import annotations
 
@@ -231,7 +231,7 @@ class InviterSearch:
         return bool(hosts) and all(host is not None and ip_address(host).is_loopback for host in hosts)
 
     def _on_sighting(self, sighting: DiscoveredSite) -> None:
-        """Add announced addresses. They are unverified until the TLS binding proves the site (profile §11)."""
+        """Add announced addresses. They are unverified until the TLS binding proves the site (protocol §11)."""
         if sighting.site == self._invite.site and sighting.tag == mesh_tag(self._invite.mesh_id):
             self._addresses.update(dict.fromkeys(Address(host, sighting.port) for host in sighting.addresses))
             self._found.notify()

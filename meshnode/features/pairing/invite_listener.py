@@ -1,4 +1,4 @@
-"""The admitting side of pairing: the listener for invites, and the transactions that admit a device (profile §10)."""
+"""The admitting side of pairing: the listener for invites, and the transactions that admit a device (protocol §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The invite handshake as two sans-I/O state machines (profile §10)."""
+"""The invite handshake as two sans-I/O state machines (protocol §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Storage for the invites that this node created (profile §10)."""
+"""Storage for the invites that this node created (protocol §10)."""
 
 from __future__ import annotations
 

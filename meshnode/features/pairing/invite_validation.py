@@ -1,4 +1,4 @@
-"""Create, validate and redeem invites. Each step runs in one write transaction (profile §10)."""
+"""Create, validate and redeem invites. Each step runs in one write transaction (protocol §10)."""
 
 from __future__ import annotations
 
@@ -175,7 +175,7 @@ def no_authority_message(context: Context) -> str:
 
 
 def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...]:
-    # The joiner may not support void records (profile §16), so those follow on the first sync connection.
+    # The joiner may not support void records (protocol §16), so those follow on the first sync connection.
     unsendable = context.membership.unsendable(context.env.wall_ms(), knows_voids=False)
     others = (data for data in all_records(tx) if blake3_256(data) not in unsendable)
     return _records_that_fit([*load_introduction(context, tx, site_id_of(public_key)), *others])

@@ -1,4 +1,4 @@
-"""The guest's side of nearby pairing: find an open device and join by comparing six digits (profile §10.4)."""
+"""The guest's side of nearby pairing: find an open device and join by comparing six digits (protocol §10.4)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Run the state machines of `nearby_protocol` over a connection, with prompts and timeouts (profile §10.4)."""
+"""Run the state machines of `nearby_protocol` over a connection, with prompts and timeouts (protocol §10.4)."""
 
 from __future__ import annotations
 

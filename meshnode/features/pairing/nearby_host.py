@@ -1,4 +1,4 @@
-"""The host's side of nearby pairing: open for a limited time and for one code comparison (profile §10.4).
+"""The host's side of nearby pairing: open for a limited time and for one code comparison (protocol §10.4).
 
 Guests may connect until one reveals its nonce, so a silent guest cannot block the others. Pairing has its own endpoint,
 whose bindings name no mesh. The node's main endpoint never accepts `ssp-near/1`.

@@ -1,4 +1,4 @@
-"""Nearby pairing as two sans-I/O state machines (profile §10.4).
+"""Nearby pairing as two sans-I/O state machines (protocol §10.4).
 
 The guest commits to a nonce, the host commits, the guest reveals, and the host reveals. Both are therefore bound before
 a code is shown. No frame before `near-welcome` discloses anything about the mesh.

@@ -1,4 +1,4 @@
-"""The transcript, MACs and signature of the invite handshake (profile §10).
+"""The transcript, MACs and signature of the invite handshake (protocol §10).
 
 `ends` are the two parties, and `t` is the transcript. An `spki` is the hash of a TLS public key.
 """

@@ -1,4 +1,4 @@
-"""Operations that add devices, by invite or by nearby pairing (profile §10)."""
+"""Operations that add devices, by invite or by nearby pairing (protocol §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Range-based set reconciliation with another member (profile §15).
+"""Range-based set reconciliation with another member (protocol §15).
 
 For `verify`, `coordinator.py` runs an `initiator.py` on one member and answers it on the other. Each side scans
 its store (`scanner.py`), `range_search.py` narrows the differences down, and `classification.py` gives their causes.

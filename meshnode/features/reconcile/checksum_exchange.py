@@ -1,4 +1,4 @@
-"""Compare tables with connected members for `wait`, and repair or report a difference (profile §26).
+"""Compare tables with connected members for `wait`, and repair or report a difference (protocol §26).
 
 Two devices never take their checksums at the same moment, so one difference proves nothing. A table moves on by one
 `_Step` each time the same difference is found again while neither side has anything left to send.

@@ -1,4 +1,4 @@
-"""Group the differences that a comparison found by row, and classify their cause (profile §15). Pure."""
+"""Group the differences that a comparison found by row, and classify their cause (protocol §15). Pure."""
 
 from __future__ import annotations
 

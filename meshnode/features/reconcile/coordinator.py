@@ -1,4 +1,4 @@
-"""Manage the comparisons that this node initiates and answers (profile §15).
+"""Manage the comparisons that this node initiates and answers (protocol §15).
 
 Scans use their own thread and database connection, one at a time, so the event loop and the writer keep running. To
 bound the load, a few members are served at once, with one comparison each. Before its next one, a member waits as long

@@ -1,4 +1,4 @@
-"""The initiator's side of a comparison with a peer (profile §15)."""
+"""The initiator's side of a comparison with a peer (protocol §15)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Answer comparison queries from a completed scan, and queue missing events for resending (profile §15).
+"""Answer comparison queries from a completed scan, and queue missing events for resending (protocol §15).
 
 A query asks for the totals of TABLES or of hash RANGES, the ITEMS in ranges, the NAMES that identify items, or WHY this
 side lacks them. The reasons are HORIZON (removed by retention), POLICY (not replicated here), SCHEMA (does not fit the

@@ -1,4 +1,4 @@
-"""Narrow the differences between two sides down to items, then identify and explain them (profile §15). Pure.
+"""Narrow the differences between two sides down to items, then identify and explain them (protocol §15). Pure.
 
 The initiator calls `step` until it returns None, sends one query to its store and the other to the peer, and passes
 both answers to `take`. Differing ranges are subdivided until they are small, so traffic grows with the number of

@@ -1,4 +1,4 @@
-"""The SQL reads of a comparison: the log in order, and rows with their clocks (profile §15).
+"""The SQL reads of a comparison: the log in order, and rows with their clocks (protocol §15).
 
 Millions of rows pass through here, so each page of rows takes one query for clocks and one for values.
 

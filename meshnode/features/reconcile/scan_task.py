@@ -1,4 +1,4 @@
-"""Run a comparison's scan and queries on their own thread and database connection (profile §15)."""
+"""Run a comparison's scan and queries on their own thread and database connection (protocol §15)."""
 
 from __future__ import annotations
 
@@ -68,5 +68,5 @@ async def answer_request(storage: Storage, driver: SessionDriver, side: LocalSid
 
 
 def within_skew(theirs: Hlc, own: Hlc) -> Hlc:
-    """Return the peer's HLC, or ours if the peer's is too far in the future to be trusted (profile §4.5)."""
+    """Return the peer's HLC, or ours if the peer's is too far in the future to be trusted (protocol §4.5)."""
     return own if beyond_skew(theirs.physical, wall_ms()) else theirs

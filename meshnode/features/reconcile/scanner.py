@@ -1,4 +1,4 @@
-"""Scan the log and the rows once, to build range trees and a sparse index of the items (profile §15).
+"""Scan the log and the rows once, to build range trees and a sparse index of the items (protocol §15).
 
 The scan reads one snapshot on the caller's thread. It keeps two bytes per item, its leaf number, and the location of
 every 32nd item. Listing a range rereads only the slices that contain its items.

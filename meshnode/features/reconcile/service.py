@@ -1,4 +1,4 @@
-"""`verify`: compare this node with a connected member, report the differences and repair them (profile §15)."""
+"""`verify`: compare this node with a connected member, report the differences and repair them (protocol §15)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decide which tables to advertise for a comparison, and which of the peer's to accept (profile §15)."""
+"""Decide which tables to advertise for a comparison, and which of the peer's to accept (protocol §15)."""
 
 from __future__ import annotations
 

@@ -7,5 +7,5 @@ one in a snapshot, from which `peer_status.py` computes the lag and `stream_repo
 - Lag is stated from the peer's side: it is *behind* by what it lacks, and *ahead* by what this node lacks.
 - A group's *gap* is the time between the watermarks of two devices.
 - A *path* is a way of delivery, by connection or by bundle, and has its own cursors.
-- The *frontier* is this node's vector clock (profile §8.10).
+- The *frontier* is this node's vector clock (protocol §8.10).
 """

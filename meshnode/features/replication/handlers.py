@@ -12,7 +12,7 @@ from meshnode.wire.frames import CompareFrame, DeletedRow
 
 
 class PairingHandler(Protocol):
-    """Serves connections that use the pairing ALPN (profile §10)."""
+    """Serves connections that use the pairing ALPN (protocol §10)."""
 
     def open_until(self, tx: Tx) -> int:
         """Return the time, in Unix milliseconds, until which the stored invites must be served."""
@@ -35,7 +35,7 @@ class RowComparison(NamedTuple):
 
 
 class ComparisonHandler(Protocol):
-    """Compares this node with members, by range-based set reconciliation and by checksums (profile §15, §26)."""
+    """Compares this node with members, by range-based set reconciliation and by checksums (protocol §15, §26)."""
 
     def start(self, open_drivers: Callable[[], Sequence[SessionDriver]]) -> None:
         """Start the background work. `open_drivers` returns the current connections."""

@@ -1,4 +1,4 @@
-"""Block local writes while a restored node fetches its own missing events (profile §8.8)."""
+"""Block local writes while a restored node fetches its own missing events (protocol §8.8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Start a node's enabled transports, and keep its published iroh address current (profile §7)."""
+"""Start a node's enabled transports, and keep its published iroh address current (protocol §7)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A running node's network: its transports, peer discovery and one session driver per link (profile §7, §8, §10).
+"""A running node's network: its transports, peer discovery and one session driver per link (protocol §7, §8, §10).
 
 A session knows only its own peer. `Network` does what spans peers, such as telling the other sessions that one has
 received events. A connection passes through these callbacks, all on the event loop:
@@ -70,7 +70,7 @@ from meshnode.util.tasks import BackgroundTasks
 from meshnode.wire.frames import FEATURE_IROH, FEATURES, NO_HISTORY
 from meshnode.wire.stream_state import PATH, CommitResult
 
-BOOT_BYTES = 8  # profile §8.2
+BOOT_BYTES = 8  # protocol §8.2
 REPLACED_S = 10.0  # how long a new link waits for the jobs of the link that it replaces
 RELAY_WAIT_S = 3.0  # how long an invite waits for iroh to choose a relay
 _ITEM_HEAD = 8  # upper bound on the CBOR overhead per record, in bytes
@@ -233,7 +233,7 @@ class Network:
             driver.hurry()
 
     def _broadcast_links(self) -> None:
-        """Tell peers which sites we are connected to, so they relay other authors' events promptly (profile §14.5)."""
+        """Tell peers which sites we are connected to, so they relay other authors' events promptly (protocol §14.5)."""
         linked = self._connected_sites()
         for driver in self.open_drivers():
             driver.set_connected_sites(linked)
@@ -258,7 +258,7 @@ class Network:
         return next(found, None)
 
     async def policy_changed(self, change: PolicyChange) -> None:
-        """Apply a new policy. A scope change reconnects, because the scope is part of the hello (profile §8.7)."""
+        """Apply a new policy. A scope change reconnects, because the scope is part of the hello (protocol §8.7)."""
         for driver in list(self._drivers.values()):
             if change.scope:
                 driver.send_bye(CloseCode.DONE, "reconnecting after a scope change")
@@ -279,7 +279,7 @@ class Network:
         self.log_grew()
 
     async def membership_changed(self) -> None:
-        """Recheck links, dial targets and announcements, and request newly acceptable events (profile §9)."""
+        """Recheck links, dial targets and announcements, and request newly acceptable events (protocol §9)."""
         self._generation = self._storage.engine.context.generation
         records = await self._storage.transact(lambda context, tx: tuple(load_introduction(context, tx, context.site)))
         fits_frame = sum(map(len, records)) + _ITEM_HEAD * len(records) < INTRODUCE_BYTES
@@ -301,7 +301,7 @@ class Network:
         await self.ask()
 
     async def ask(self) -> None:
-        """Send each connected peer this node's outstanding requests (profile §8.6)."""
+        """Send each connected peer this node's outstanding requests (protocol §8.6)."""
         for driver in self.open_drivers():
             driver.send_requests(await self._outstanding_requests(driver.peer))
 
@@ -313,7 +313,7 @@ class Network:
     # --- links
 
     def _admit(self, site: bytes, public_key: bytes, alpn: str) -> Admission:
-        """Classify a site by its keyring entry (profile §7.2). Pairing requires an open invite."""
+        """Classify a site by its keyring entry (protocol §7.2). Pairing requires an open invite."""
         membership = self._membership
         if membership.retired(site) is not None:
             return Admission.RETIRED
@@ -495,11 +495,11 @@ class Network:
         return self._own_history.is_waiting
 
     def own_events_returned(self) -> None:
-        """Unblock local writes after a peer returned this site's events, on a link or in a bundle (profile §8.8)."""
+        """Unblock local writes after a peer returned this site's events, on a link or in a bundle (protocol §8.8)."""
         self._own_history.on_answer()
 
     def _stop_publishing(self, peer: bytes) -> None:
-        """Stop sending events until the user resolves a duplicate identity (profile §8.8)."""
+        """Stop sending events until the user resolves a duplicate identity (protocol §8.8)."""
         self.publishing = False
         for driver in self.open_drivers():
             driver.allow_sending(False)

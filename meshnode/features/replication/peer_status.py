@@ -1,7 +1,7 @@
 """How far this node and each peer are behind each other. Every report of status or lag starts from these views.
 
 There are two sources: the acks and watermarks that a peer sent to this node, and its progress report, which others
-relay (profile §20). A peer that reported no watermark for a group counts as lacking all of it.
+relay (protocol §20). A peer that reported no watermark for a group counts as lacking all of it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Run one peer's `SyncSession` over its link, executing its effects in order (profile §8).
+"""Run one peer's `SyncSession` over its link, executing its effects in order (protocol §8).
 
 The driver follows the contract of `meshnode.sync`, and sends stream bytes at once. No driver state outlives the link.
 """
@@ -217,7 +217,7 @@ class SessionDriver:
         self._verify_ahead.begin(self.session.queued)  # checks signatures while the frames wait for their commit
 
     def _apply_backpressure(self) -> None:
-        """Pause the peer while too many received bytes are uncommitted (profile §8.11)."""
+        """Pause the peer while too many received bytes are uncommitted (protocol §8.11)."""
         if self.session.uncommitted_bytes > UNCOMMITTED_BYTES:
             self.link.pause()
         else:
@@ -314,7 +314,7 @@ class SessionDriver:
         self._apply_backpressure()
 
     async def _request_own_history(self, job: RolledBack) -> None:
-        """Ask the peer for the events that this node lost by being restored from an old copy (profile §8.8)."""
+        """Ask the peer for the events that this node lost by being restored from an old copy (protocol §8.8)."""
         if job.claimed is not None:  # the peer knows of an event of ours that we lack, so local writes must wait
             self._hooks.on_rollback(self)
         # `everything` asks for other authors' events too: the peer will not offer those that we once said we had.
@@ -377,7 +377,7 @@ class SessionDriver:
             self._execute(self.session.send_backlog(events))
 
     async def _introduce(self, records: tuple[bytes, ...]) -> None:
-        """Store the records if they admit the peer (profile §7.2) or prove that this device is retired (§9.5)."""
+        """Store the records if they admit the peer (protocol §7.2) or prove that this device is retired (§9.5)."""
         peer, key = self.peer, self.link.public_key
 
         def proves_our_retirement(context: Context, tx: Tx) -> bool:

@@ -1,7 +1,7 @@
 """Run the store jobs that a `SyncSession` asks for, on the writer thread.
 
 The signatures of received frames are verified while earlier frames are being committed. Verification depends only on
-the keyring, whose generation is checked again at commit (profile §6.1). Verifying early therefore cannot admit an event
+the keyring, whose generation is checked again at commit (protocol §6.1). Verifying early thus cannot admit an event
 that would otherwise be rejected.
 """
 
@@ -61,7 +61,7 @@ def run_outbound(context: Context, peer: bytes, offered: PeerFilter, job: Outbou
 
 
 def stream_failed(error: CorruptStateError) -> Reply:
-    """Return the reply to an outbound job that found corrupt state: stop sending, but keep receiving (profile §8.9)."""
+    """Return the reply to an outbound job that found corrupt state: stop sending but keep receiving (protocol §8.9)."""
     reason = str(error)
     return lambda session, now_ms: session.stream_failed(reason, now_ms)
 

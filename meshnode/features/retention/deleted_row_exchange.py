@@ -1,4 +1,4 @@
-"""Fetch from members the last values of the deleted rows that conflicts may bring back (profile §28)."""
+"""Fetch from members the last values of the deleted rows that conflicts may bring back (protocol §28)."""
 
 from __future__ import annotations
 

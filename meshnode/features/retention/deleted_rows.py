@@ -1,4 +1,4 @@
-"""Fetch the last values of deleted rows that a conflict may bring back (profile §28).
+"""Fetch the last values of deleted rows that a conflict may bring back (protocol §28).
 
 A device may compact a deleted row's values and only then learn of a concurrent edit. Choosing that edit must restore
 the whole row, so the device asks the members. `wanted` lists the rows to ask for, `answer` runs on the member, and

@@ -1,4 +1,4 @@
-"""Erasing a row and all traces of it from this device (the `forget` command, profile §5.7).
+"""Erasing a row and all traces of it from this device (the `forget` command, protocol §5.7).
 
 One transaction removes the row, its events, changes and blobs and the frames in flight that carry it, and blanks
 notices that may mention it. Only the event ids (receipts) and a hash of the key remain, so that later events
@@ -165,7 +165,7 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
 
 
 def _means_every_origin(destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> bool:
-    """Return whether the table's key includes the authoring device (profile §5.11), and `key` omits only that."""
+    """Return whether the table's key includes the authoring device (protocol §5.11), and `key` omits only that."""
     return ORIGIN not in key and destination.resolves({**key, ORIGIN: ""})
 
 

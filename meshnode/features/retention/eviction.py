@@ -1,4 +1,4 @@
-"""Eviction, rehydration and compaction of a table's history (profile §5.5, §5.6; SSP/1 §13.4, §13.5).
+"""Eviction, rehydration and compaction of a table's history (protocol §5.5, §5.6; SSP/1 §13.4, §13.5).
 
 **Eviction** sets the horizon at once, then removes older events in small transactions; `pending` resumes it after an
 interruption. Each row's winning events are kept for new members unless `everything` is set. They are always kept for a
@@ -11,7 +11,7 @@ applied again: a table or column recreated since then lacks them, and a peer's c
 
 **Compaction** removes events that can no longer affect any row (`merge/covering_set.py` has the proof). It runs only on
 request or under `history_days`, because it loses audit history, departs from the SSP/1 §2 duty to keep published bytes,
-and makes a later purge of revoked events (profile §9) depend on peers for the superseded values (`refetch`). A peer
+and makes a later purge of revoked events (protocol §9) depend on peers for the superseded values (`refetch`). A peer
 that resends its whole log brings compacted events back, which is harmless.
 """
 

@@ -1,4 +1,4 @@
-"""The `history_days` setting: compact old history in the background (profile §5.6)."""
+"""The `history_days` setting: compact old history in the background (protocol §5.6)."""
 
 from __future__ import annotations
 

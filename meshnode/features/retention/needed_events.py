@@ -1,4 +1,4 @@
-"""Select the events of a row that compaction and eviction keep (profile §5.6)."""
+"""Select the events of a row that compaction and eviction keep (protocol §5.6)."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ class NeededByRow:
             restorable = restorable or self._is_unconfirmed(state.tombstone) or self._keeps_values(key)
         elif not (isinstance(self._table, str) or is_whole(state, self._table.columns)):
             # The row was written after its delete, but not in every column. Only its history tells a new insert from an
-            # edit that needs the older values (profile §5.10).
+            # edit that needs the older values (protocol §5.10).
             rows = WholeRows(self._tx, self._entry, self._table)
             restorable = restorable or rows.is_incomplete(key, state)
             insert = rows.first_insert(key, state)
@@ -139,7 +139,7 @@ class RowFilter:
 
 
 class UnconfirmedContent:
-    """Selects the events whose blobs a conflict on another member may need (profile §24.2).
+    """Selects the events whose blobs a conflict on another member may need (protocol §24.2).
 
     A blob is stored, served and downloaded only while a logged event refers to it. A member that writes to a row before
     its content has arrived records the conflict alone, and may be offline meanwhile. Only its confirmation or its
@@ -228,7 +228,7 @@ class UnconfirmedContent:
 
 
 class AwaitedAuthors:
-    """The other active members that may lack events of their own, as of one transaction (profile §27.8).
+    """The other active members that may lack events of their own, as of one transaction (protocol §27.8).
 
     An author whose store was set back may overwrite its own lost write without having seen it. Only the author can
     tell, once it has that write again, so nobody may drop the write before then.

@@ -1,4 +1,4 @@
-"""Operations that remove and restore history (profile §5.5 to §5.7)."""
+"""Operations that remove and restore history (protocol §5.5 to §5.7)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A pass over a table's log that removes events in small transactions (profile §5, §8).
+"""A pass over a table's log that removes events in small transactions (protocol §5, §8).
 
 It first groups the events by row. It then visits each row's events from the highest rank down, removes those that
 `Choice` selects, and records their positions. Other work may run between steps; events added or removed meanwhile are
@@ -249,9 +249,9 @@ class Sweep:
     def _is_eligible(self, event: Event) -> bool:
         """Return whether an event may be removed, or supersede others."""
         if not self._is_valid(event):
-            return False  # revoked or forged, so the events that it overwrote are needed (profile §9.4, §5.11)
+            return False  # revoked or forged, so the events that it overwrote are needed (protocol §9.4, §5.11)
         if event.key_bytes == self._future_dated_key:
-            return False  # it may be reissued, with a date that depends on the events it replaced (profile §16)
+            return False  # it may be reissued, with a date that depends on the events it replaced (protocol §16)
         return event.hlc.physical < self._before_ms
 
     def _is_valid(self, event: Event) -> bool:

@@ -1,4 +1,4 @@
-"""Exchange the state of each database with the members: publish this device's, and read theirs (profile §21.9)."""
+"""Exchange the state of each database with the members: publish this device's, and read theirs (protocol §21.9)."""
 
 from __future__ import annotations
 

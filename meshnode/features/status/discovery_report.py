@@ -1,4 +1,4 @@
-"""The `discover` operation: the devices on the network, and why each is or is not dialed (profile §11)."""
+"""The `discover` operation: the devices on the network, and why each is or is not dialed (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Operations on retained events and notices (profile §6)."""
+"""Operations on retained events and notices (protocol §6)."""
 
 from __future__ import annotations
 

@@ -104,12 +104,12 @@ class Change(Generic[T]):
 
     @property
     def withheld(self) -> bool:
-        """Whether the row is kept out of the SQL table because it violates a local constraint (profile §5)."""
+        """Whether the row is kept out of the SQL table because it violates a local constraint (protocol §5)."""
         return self.view.op == changes.WITHHOLD
 
     @property
     def taken_back(self) -> bool:
-        """Whether this change reverted writes by a revoked device (profile §9)."""
+        """Whether this change reverted writes by a revoked device (protocol §9)."""
         return self.view.op == changes.PURGED
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""Conversion between Python field values and column values (SSP/1 §2, profile §4).
+"""Conversion between Python field values and column values (SSP/1 §2, protocol §4).
 
 SSP/1 §2 adds three logical types to CBOR's: timestamps (ISO-8601 text in UTC with a Z), decimals (text) and binary
 (byte strings). Dates, UUIDs, paths and attachments are stored as text, and enum members as their values.
@@ -37,7 +37,7 @@ class FieldCodec(msgspec.Struct, frozen=True):
     keeps: frozenset[Affinity]  # the affinities that preserve its values
     write: Callable[[Any], Scalar]
     read: Callable[[Any], Any]
-    keyable: bool = True  # profile §4
+    keyable: bool = True  # protocol §4
     has_objects: bool = False  # JSON with objects, to which another version of the type may add fields
 
 

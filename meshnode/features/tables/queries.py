@@ -95,7 +95,7 @@ def explain_row(tx: Tx, schema: str, name: str, key: Values) -> RowExplanation |
 
 
 def _cell(name: str, rank: Rank | None, tombstone: Rank | None, values: Mapping[str, Any]) -> CellView:
-    """Classify a cell as written, cleared by a delete, or unmaterialized (profile §5)."""
+    """Classify a cell as written, cleared by a delete, or unmaterialized (protocol §5)."""
     if rank is not None:
         return CellView(name=name, state="written", value=values.get(name, msgspec.UNSET), clock=_clock(rank))
     if tombstone is not None:

@@ -1,4 +1,4 @@
-"""Mark a write to a deleted key as an insert, so that no device takes it for an offline edit (profile §5.10).
+"""Mark a write to a deleted key as an insert, so that no device takes it for an offline edit (protocol §5.10).
 
 If a write follows another device's delete and sets only some columns, peers assume that it missed the delete. Signing a
 delete of its own first shows that the writer means a new row.

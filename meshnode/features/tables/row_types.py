@@ -1,4 +1,4 @@
-"""Mapping rows to dataclasses, msgspec.Structs, pydantic models and dicts (SSP/1 §2, profile §5).
+"""Mapping rows to dataclasses, msgspec.Structs, pydantic models and dicts (SSP/1 §2, protocol §5).
 
 Each field maps to the column that has or had its name. A column that is unwritten, cleared, or null where the field
 does not allow None, reads as the field's default. Without a default, the row fits only if the field is optional.

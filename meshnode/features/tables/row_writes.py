@@ -1,4 +1,4 @@
-"""Turn an application's row writes into events, on the writer thread (profile §4).
+"""Turn an application's row writes into events, on the writer thread (protocol §4).
 
 An application thinks in rows, but every column in an event competes with other devices' edits. Writing an unchanged
 column would overwrite such an edit for no reason, so `_Plan` reduces each write to the columns that it means:

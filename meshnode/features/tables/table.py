@@ -1,4 +1,4 @@
-"""Typed access to one replicated table. `field_types` defines the supported values (SSP/1 §2, profile §4)."""
+"""Typed access to one replicated table. `field_types` defines the supported values (SSP/1 §2, protocol §4)."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ They have one version and one conflict, and what is said of a file below holds f
 
 A *version* is one consistent state of a file. It is a row of the file's *version table*, and its content is an
 attachment: a *snapshot* of all pages, or a *delta* with the pages that differ from another version. A snapshot and the
-deltas on top of it form a *chain*. Rows are only added and deleted, so no cell ever has a winner (profile §29).
+deltas on top of it form a *chain*. Rows are only added and deleted, so no cell ever has a winner (protocol §29).
 
 A version *supersedes* its ancestors, and the versions that a user has *overruled* in its favor. One that no other
 supersedes is a *head*. Heads with equal content are one *side*, and two sides are a conflict.

@@ -1,4 +1,4 @@
-"""Read a file's version table and the content of its versions (profile §29). Importing this does not load the engine.
+"""Read a file's version table and the content of its versions (protocol §29). Importing this does not load the engine.
 
 Any member can write any row, so all of it is untrusted.
 """
