@@ -8,7 +8,7 @@ REPAIR_ADVICE = "run `meshnode check --repair`"
 
 
 class CloseCode(IntEnum):
-    """Application close codes of a QUIC connection (profile §7)."""
+    """Application close codes of a QUIC connection (protocol §7)."""
 
     DONE = 0
     PROTOCOL_ERROR = 1
@@ -84,7 +84,7 @@ class LockedError(IdentityError):
 
 
 class MembershipError(UsageError):
-    """The signing device or key lacks permission: it is retired, a reader, not an authority, or junior (profile §9)."""
+    """The signing device or key lacks permission: it is retired, a reader, no authority, or junior (protocol §9)."""
 
     def __init__(self, *args: object, cascades: bool = False) -> None:
         super().__init__(*args)
@@ -120,15 +120,15 @@ class BackupError(MeshError):
 
 
 class CodecError(MeshError):
-    """Bytes are not deterministic CBOR, or a value cannot be encoded as such (profile §2)."""
+    """Bytes are not deterministic CBOR, or a value cannot be encoded as such (protocol §2)."""
 
 
 class ClockExhaustedError(MeshError):
-    """The hybrid logical clock cannot advance, so no event can be written (profile §4)."""
+    """The hybrid logical clock cannot advance, so no event can be written (protocol §4)."""
 
 
 class EnvelopeError(MeshError):
-    """A signed event or record was rejected. `reason` is the verdict's reason (profile §6)."""
+    """A signed event or record was rejected. `reason` is the verdict's reason (protocol §6)."""
 
     reason = "malformed"
 
@@ -204,4 +204,4 @@ class CorruptStateError(StoreError):
 
 
 class RegistrationError(UsageError):
-    """A table cannot be replicated. The message names the table, the column and the reason (profile §5)."""
+    """A table cannot be replicated. The message names the table, the column and the reason (protocol §5)."""

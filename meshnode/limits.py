@@ -1,4 +1,4 @@
-"""The node's limits and the reasons for them (profile §12). All are inclusive, and a name's suffix gives its unit."""
+"""The node's limits and the reasons for them (protocol §12). All are inclusive, and a name's suffix gives its unit."""
 
 from __future__ import annotations
 
@@ -6,26 +6,26 @@ KIB = 1024
 MIB = 1024 * KIB
 
 # --- Untrusted input: what one message may cost before it is verified.
-CBOR_DEPTH = 8  # nesting levels; bounds decoder recursion (profile §2)
-FRAME_BYTES = 2 * MIB  # one frame; bounds the memory that a length prefix can reserve (profile §7)
+CBOR_DEPTH = 8  # nesting levels; bounds decoder recursion (protocol §2)
+FRAME_BYTES = 2 * MIB  # one frame; bounds the memory that a length prefix can reserve (protocol §7)
 CONTROL_FRAME_ITEMS = 2**18  # CBOR items per control frame; an empty array decodes to 70 times its size
 EVENT_FRAME_ITEMS = 2**15  # CBOR items per event or pairing frame; more than its records can need
-EVENT_BYTES = 1 * MIB  # one event (profile §4)
-RECORD_BYTES = 16 * KIB  # one record (profile §9)
-HELLO_BYTES = 64 * KIB  # the hello frame, sent by a member before the session is established (profile §12)
-INTRODUCE_BYTES = 64 * KIB  # the introduce frame, sent by a site not yet known as a member (profile §7)
-DEFLATED_BYTES = 4 * MIB  # a decompressed batch; stops decompression bombs (profile §8)
-DELETED_ROWS = 32  # rows per request for last values; each answer may name every member (profile §28)
-OFFER_EVENTS = 1024  # events per offer; each costs the receiver a log lookup (profile §14)
-LINKED_SITES = 64  # sites per `links` frame; equal to the connection limit (profile §14)
-LABEL_BYTES = 128  # `name`, `software` and `reason` in frames, in UTF-8 (profile §8)
+EVENT_BYTES = 1 * MIB  # one event (protocol §4)
+RECORD_BYTES = 16 * KIB  # one record (protocol §9)
+HELLO_BYTES = 64 * KIB  # the hello frame, sent by a member before the session is established (protocol §12)
+INTRODUCE_BYTES = 64 * KIB  # the introduce frame, sent by a site not yet known as a member (protocol §7)
+DEFLATED_BYTES = 4 * MIB  # a decompressed batch; stops decompression bombs (protocol §8)
+DELETED_ROWS = 32  # rows per request for last values; each answer may name every member (protocol §28)
+OFFER_EVENTS = 1024  # events per offer; each costs the receiver a log lookup (protocol §14)
+LINKED_SITES = 64  # sites per `links` frame; equal to the connection limit (protocol §14)
+LABEL_BYTES = 128  # `name`, `software` and `reason` in frames, in UTF-8 (protocol §8)
 
-# --- Shape of an event (profile §4).
+# --- Shape of an event (protocol §4).
 NAME_BYTES = 128  # a schema, table or column name, in UTF-8
 KEY_COLUMNS = 16  # columns of a row key
 PAYLOAD_COLUMNS = 256  # columns of a payload
 
-# --- Large values and attachments (profile §24).
+# --- Large values and attachments (protocol §24).
 BLOB_CHUNK_BYTES = 1 * MIB  # the unit in which content is hashed, stored and sent; part of every blob's address
 VALUE_BYTES = 256 * MIB  # one TEXT or BLOB value; SQLite and Python hold it in memory whole
 IMPORTED_ROW_BYTES = 32 * MIB  # one row of an imported file; a stray quote makes the parser buffer twice this
@@ -40,7 +40,7 @@ FREE_DISK_BYTES = 64 * MIB  # disk space that blobs never use, so that rows can 
 # --- Clock.
 EARLIEST_PLAUSIBLE_MS = 1_767_225_600_000  # 2026-01-01; an earlier wall clock predates this software
 SKEW_MS = 300_000  # how far a peer's clock may be ahead; future-dated writes would always win (SSP/1 §5.1)
-CLOCK_OFFSET_NOTICE_MS = 60_000  # clock offset at which both nodes record a notice (profile §8)
+CLOCK_OFFSET_NOTICE_MS = 60_000  # clock offset at which both nodes record a notice (protocol §8)
 
 # --- Delivery.
 BATCH_EVENTS = 512  # events in one batch
@@ -88,14 +88,14 @@ COUNTER_MAX = 2**63 - 1  # where a frontier counter saturates
 # --- This node's own files.
 CONFIG_BYTES = 64 * KIB  # `config.toml` is reread every two seconds, so a huge file must be refused
 
-# --- Storage whose size peers control (profile §6).
+# --- Storage whose size peers control (protocol §6).
 HELD_BYTES_PER_SITE = 64 * MIB  # events held for tables that do not exist here
 REJECTED_PER_GROUP = 64  # rejected events tracked by HLC: the highest ones, plus the lowest
 UNKNOWN_GROUPS_PER_SITE = 256  # groups of tables that do not exist here
 NOTICE_ROWS = 10_000  # aggregated notices kept
 NOTICE_TABLES_PER_SITE = 64  # distinct table names in one site's notices; the rest share one entry
 UNVERIFIED_RECORDS = 1024  # total records kept from signers whose keys are not yet known
-HONOURED_RECORDS = (RECORD_BYTES - 1 * KIB) // 34  # record ids in one retirement, each with its CBOR head (profile §9)
+HONOURED_RECORDS = (RECORD_BYTES - 1 * KIB) // 34  # record ids in one retirement, each with its CBOR head (protocol §9)
 PENDING_RECORDS_PER_SIGNER = 1024  # records kept per signer that are not yet in effect
 SCHEMA_RECORD_BYTES = 256 * KIB  # one table definition or version change; fits 256 columns with long names
 SCHEMA_RECORD_ITEMS = 2**15  # CBOR items in one; bounds the memory that decoding takes
@@ -151,7 +151,7 @@ LINK_SILENT_S = 3.0  # time without acknowledgements after which a connection is
 LINK_MOVE_S = 1.0  # minimum time between reported address changes of a connection; damps a hopping peer
 LINK_PROBE_S = 1.0  # minimum time between probes; damps a flood of announcements
 HANDSHAKE_BYTES = 64 * KIB  # received before authentication
-INTRODUCE_S = 3.0  # time for an unknown site to introduce itself (profile §7)
+INTRODUCE_S = 3.0  # time for an unknown site to introduce itself (protocol §7)
 PAIRING_S = 30.0  # lifetime of a pairing connection; a joiner still awaiting approval reconnects
 LINK_WINDOW_BYTES = 2 * MIB  # receive window per peer, including gaps; bounds buffer memory
 PEER_STREAMS = 8  # streams of each kind that a peer may have open; the dialer's control stream is one of them
@@ -173,7 +173,7 @@ BUNDLE_SCHEMA_BYTES = 64 * MIB  # frames with schema records in one bundle; they
 BUNDLE_WATERMARKS = 4096  # groups per watermark frame; well within the frame limit
 
 # --- Pairing and discovery.
-NEARBY_CONFIRM_S = 60.0  # time for users to compare the six digits (profile §10)
+NEARBY_CONFIRM_S = 60.0  # time for users to compare the six digits (protocol §10)
 NEARBY_TTL_MS = 2 * 60_000  # default duration of nearby pairing mode
 NEARBY_LONGEST_MS = 15 * 60_000  # its maximum duration
 CONFIRM_HOLD_S = 15.0  # how long a connection stays open awaiting approval; the joiner then reconnects

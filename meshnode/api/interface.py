@@ -205,7 +205,7 @@ class Operations:
 
         `key` and `columns` map column names to SQLite types. `own_numbers` allows an INTEGER PRIMARY KEY, whose values
         the application must keep unique across devices. Adding a table again changes only its `table_class`, if given
-        (see `classify`). Raises RegistrationError if the table cannot be replicated (profile §5). The result's
+        (see `classify`). Raises RegistrationError if the table cannot be replicated (protocol §5). The result's
         `warnings` name types such as STRING, which SQLite treats as numeric.
 
         `renamed` maps former column names to new ones. A column that still has a former name is renamed, and values
@@ -284,7 +284,7 @@ class Operations:
     async def explain(self, table: str, key: Values) -> RowExplanation | None:
         """Return which write set each column of a row, and why the row exists or not. Return None for an unknown key.
 
-        Distinguishes written, cleared and unmaterialized columns, also for deleted and withheld rows (profile §5).
+        Distinguishes written, cleared and unmaterialized columns, also for deleted and withheld rows (protocol §5).
         """
 
     @operation("table_queries", raises=(NotFoundError, RegistrationError))
@@ -498,14 +498,14 @@ class Operations:
 
     @operation("retention", raises=(NotFoundError,))
     async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
-        """Set a table's horizon to `before_ms` (Unix time), and remove older events from its log (profile §5.5).
+        """Set a table's horizon to `before_ms` (Unix time), and remove older events from its log (protocol §5.5).
 
         Rows are unchanged. Each row's winning events are kept for new members, unless `everything` is set.
         """
 
     @operation("retention", raises=(NotFoundError,))
     async def rehydrate(self, table: str) -> HistoryRequest:
-        """Remove a table's horizon and request its history from peers (profile §8)."""
+        """Remove a table's horizon and request its history from peers (protocol §8)."""
 
     @operation("retention", raises=(NotFoundError,))
     async def compact(self, table: str | None = None) -> RetentionReport:
@@ -539,7 +539,7 @@ class Operations:
     async def versions(self, table: str, key: Values) -> list[VersionView]:
         """Return each origin's version of a row, this device's first. `key` need not include `meshnode_origin`.
 
-        Raises UsageError unless the table has an origin key (profile §5.11).
+        Raises UsageError unless the table has an origin key (protocol §5.11).
         """
 
     @operation("conflict_queries", reads=True)
@@ -697,7 +697,7 @@ class Operations:
         repair: bool = False,
         tell: Callable[[VerifyProgress], None] | None = None,
     ) -> VerifyReport:
-        """Compare events and rows with a connected member, and report what differs and why (profile §15).
+        """Compare events and rows with a connected member, and report what differs and why (protocol §15).
 
         With `repair`, exchange the missing events and compare again. `tell` receives progress reports. Raises
         NotFoundError if the node is not running, UsageError if the member is not connected, and TransportError if the
@@ -774,7 +774,7 @@ class Operations:
 
     @operation("pairing", raises=(MembershipError, IdentityError))
     async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False, role: str = "member") -> InviteView:
-        """Create an invite that expires after `ttl_ms` (profile §10). With `confirm`, joining requires `decide`.
+        """Create an invite that expires after `ttl_ms` (protocol §10). With `confirm`, joining requires `decide`.
 
         A new device joins with `role`: "reader", "member" or "authority". Raises UsageError for any other.
         """
@@ -825,7 +825,7 @@ class Operations:
 
     @operation("member_queries", reads=True)
     async def members(self) -> list[MemberView]:
-        """Return all current and former members, including this device, senior authorities first (profile §9)."""
+        """Return all current and former members, including this device, senior authorities first (protocol §9)."""
 
     @operation("members", raises=_SIGNING)
     async def vouch(
@@ -877,7 +877,7 @@ class Operations:
 
     @operation("identity", raises=(IdentityError,))
     async def resume(self) -> IdentityView:
-        """Declare this copy of the database to be the device: publish again and fetch its own events (profile §8.8)."""
+        """Make this copy of the database the device: publish again and fetch its own events (protocol §8.8)."""
 
     @operation("clock", reads=True)
     async def clock(self) -> ClockStatus:

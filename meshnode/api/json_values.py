@@ -1,6 +1,6 @@
 """The JSON encoding of views and row values, shared by the CLI and the control API.
 
-Byte strings are written as `{"$bytes": "<lowercase hex>"}`. All other values of profile §4, including booleans, use
+Byte strings are written as `{"$bytes": "<lowercase hex>"}`. All other values of protocol §4, including booleans, use
 their JSON types. No other object is a valid column value.
 """
 
@@ -19,7 +19,7 @@ from meshnode.model.blobs import Attachment
 from meshnode.model.formatting import quoted
 
 BYTES_NAME = "$bytes"
-INTEGER_LOW, INTEGER_HIGH = -(2**63), 2**63 - 1  # profile §4
+INTEGER_LOW, INTEGER_HIGH = -(2**63), 2**63 - 1  # protocol §4
 JSON_ITEMS = 2_000_000  # per request or imported value; a parsed item takes up to 50 times its size as text
 
 T = TypeVar("T")
@@ -78,7 +78,7 @@ def parse_value(text: str | bytes) -> Any:
 
 
 def validate_value(value: Any) -> Any:
-    """Return a valid column value (profile §4) unchanged and an attachment as its text, or raise UsageError."""
+    """Return a valid column value (protocol §4) unchanged and an attachment as its text, or raise UsageError."""
     if isinstance(value, str):
         try:
             value.encode("utf-8")

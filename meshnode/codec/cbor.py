@@ -1,4 +1,4 @@
-"""Deterministic CBOR for the profile's data model, enforced by re-encoding and comparing (profile §2, SSP/1 §2)."""
+"""Deterministic CBOR for the profile's data model, enforced by re-encoding and comparing (protocol §2, SSP/1 §2)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def _bytes_order(key: bytes) -> tuple[int, bytes]:
 
 
 def _ordered_keys(value: dict[Any, Any]) -> list[Any]:
-    """Sort a map's keys. With one key type per map, all canonical CBOR orderings agree (profile §2)."""
+    """Sort a map's keys. With one key type per map, all canonical CBOR orderings agree (protocol §2)."""
     kinds = set(map(type, value))
     if kinds <= {str}:
         return sorted(value, key=text_order)

@@ -1,4 +1,4 @@
-"""Sign and verify untagged COSE_Sign1 messages in their canonical encoding (profile §4, SSP/1 §1, §4).
+"""Sign and verify untagged COSE_Sign1 messages in their canonical encoding (protocol §4, SSP/1 §1, §4).
 
 The protected header holds exactly an algorithm, a content type and a 16-byte key id (kid), and the message is
 deterministic CBOR. Only the payload length varies, so a message can be split by comparing bytes, and no CBOR decoder
@@ -140,7 +140,7 @@ def check_envelope(envelope: Envelope, *, external_aad: bytes, key_of: Callable[
 def open_untrusted(
     data: bytes, content_type: str, *, external_aad: bytes, key_of: Callable[[bytes], bytes | None]
 ) -> Envelope:
-    """Check the envelope, signer and signature in that order, raising at the first failure (profile §6)."""
+    """Check the envelope, signer and signature in that order, raising at the first failure (protocol §6)."""
     envelope = split_untrusted(data, content_type)
     check_envelope(envelope, external_aad=external_aad, key_of=key_of)
     return envelope

@@ -1,4 +1,4 @@
-"""BLAKE3 hashing for ids, digests and derived keys (SSP/1 §3, profile §3, §8, §10)."""
+"""BLAKE3 hashing for ids, digests and derived keys (SSP/1 §3, protocol §3, §8, §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ed25519 signatures with libsodium's rules: canonical S and no small-order points (profile §3).
+"""Ed25519 signatures with libsodium's rules: canonical S and no small-order points (protocol §3).
 
 Keys are stored as COSE_Key (RFC 9052 §7). pycose is slow to load, so it is imported only to write one.
 """

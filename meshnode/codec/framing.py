@@ -1,4 +1,4 @@
-"""Length-prefixed frames on a stream: four bytes, big-endian, then that many bytes of CBOR (profile §7)."""
+"""Length-prefixed frames on a stream: four bytes, big-endian, then that many bytes of CBOR (protocol §7)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class FrameReader:
         self._limit = limit
 
     def set_limit(self, limit: int) -> None:
-        """Set the size limit for later frames. The hello has a lower limit than the rest (profile §12)."""
+        """Set the size limit for later frames. The hello has a lower limit than the rest (protocol §12)."""
         self._limit = limit
 
     @property

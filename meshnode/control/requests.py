@@ -90,7 +90,7 @@ class Failure(msgspec.Struct, frozen=True, kw_only=True):
 
     error: str  # a class name from `meshnode.errors`
     message: str  # a description for people; its wording may change
-    code: int | None = None  # the close code, if the error concerns a peer connection (profile §7)
+    code: int | None = None  # the close code, if the error concerns a peer connection (protocol §7)
 
 
 def request_struct(operation: Operation) -> type[Arguments]:

@@ -108,7 +108,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     ] = 0
     scope: Annotated[
         list[str], _reloadable('tables to replicate, as "schema.table" patterns; empty means all')
-    ] = []  # profile §8
+    ] = []  # protocol §8
     auto_create_tables: Annotated[bool, _reloadable("create the tables and columns that other devices define")] = True
     replicate_raw_ingress: Annotated[bool, _reloadable("replicate tables of class raw")] = False  # NEOTH
     replay_budget_days: Annotated[

@@ -1,4 +1,4 @@
-"""The node's home: keys, configuration, incarnation, lock and control socket (profile §3, §8, §9).
+"""The node's home: keys, configuration, incarnation, lock and control socket (protocol §3, §8, §9).
 
 Only the database may be elsewhere. The file `unfinished` exists during initialization, so that an interrupted attempt
 can be repeated. A home without that marker is never initialized over its contents.
@@ -34,7 +34,7 @@ from meshnode.util.private_files import (
 if TYPE_CHECKING:  # read-only commands do not load libsodium
     from meshnode.model.site import SiteKey
 
-INCARNATION_BYTES = 16  # profile §8
+INCARNATION_BYTES = 16  # protocol §8
 # Contents of `unfinished` during a join or an identity import. It is empty while creating a mesh.
 JOINING = b"joining\n"
 IMPORT = b"import\n"
@@ -57,12 +57,12 @@ class Home:
 
     config_path = _file("config.toml", "The settings file, `config.toml`.")
     dashboard_port_path = _file("dashboard-port", "The dashboard's last port.")
-    incarnation_path = _file("incarnation", "The database's incarnation id, to detect a restore (profile §8).")
+    incarnation_path = _file("incarnation", "The database's incarnation id, to detect a restore (protocol §8).")
     lock_path = _file("lock", "The lock held by a running node or by a command that writes.")
     manifest_path = _file("manifest", "The state needed to rebuild a lost database.")
     moved_path = _file("moved", "The marker file written when `identity export` moves this device elsewhere.")
     port_path = _file("port", "The chosen UDP port, if the settings specify none.")
-    recovery_key_path = _file("recovery.key", "The recovery key, to be moved off the device (profile §9).")
+    recovery_key_path = _file("recovery.key", "The recovery key, to be moved off the device (protocol §9).")
     renewed_key_path = _file("site.key.new", "The file with the new site key during `identity renew`.")
     site_key_path = _file("site.key", "The site key: a COSE_Key, or encrypted PKCS#8 if it has a passphrase.")
     socket_path = _file("control.sock", "The control socket of a running node.")
@@ -210,7 +210,7 @@ class Home:
 
     @property
     def port(self) -> int:
-        """The UDP port: the `port` setting, or else the one chosen at initialization (profile §11)."""
+        """The UDP port: the `port` setting, or else the one chosen at initialization (protocol §11)."""
         if self.config.port:
             return self.config.port
         try:
@@ -273,7 +273,7 @@ def state_files(home: Home) -> list[Path]:
 
 
 def choose_port(home: Home) -> int:
-    """Return 4747 if that UDP port is free, otherwise a port picked by the system (profile §11).
+    """Return 4747 if that UDP port is free, otherwise a port picked by the system (protocol §11).
 
     Applications never get 4747: two that are first started at different times would both keep it.
     """

@@ -1,4 +1,4 @@
-"""The network interfaces and addresses that the settings allow (profile §11)."""
+"""The network interfaces and addresses that the settings allow (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Key files of mode 0600: a COSE_Key, or PKCS#8 encrypted with a passphrase (profile §3).
+"""Key files of mode 0600: a COSE_Key, or PKCS#8 encrypted with a passphrase (protocol §3).
 
 An encrypted key may start with a line that names the system keyring entry for its passphrase.
 """

@@ -27,5 +27,5 @@ class NetworkSettings(msgspec.Struct, frozen=True):
     software: str
     config: Config  # with the port resolved
     port_asked: bool  # the port was set explicitly, so there is no fallback
-    publishing: bool  # False while the database may be a restored copy (profile §8.8)
+    publishing: bool  # False while the database may be a restored copy (protocol §8.8)
     may_dial: DialFilter | None = None

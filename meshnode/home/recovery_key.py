@@ -1,4 +1,4 @@
-"""The recovery key as words, five letters per two bytes plus a checksum, and reading it from a file (profile §9).
+"""The recovery key as words, five letters per two bytes plus a checksum, and reading it from a file (protocol §9).
 
 The words are meaningless. They alternate consonants and vowels to be pronounceable in most languages.
 """

@@ -1,4 +1,4 @@
-"""Select the events of a row that can still affect its state, whatever arrives later (profile §5; extends SSP/1).
+"""Select the events of a row that can still affect its state, whatever arrives later (protocol §5; extends SSP/1).
 
 Events are examined from the highest rank down. An event E is redundant if the kept events above it include:
 
@@ -19,7 +19,7 @@ Proof that omitting E never changes the state, for any further events, local sch
 - Horizons compare clocks, and the clock of E' is not below that of E, so E' counts whenever E does.
 
 Only kept events supersede others, so any number of redundant events can be omitted together. The proof assumes that
-kept events stay: if one is purged later (profile §9), the events that it superseded do not come back.
+kept events stay: if one is purged later (protocol §9), the events that it superseded do not come back.
 """
 
 from __future__ import annotations

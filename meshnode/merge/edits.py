@@ -1,4 +1,4 @@
-"""Find the edits that a cell's winner lacks, so that its merge rule can apply them (profile §27.6).
+"""Find the edits that a cell's winner lacks, so that its merge rule can apply them (protocol §27.6).
 
 Merging two heads against a common ancestor is not enough: merges get merged again, and an edit would count twice. So
 writes name their *parents*. An edit names the write whose value it changed. A write-back names the latest edits in it.

@@ -1,4 +1,4 @@
-"""Find a row's conflicts from the ancestry of its events (profile §27.4).
+"""Find a row's conflicts from the ancestry of its events (protocol §27.4).
 
 A write includes the version of a cell that its author was looking at, and all that this version included. The merge
 shows the last writer, so any other head with another value has lost without being seen:
@@ -183,7 +183,7 @@ class RowHeads:
                 yield write
             elif write.kind is Kind.DELETE and write.carrier is None and write.claims is not None:
                 # Its carrier may have been compacted. The claim that it has without one covers all of its author's
-                # earlier writes in that period (profile §27.2), which may be too much.
+                # earlier writes in that period (protocol §27.2), which may be too much.
                 continue
             if write.claims is None or write is history[-1]:
                 return  # a write without ancestry includes all earlier ones
@@ -253,7 +253,7 @@ class RowHeads:
     def _indirect_successors(self, column: str, kept: Container[Write]) -> Iterator[Write]:
         """Yield the replaced writes without which one that is `kept` would be a head of the column again.
 
-        There are some only after a fork (profile §27.7): a write then includes a lost one by the same author, but not
+        There are some only after a fork (protocol §27.7): a write then includes a lost one by the same author, but not
         the writes that the lost one had replaced.
         """
         history, heads = self.history(column), self.heads(column)

@@ -1,4 +1,4 @@
-"""Take edits out of a value that has a merge rule, and keep all others (profile §27.6).
+"""Take edits out of a value that has a merge rule, and keep all others (protocol §27.6).
 
 An undo, a retirement and a decision all do this. Their result is written as an inverse: an edit of the current value
 that names the writes which it undoes. It merges with concurrent edits like any other, and an edit that is undone

@@ -1,4 +1,4 @@
-"""Merge events into a row: per-column last-writer-wins, bounded by the tombstone (SSP/1 §13.1 to §13.3, profile §5).
+"""Merge events into a row: per-column last-writer-wins, bounded by the tombstone (SSP/1 §13.1 to §13.3, protocol §5).
 
 The state keeps only the ranks that can still matter. A column ranked below the tombstone is dropped, since the
 tombstone alone defeats late writes below it. A row therefore exists exactly if it has a rank above its tombstone.
@@ -47,7 +47,7 @@ class RowState(msgspec.Struct, gc=False):
         return RowState(self.tombstone, self.upsert, self.columns.copy())
 
     def cleared(self, names: Iterable[str]) -> list[str]:
-        """Return the columns among `names` that a delete cleared and that were not written since (profile §5)."""
+        """Return the columns among `names` that a delete cleared and that were not written since (protocol §5)."""
         return [] if self.tombstone is None else [name for name in names if name not in self.columns]
 
     def unmaterialized(self, names: Iterable[str]) -> list[str]:

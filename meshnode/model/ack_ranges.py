@@ -1,4 +1,4 @@
-"""Track when, by its own clock, a peer received this node's events (profile §8, `ack.hlc`).
+"""Track when, by its own clock, a peer received this node's events (protocol §8, `ack.hlc`).
 
 An ack carries the peer's HLC from just after it committed the frame. A peer event above that HLC was written with
 knowledge of the frame's events. A peer event at or below it was written before the commit, which proves concurrency
@@ -15,7 +15,7 @@ from meshnode.model.hlc import Hlc
 # Kinds of range.
 ORDERED: Final = 0  # one frame sent in log order; ORDERED and MERGED ranges are contiguous
 MERGED: Final = 1  # several ORDERED ranges, with the HLC of the latest ack
-LIVE: Final = 2  # one frame sent ahead of the backlog (profile §18, §25)
+LIVE: Final = 2  # one frame sent ahead of the backlog (protocol §18, §25)
 RESENT: Final = 3  # a resent event
 SENT: Final = 4  # sent before the stream restarted; delivery is unknown
 

@@ -1,4 +1,4 @@
-"""How an event says which earlier writes it replaces (profile §27).
+"""How an event says which earlier writes it replaces (protocol §27).
 
 For each column, the included writes are given as ranges of each author's clock. That is a version vector with
 exceptions: a gap between two ranges holds a write that the author had not seen.
@@ -165,7 +165,7 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     others: Ranges = NOTHING
     parents: tuple[bytes, ...] | None = None  # under a merge rule, the clock of the edited write, if the cell had one
     is_write_back: bool = False  # a merge rule produced the value, and `parents` are the latest edits in it
-    # The author knew of a state that peers would otherwise attribute to concurrent or late events (profile §27):
+    # The author knew of a state that peers would otherwise attribute to concurrent or late events (protocol §27):
     # - For a delete: the row had edits, and a user chose the delete over them.
     # - For a foreign key: the write closes a cycle, which the author's database has too.
     # - For a lost value: no event has written its cell, so no winner is still to arrive.

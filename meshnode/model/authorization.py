@@ -1,4 +1,4 @@
-"""Check whether a membership record would take effect before signing it, and find who could sign it (profile §9).
+"""Check whether a membership record would take effect before signing it, and find who could sign it (protocol §9).
 
 A record's *subject* is the site that it is about. `membership.py` explains paths and seniority.
 """

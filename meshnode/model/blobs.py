@@ -1,4 +1,4 @@
-"""Content addresses, and the two kinds of cell that refer to content: large values and attachments (profile §24)."""
+"""Content addresses, and the two kinds of cell that refer to content: large values and attachments (protocol §24)."""
 
 from __future__ import annotations
 

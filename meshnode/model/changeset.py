@@ -1,4 +1,4 @@
-"""Changeset marks: how the events of one transaction identify each other (profile §4.6).
+"""Changeset marks: how the events of one transaction identify each other (protocol §4.6).
 
 SSP/1 events take no extra field, so the mark is the logical part of the HLC. It therefore travels through any relay and
 in bundles, and a node that does not know it sees an ordinary clock. From the highest bit down:
@@ -56,7 +56,7 @@ def mark_of_rank(rank: Rank) -> Mark | None:
 
 
 def state_mark(sender: bytes) -> Mark:
-    """Return the mark for all current rows in a peer's catch-up, so that files show them together (profile §25)."""
+    """Return the mark for all current rows in a peer's catch-up, so that files show them together (protocol §25)."""
     return Mark(sender + _STATE, 0, last=False)
 
 

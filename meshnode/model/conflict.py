@@ -1,7 +1,7 @@
 """Data types for conflicts: concurrent writes to one cell by two sites.
 
 SSP/1 resolves them by last-writer-wins. The conflict ledger records that neither author had seen the other's write
-(profile §5.9, §27).
+(protocol §5.9, §27).
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ def has_reference(value: WrittenValue) -> bool:
 
 
 def same_value(one: Any, other: Any) -> bool:
-    """Compare values by their encoding, so `true`, 1 and 1.0 all differ, as do 0.0 and -0.0 (profile §2)."""
+    """Compare values by their encoding, so `true`, 1 and 1.0 all differ, as do 0.0 and -0.0 (protocol §2)."""
     # A reference to a blob equals the text or bytes that it stands for.
     if type(one) is LargeValue or type(other) is LargeValue:
         return bool(one.stands_for(other) if type(one) is LargeValue else other.stands_for(one))

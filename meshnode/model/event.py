@@ -1,4 +1,4 @@
-"""Sign, verify and parse change events under the profile's restrictions (SSP/1 §1, §3, §4, profile §4).
+"""Sign, verify and parse change events under the protocol's restrictions (SSP/1 §1, §3, §4, protocol §4).
 
 An event's id is the hash of its bytes, so its payload must have exactly one encoding. Parsing enforces that by encoding
 the payload again and comparing. Local and received events thus pass the same checks, which are in the encoder. A
@@ -78,12 +78,12 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     key_bytes: bytes  # deterministic CBOR of the row key
     columns: dict[str, Cell] | None  # None deletes the row
     hlc: Hlc
-    referring: tuple[str, ...] = ()  # the columns that refer to a blob (profile §24)
+    referring: tuple[str, ...] = ()  # the columns that refer to a blob (protocol §24)
     ancestry: bytes | None = None  # the ancestry cell, which is not among `columns` (`model/ancestry.py`)
 
     @property
     def is_annotation(self) -> bool:
-        """Whether the event writes no cell, and only carries ancestry or values that have lost (profile §27.1)."""
+        """Whether the event writes no cell, and only carries ancestry or values that have lost (protocol §27.1)."""
         # The first byte of the ancestry cell is 1 for an annotation. Lost values travel under reserved column names.
         is_flagged = self.ancestry is not None and self.ancestry[:1] == b"\1"
         return is_flagged and all(map(is_lost_value, self.columns or ()))
@@ -94,7 +94,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def rank(self) -> Rank:
-        """The sort key: the clock followed by the event id (profile §1)."""
+        """The sort key: the clock followed by the event id (protocol §1)."""
         return rank_bytes(self.hlc, self.site, self.event_id)
 
 
@@ -116,8 +116,8 @@ class Draft(msgspec.Struct, frozen=True, gc=False):
 
 
 def is_reserved(schema: str, table: str) -> bool:
-    """Return whether either name has a prefix reserved for SQLite or meshnode, or contains a dot (profile §4)."""
-    # bytes.lower() folds only ASCII letters, as the profile requires.
+    """Return whether either name has a prefix reserved for SQLite or meshnode, or contains a dot (protocol §4)."""
+    # bytes.lower() folds only ASCII letters, as the protocol requires.
     return any("." in name or name[:9].encode().lower().startswith(_RESERVED_STARTS) for name in (schema, table))
 
 
@@ -127,14 +127,14 @@ def signers_untrusted(events: Iterable[bytes]) -> set[bytes]:
 
 
 def split_event_untrusted(data: bytes) -> cose.Envelope:
-    """Check an event's size and split its envelope (profile §6). Raises MalformedError."""
+    """Check an event's size and split its envelope (protocol §6). Raises MalformedError."""
     if len(data) > EVENT_BYTES:
         raise MalformedError(f"an event of {len(data)} bytes exceeds the limit of {EVENT_BYTES}")
     return cose.split_untrusted(data, CONTENT_TYPE)
 
 
 def parse_event_untrusted(envelope: cose.Envelope, data: bytes) -> Event:
-    """Parse an event whose signature has been verified. Raises MalformedError if it violates the profile."""
+    """Parse an event whose signature has been verified. Raises MalformedError if it violates the protocol."""
     try:
         value = cbor.load_untrusted(envelope.payload)
         if type(value) is not dict or tuple(value) != _FIELDS:
@@ -176,7 +176,7 @@ def _take_ancestry(columns: dict[str, Any] | None) -> bytes | None:
 
 
 def encode_key(key: Mapping[str, KeyValue]) -> bytes:
-    """Return a row key as events encode it. Raises UsageError if it violates the profile."""
+    """Return a row key as events encode it. Raises UsageError if it violates the protocol."""
     try:
         return _encode_key(key)[1]
     except (MalformedError, CodecError) as error:
@@ -202,7 +202,7 @@ def ancestry_untrusted(data: bytes) -> bytes | None:
 
 
 def open_event_untrusted(data: bytes, *, mesh_id: bytes, key_of: Callable[[bytes], bytes | None]) -> Event:
-    """Check size, envelope, signer, signature and shape in that order (profile §6). Raises EnvelopeError."""
+    """Check size, envelope, signer, signature and shape in that order (protocol §6). Raises EnvelopeError."""
     (opened,) = open_events_untrusted([data], mesh_id=mesh_id, key_of=key_of)
     if isinstance(opened, EnvelopeError):
         raise opened
@@ -271,7 +271,7 @@ def draft_event(
     store: Callable[[str | bytes], LargeValue] | None = None,
     ancestry: bytes | None = None,
 ) -> Draft:
-    """Encode an upsert, or a delete if `columns` is None. Raises UsageError if the write violates the profile.
+    """Encode an upsert, or a delete if `columns` is None. Raises UsageError if the write violates the protocol.
 
     If the event would be too large, its largest values are replaced by the references that `store` returns.
     """
@@ -333,7 +333,7 @@ def _draft(
 
 
 def _encode(schema: Any, table: Any, key_bytes: bytes, cells: bytes, physical: Any, logical: Any) -> bytes:
-    """Encode an event payload, a delete if `cells` is null. Raises MalformedError if it violates the profile."""
+    """Encode an event payload, a delete if `cells` is null. Raises MalformedError if it violates the protocol."""
     if type(schema) is not str or type(table) is not str:
         raise MalformedError(f"table_schema and table_name must be text of 1 to {NAME_BYTES} bytes")
     if type(physical) is not int or not 0 <= physical <= U64_MAX:
@@ -376,7 +376,7 @@ def _check_name(name: Any, what: str) -> None:
 
 
 def _encode_key(key: Any) -> tuple[dict[str, KeyValue] | None, bytes]:
-    """Return a row key in deterministic order, and encoded. Rejects types that SQLite treats as equal (profile §4)."""
+    """Return a row key in deterministic order, and encoded. Rejects types that SQLite treats as equal (protocol §4)."""
     if key is None:
         return None, _NULL
     if not isinstance(key, _MAPS) or len(key) > KEY_COLUMNS:

@@ -1,4 +1,4 @@
-"""The hybrid logical clock (HLC) and the sort keys built from it (SSP/1 §5, profile §1, §4)."""
+"""The hybrid logical clock (HLC) and the sort keys built from it (SSP/1 §5, protocol §1, §4)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ LAST: Final = Hlc(U64_MAX, U64_MAX)
 
 
 def _carried(physical: int, logical: int) -> Hlc:
-    """Carry a logical overflow into the physical part, and raise if that overflows too (profile §4)."""
+    """Carry a logical overflow into the physical part, and raise if that overflows too (protocol §4)."""
     if logical > U64_MAX:
         physical, logical = physical + 1, 0
     if physical > U64_MAX:
@@ -77,7 +77,7 @@ def observe(last: Hlc, remote: Hlc, now_ms: int) -> Hlc:
 
 
 def observe_all(last: Hlc, remotes: Sequence[Hlc], now_ms: int) -> Hlc:
-    """Observe each of `remotes` in turn, saturating at the clock's maximum (profile §4)."""
+    """Observe each of `remotes` in turn, saturating at the clock's maximum (protocol §4)."""
     physical = max(last.physical, now_ms)
     # Each observation adds 1, except that the first restarts the counter at 0 if the wall clock has passed `last`.
     logical = (last.logical if last.physical == physical else -1) + len(remotes)
@@ -92,17 +92,17 @@ def observe_all(last: Hlc, remotes: Sequence[Hlc], now_ms: int) -> Hlc:
 
 
 def beyond_skew(physical: int, now_ms: int) -> bool:
-    """Return whether a peer's reading is more than SKEW_MS ahead (SSP/1 §5.1, profile §4.5)."""
+    """Return whether a peer's reading is more than SKEW_MS ahead (SSP/1 §5.1, protocol §4.5)."""
     return physical > now_ms + SKEW_MS
 
 
 def future_limit(now_ms: int) -> Hlc:
-    """Return the highest reading that a peer whose clock agrees with ours could have accepted (profile §16)."""
+    """Return the highest reading that a peer whose clock agrees with ours could have accepted (protocol §16)."""
     return Hlc(max(now_ms, 0) + SKEW_MS + CLOCK_OFFSET_NOTICE_MS, U64_MAX)
 
 
 def redate(original: Hlc, floor: Hlc) -> Hlc:
-    """Return a new reading, just above `floor`, for an event that a wrong clock dated in the future (profile §16).
+    """Return a new reading, just above `floor`, for an event that a wrong clock dated in the future (protocol §16).
 
     The distance moves into the logical counter. That keeps the order of readings, even across devices with the same
     floor, and keeps the result clear of counter values that ordinary writes have used.
@@ -118,7 +118,7 @@ def clock_bytes(hlc: Hlc, site: bytes) -> bytes:
 
 
 def rank_bytes(hlc: Hlc, site: bytes, event_id: bytes) -> Rank:
-    """Return an event's rank, the sort key that decides which write wins (profile §1)."""
+    """Return an event's rank, the sort key that decides which write wins (protocol §1)."""
     return _PAIR.pack(*hlc) + site + event_id
 
 

@@ -1,4 +1,4 @@
-"""Select and verify the records that prove membership, for introductions and pairing (profile §7, §10)."""
+"""Select and verify the records that prove membership, for introductions and pairing (protocol §7, §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A device's iroh identity, the hints by which others reach it, and its signed record of both (profile §7.7, §23)."""
+"""A device's iroh identity, the hints by which others reach it, and its signed record of both (protocol §7.7, §23)."""
 
 from __future__ import annotations
 

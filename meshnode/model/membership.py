@@ -1,4 +1,4 @@
-"""Evaluate mesh membership as a pure function of the set of records (profile §9).
+"""Evaluate mesh membership as a pure function of the set of records (protocol §9).
 
 Two authorities may retire each other while apart, and a stolen one can give its records any date. Time therefore cannot
 decide between records. Seniority does:
@@ -125,7 +125,7 @@ class Membership(msgspec.Struct, frozen=True):
         return self.founder_key if site == self.founder else None
 
     def judge(self, site: bytes, hlc: Hlc) -> str | None:
-        """Return why an event by `site` at `hlc` is dropped, or None (profile §9).
+        """Return why an event by `site` at `hlc` is dropped, or None (protocol §9).
 
         An event is dropped if its signer is unknown, has voided it, or was retired or a reader at that time. The first
         reason that applies is returned. The founder is not in `by_site`, and may always write.
@@ -153,7 +153,7 @@ class Membership(msgspec.Struct, frozen=True):
         return not is_marker and self.judge(clock[SITE_OF_RANK], hlc_of_rank(clock)) not in (None, VOIDED)
 
     def is_void(self, site: bytes, hlc: Hlc) -> bool:
-        """Return whether `site` has cancelled this reading of its clock (profile §16)."""
+        """Return whether `site` has cancelled this reading of its clock (protocol §16)."""
         return any(void.covers(hlc) for void in self.voids.get(site, ()))
 
     def skip_voids(self, site: bytes, hlc: Hlc) -> Hlc:
@@ -164,7 +164,7 @@ class Membership(msgspec.Struct, frozen=True):
         return hlc
 
     def unsendable(self, now_ms: int, *, knows_voids: bool) -> frozenset[bytes]:
-        """Return the ids of the records that a peer would reject or misread (profile §16).
+        """Return the ids of the records that a peer would reject or misread (protocol §16).
 
         A peer without feature `void` would apply cancelled records. A peer with that feature rejects them only while
         they are future-dated.
@@ -193,7 +193,7 @@ class Membership(msgspec.Struct, frozen=True):
         return None if member is None else member.cutoff
 
     def is_peer(self, site: bytes, public_key: bytes) -> bool:
-        """Return whether `site` is in the keyring with this key and is not retired (profile §7)."""
+        """Return whether `site` is in the keyring with this key and is not retired (protocol §7)."""
         return self.key_of(site) == public_key and self.retired(site) is None
 
     def latest_about(self, site: bytes) -> Hlc:

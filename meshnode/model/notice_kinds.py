@@ -1,4 +1,4 @@
-"""The complete list of notice kinds (profile §6)."""
+"""The complete list of notice kinds (protocol §6)."""
 
 from __future__ import annotations
 

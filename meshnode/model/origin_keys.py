@@ -1,4 +1,4 @@
-"""Origin keys: rows that only the site named in their key may write (profile §5.11)."""
+"""Origin keys: rows that only the site named in their key may write (protocol §5.11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The replication policy: table classes, the opt-in for raw tables, and their replay budget (profile §8.7).
+"""The replication policy: table classes, the opt-in for raw tables, and their replay budget (protocol §8.7).
 
 The policy is checked in both directions: before an event is staged or resent, and before a received one is applied.
 """

@@ -1,4 +1,4 @@
-"""Signed records: membership changes, transport bindings and endpoint attestations (profile §7, §9, §11)."""
+"""Signed records: membership changes, transport bindings and endpoint attestations (protocol §7, §9, §11)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RETIREMENT: Final = "sovm/ssp-retirement-v1"
 VOID: Final = "sovm/ssp-void-v1"
 BINDING: Final = "sovm/ssp-transport-binding-v1"
 ENDPOINT: Final = "sovm/ssp-endpoint-v1"
-TRAVELLING: Final = (VOUCH, ROLE, RETIREMENT, VOID)  # the types that replicate (profile §9, §16)
+TRAVELLING: Final = (VOUCH, ROLE, RETIREMENT, VOID)  # the types that replicate (protocol §9, §16)
 
 AUTHORITY: Final = "authority"
 MEMBER: Final = "member"
@@ -34,7 +34,7 @@ PORT_MAX: Final = 65535
 
 
 class Vouch(msgspec.Struct, frozen=True):
-    """Admits a site with its key. Membership evaluation checks that the two match (profile §9)."""
+    """Admits a site with its key. Membership evaluation checks that the two match (protocol §9)."""
 
     site: bytes
     public_key: bytes
@@ -60,7 +60,7 @@ class Retirement(msgspec.Struct, frozen=True):
 
 
 class Void(msgspec.Struct, frozen=True):
-    """Cancels the events and records that its signer dated with a wrong clock (profile §16).
+    """Cancels the events and records that its signer dated with a wrong clock (protocol §16).
 
     It covers the milliseconds `first` to `last`, up to the counter `logical`. Higher counters stay valid, so the signer
     can still write when that time really comes.
@@ -76,7 +76,7 @@ class Void(msgspec.Struct, frozen=True):
 
 
 class TransportBinding(msgspec.Struct, frozen=True):
-    """Ties a TLS key to the site whose `public_key` signed it (profile §7)."""
+    """Ties a TLS key to the site whose `public_key` signed it (protocol §7)."""
 
     transport: str
     spki: bytes
@@ -85,7 +85,7 @@ class TransportBinding(msgspec.Struct, frozen=True):
 
 
 class EndpointAttestation(msgspec.Struct, frozen=True):
-    """Announces the port on which a site listens (profile §11)."""
+    """Announces the port on which a site listens (protocol §11)."""
 
     port: int
     boot: bytes
@@ -258,7 +258,7 @@ def seal_record(key: SiteKey, mesh_id: bytes, body: Body) -> bytes:
 
 
 def seal_binding(key: SiteKey, external_aad: bytes, spki: bytes, issued: int, transport: str = TRANSPORT_QUIC) -> bytes:
-    """Sign a binding between `key` and the TLS key with this SubjectPublicKeyInfo digest (profile §7)."""
+    """Sign a binding between `key` and the TLS key with this SubjectPublicKeyInfo digest (protocol §7)."""
     return seal_record(key, external_aad, TransportBinding(transport, spki, key.public_key, issued))
 
 

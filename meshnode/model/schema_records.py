@@ -91,7 +91,7 @@ class SchemaObject(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Creation(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How a table came about that the application made at run time (profile §21.6)."""
+    """How a table came about that the application made at run time (protocol §21.6)."""
 
     origins: tuple[bytes, ...] = ()  # ids of the table's creation; tables that share one are the same table
     dropped: tuple[bytes, ...] = ()  # the origins of the signer's earlier tables with this name
@@ -121,19 +121,19 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     references: tuple[ForeignKey, ...] = ()
     # Each column that the user was asked about, with the table that it refers to or "".
     answers: tuple[tuple[str, str], ...] = ()
-    marks_key_changes: bool = False  # a delete without the mark of profile §4.7 is not a key change
+    marks_key_changes: bool = False  # a delete without the mark of protocol §4.7 is not a key change
     choices: tuple[bytes, ...] = ()  # the UNIQUE clashes that a user has decided, oldest first
     unconverted: tuple[Unconverted, ...] = ()
     profile: PublishedProfile | None = None  # in one of the file's tables
     creation: Creation | None = None  # if the profile's `create` covers the table
     key_collations: tuple[tuple[str, str], ...] = ()  # by column, except BINARY; a reference may use any equal text
-    starters: bytes = b""  # the rows that the signer's migrations have inserted (profile §21.8)
+    starters: bytes = b""  # the rows that the signer's migrations have inserted (protocol §21.8)
 
 
 class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     """A table as its signer has it. It replaces the signer's earlier definitions of the table.
 
-    The names are those in events, so a token-keyed table has its token and reference cells too (profile §5.10).
+    The names are those in events, so a token-keyed table has its token and reference cells too (protocol §5.10).
     """
 
     schema: str
@@ -167,7 +167,7 @@ class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
     issued: Hlc = ZERO
     created: tuple[str, ...] = ()  # the tables that the file got together with the events up to `until_ms`
     dropped: tuple[str, ...] = ()  # the tables of earlier `created` lists that it no longer has
-    waits_for: tuple[bytes, ...] = ()  # in an announcement, the members that cannot read ancestry (profile §27.2)
+    waits_for: tuple[bytes, ...] = ()  # in an announcement, the members that cannot read ancestry (protocol §27.2)
     ends: tuple[bytes, Hlc] | None = None  # the signer and `issued` of an announcement whose signer was downgraded
     declared: bool = False  # the application has marked the migration, so no other write is among its events
     moves: bool = False  # that migration may have moved users' values from one row to another
@@ -183,7 +183,7 @@ class AuthorSum(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Pause(NamedTuple):
-    """Two clocks between which a site's store has never had an event of its own (profile §27.8)."""
+    """Two clocks between which a site's store has never had an event of its own (protocol §27.8)."""
 
     after: Hlc
     before: Hlc
@@ -194,7 +194,7 @@ class Pause(NamedTuple):
 
 
 class DatabaseState(StrEnum):
-    """The state of a database on one device (profile §21.9)."""
+    """The state of a database on one device (protocol §21.9)."""
 
     CURRENT = "current"
     BEHIND = "behind"

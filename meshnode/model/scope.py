@@ -1,4 +1,4 @@
-"""Scopes: patterns that select the tables a peer receives. The last matching pattern wins (profile §8)."""
+"""Scopes: patterns that select the tables a peer receives. The last matching pattern wins (protocol §8)."""
 
 from __future__ import annotations
 

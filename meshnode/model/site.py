@@ -1,4 +1,4 @@
-"""Site keys, the site ids derived from them, and the public mesh tag (profile §3)."""
+"""Site keys, the site ids derived from them, and the public mesh tag (protocol §3)."""
 
 from __future__ import annotations
 

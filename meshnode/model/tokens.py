@@ -1,4 +1,4 @@
-"""The names under which birth tokens replicate (profile §5.10).
+"""The names under which birth tokens replicate (protocol §5.10).
 
 SQLite numbers rows on each device, so two devices can give different rows one id. The replicated key of such a table
 therefore has a token, chosen when the row is created. Users see neither the token nor these names.
@@ -40,7 +40,7 @@ def before_token(key_bytes: bytes) -> bytes:
 
 
 def lost_name(column: str) -> str:
-    """Return the name of the cell for a write that a later one beat before it was signed (profile §27.1).
+    """Return the name of the cell for a write that a later one beat before it was signed (protocol §27.1).
 
     Such a cell does not set the column. It only carries the value, so that it can be listed in a conflict.
     """

@@ -1,4 +1,4 @@
-"""The names of the transports, and the form of a relay's URL (profile §7)."""
+"""The names of the transports, and the form of a relay's URL (protocol §7)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The outcome of applying an event, and the reason for it (profile §6)."""
+"""The outcome of applying an event, and the reason for it (protocol §6)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 
 
 class Verdict(StrEnum):
-    """An event's outcome. Profile §6 lists which ones retain the event, advance a watermark or record a notice."""
+    """An event's outcome. Protocol §6 lists which ones retain the event, advance a watermark or record a notice."""
 
     APPLIED = "applied"
     DUPLICATE = "duplicate"

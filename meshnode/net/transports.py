@@ -1,4 +1,4 @@
-"""A node's enabled transports, which share one authenticator and so one link per member (profile §7)."""
+"""A node's enabled transports, which share one authenticator and so one link per member (protocol §7)."""
 
 from __future__ import annotations
 

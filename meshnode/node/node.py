@@ -361,7 +361,7 @@ class Node(LocalNode):
         if online:
             await (self._connect_in_background() if self._may_defer_network() else self._connect())
         self._start_tasks()
-        if online and not self._mesh.settings.publishing:  # profile §8.8
+        if online and not self._mesh.settings.publishing:  # protocol §8.8
             text = f"the database may be a copy, so this device is not sending changes: {IDENTITY_CHOICE_HINT}"
             await self.storage.transact(lambda context, tx: context.record_notice(tx, "incarnation", None, text))
 
@@ -523,7 +523,7 @@ class Node(LocalNode):
             await network.stop(CloseCode.SHUTTING_DOWN, "shutting down")
 
     async def _may_publish(self) -> bool:
-        """Return whether this node may send changes. It may not if its database could be a copy (profile §8.8)."""
+        """Return whether this node may send changes. It may not if its database could be a copy (protocol §8.8)."""
         incarnation = self.home.incarnation()
         return await self.storage.read(lambda tx: may_publish(tx, incarnation))
 

@@ -1,4 +1,4 @@
-"""Initializing a home, for a new mesh or for one that this device has joined (profile §9, §10)."""
+"""Initializing a home, for a new mesh or for one that this device has joined (protocol §9, §10)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import run_in_thread_shielded
 
 SEED_BYTES = 32
-MESH_ID_BYTES = 16  # profile §3
+MESH_ID_BYTES = 16  # protocol §3
 
 
 async def create_mesh(home: Home, *, name: str) -> MeshCreatedView:
@@ -67,7 +67,7 @@ class JoinedMesh(msgspec.Struct, frozen=True):
     founder: bytes  # the founder's public key
     inviter: bytes
     records: tuple[bytes, ...]
-    addresses: tuple[str, ...]  # the inviter's (profile §11)
+    addresses: tuple[str, ...]  # the inviter's (protocol §11)
 
 
 def initialize_joined_home(home: Home, key: SiteKey, mesh: JoinedMesh, name: str) -> int:

@@ -144,7 +144,7 @@ class Engine:
         return more
 
     def set_horizon(self, schema_name: str, table: str, horizon: Hlc) -> None:
-        """Make a table ignore further events that are older than `horizon` (profile §5.5)."""
+        """Make a table ignore further events that are older than `horizon` (protocol §5.5)."""
         context = self.context
         with context.transaction() as tx:
             context.tables.set_horizon(tx, context.tables.entry(tx, schema_name, table), horizon)

@@ -1,4 +1,4 @@
-"""The queries behind `get`, `rows`, `digest`, `tables` and `status` (profile §5)."""
+"""The queries behind `get`, `rows`, `digest`, `tables` and `status` (protocol §5)."""
 
 from __future__ import annotations
 

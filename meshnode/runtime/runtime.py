@@ -95,7 +95,7 @@ class Runtime:
         return stored_membership(tx)
 
     def incarnation(self) -> bytes | None:
-        """Return the random id that ties the home to its database (profile §8.8), or None if it cannot be read."""
+        """Return the random id that ties the home to its database (protocol §8.8), or None if it cannot be read."""
         try:
             return self.home.incarnation()
         except IdentityError:

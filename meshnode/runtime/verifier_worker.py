@@ -1,6 +1,6 @@
 """The signature verification process. It has no secrets, opens no files, and exits when its input ends.
 
-It returns the decoded fields of each valid event (profile §6). The node checks invalid ones again to find the reason. A
+It returns the decoded fields of each valid event (protocol §6). The node rechecks invalid ones to find the reason. A
 process is faster than a thread, which must reacquire the GIL from the busy writer after every signature.
 """
 

@@ -1,4 +1,4 @@
-"""The effects that a session returns for its driver to perform in order (profile §8).
+"""The effects that a session returns for its driver to perform in order (protocol §8).
 
 A job's result goes to the session method that its docstring names.
 """
@@ -81,7 +81,7 @@ class Commit(msgspec.Struct, frozen=True):
 
 
 class Introduced(msgspec.Struct, frozen=True):
-    """The peer presented the records that prove its membership (profile §7)."""
+    """The peer presented the records that prove its membership (protocol §7)."""
 
     records: tuple[bytes, ...]
 
@@ -97,7 +97,7 @@ class PeerHello(msgspec.Struct, frozen=True):
 
 
 class RolledBack(msgspec.Struct, frozen=True):
-    """This node was restored from an old copy and must request its own history (profile §8).
+    """This node was restored from an old copy and must request its own history (protocol §8).
 
     `claimed` is the HLC of an own event that only the peer knows. It is None if the only evidence is that the peer has
     more frames of our stream than we remember sending.
@@ -139,7 +139,7 @@ class PeerBye(msgspec.Struct, frozen=True):
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """Record a notice about the peer (profile §6)."""
+    """Record a notice about the peer (protocol §6)."""
 
     kind: str
     text: str

@@ -1,4 +1,4 @@
-"""Count the frames and bytes on all of a node's connections, by kind (profile §8)."""
+"""Count the frames and bytes on all of a node's connections, by kind (protocol §8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Exchange hellos, and decide whether our stream can resume or this node was restored (profile §8). Pure.
+"""Exchange hellos, and decide whether our stream can resume or this node was restored (protocol §8). Pure.
 
 `inbound` is how far the peer says it has our stream.
 
@@ -39,7 +39,7 @@ class HelloInfo(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def truncate_label(text: str) -> str:
-    """Truncate text to the 128 bytes that a frame's label allows (profile §8)."""
+    """Truncate text to the 128 bytes that a frame's label allows (protocol §8)."""
     return text.encode("utf-8", "replace")[:LABEL_BYTES].decode("utf-8", "ignore")
 
 
@@ -80,7 +80,7 @@ def check_hello_untrusted(hello: Hello, peer: bytes) -> Scope:
 
 
 def without_skew(hello: Hello, now_ms: int) -> tuple[Hello, int]:
-    """Return the hello without the HLCs that are too far in the future, and their number (profile §4.5)."""
+    """Return the hello without the HLCs that are too far in the future, and their number (protocol §4.5)."""
     kept = {site: hlc for site, hlc in hello.max_hlc.items() if not beyond_skew(hlc.physical, now_ms)}
     skewed = len(hello.max_hlc) - len(kept)
     peer_hlc = hello.hlc
@@ -147,7 +147,7 @@ def holds_more(inbound: Inbound | None, stream: OutboundStream | None, past_epoc
 
 
 def rewind_wait_ms(rewound_ms: int, now_ms: int) -> int:
-    """Return the delay that limits rewinds to genesis to one a minute (profile §8).
+    """Return the delay that limits rewinds to genesis to one a minute (protocol §8).
 
     If the wall clock stepped back, the delay is still at most one interval.
     """

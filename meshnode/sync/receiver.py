@@ -1,4 +1,4 @@
-"""The receiving half of a session: frame ordering, acks and naks (profile §8, "Receiver"). Pure.
+"""The receiving half of a session: frame ordering, acks and naks (protocol §8, "Receiver"). Pure.
 
 Frames are accepted strictly in order, queued, and handed to the store one `Commit` at a time. A frame is acknowledged
 only once it is durable, because the ack lets the sender move its cursor for good. `_next` runs ahead of the disk, so

@@ -1,4 +1,4 @@
-"""Pace the sender: limit the frames in flight, and delay offers of relayed events (profile §8.11, §14). Pure.
+"""Pace the sender: limit the frames in flight, and delay offers of relayed events (protocol §8.11, §14). Pure.
 
 A live event queues behind everything in flight. The protocol limits only the number of frames, so this module also
 limits their processing time, estimated from the rate of acks.

@@ -1,4 +1,4 @@
-"""The sending half of a session: staging, acks and naks (profile §8, "Sender"). Pure.
+"""The sending half of a session: staging, acks and naks (protocol §8, "Sender"). Pure.
 
 Only an ack moves the stored cursor past a frame's events, so a crash or a lost connection can repeat events but never
 skip them. When the two sides disagree about the frames, the sender discards the staged ones and opens a new epoch. It
@@ -129,7 +129,7 @@ class Sender:
 
     @property
     def last_staged(self) -> tuple[bytes, int]:
-        """The epoch and number of the last staged frame (profile §8, `watermarks.after`)."""
+        """The epoch and number of the last staged frame (protocol §8, `watermarks.after`)."""
         return self._epoch or bytes(8), self._known_no
 
     @property
@@ -183,7 +183,7 @@ class Sender:
     # --- Inputs.
 
     def hello_received(self, inbound: Inbound | None, now_ms: int, *, live: bool = False) -> list[Effect]:
-        """Resume the epoch or start a new one, according to the peer's hello (profile §8, "Resuming")."""
+        """Resume the epoch or start a new one, according to the peer's hello (protocol §8, "Resuming")."""
         self._has_hello = True
         self._supports_live = self._live_wanted = live
         self._peer_position = inbound
@@ -209,7 +209,7 @@ class Sender:
             self._stage_wanted = True
 
     def ack_untrusted(self, ack: Ack, now_ms: int) -> None:
-        """Settle the oldest frame, or ignore a stale ack. Any other ack raises ProtocolError (profile §8)."""
+        """Settle the oldest frame, or ignore a stale ack. Any other ack raises ProtocolError (protocol §8)."""
         if self._stopped and self._epoch is None:
             return  # the cursor is unreadable, so the ack cannot be matched
         if ack.epoch != self._epoch:
@@ -236,7 +236,7 @@ class Sender:
             self._note_rejection(now_ms)
 
     def nak_untrusted(self, nak: Nak, now_ms: int) -> None:
-        """Send again from `expected` if that is staged; otherwise begin a new epoch (profile §8)."""
+        """Send again from `expected` if that is staged; otherwise begin a new epoch (protocol §8)."""
         if nak.epoch != self._epoch or self._opening is not None or self._stopped:
             return  # the nak is about an epoch that has been or will be replaced
         if nak.expected <= self._settled_no:  # the peer has lost acknowledged frames; 0 means the whole epoch
@@ -273,7 +273,7 @@ class Sender:
         self._watermarks_at = now_ms
 
     def want_watermarks(self) -> None:
-        """Report watermarks once everything is staged (profile §6)."""
+        """Report watermarks once everything is staged (protocol §6)."""
         self._watermarks_wanted = True
 
     def refilter(self, now_ms: int, *, widened: bool) -> None:
@@ -289,7 +289,7 @@ class Sender:
         return self._resume_or_restart(now_ms) if resumes and self._has_hello else []
 
     def stop(self) -> None:
-        """Stop the stream without moving its cursor, because its state is unreadable (profile §8.9).
+        """Stop the stream without moving its cursor, because its state is unreadable (protocol §8.9).
 
         It is retried from the settled cursor once per cycle, in case it was repaired.
         """
@@ -426,7 +426,7 @@ class Sender:
         )
 
     def _start_cycle(self, now_ms: int) -> None:
-        """Start a cycle. This happens at least every 30 s, even if the log seems unchanged (profile §8)."""
+        """Start a cycle. This happens at least every 30 s, even if the log seems unchanged (protocol §8)."""
         self._cycle_at = now_ms + CYCLE_MS
         self._stage_wanted = True
         self._watermarks_blocked = False

@@ -1,4 +1,4 @@
-"""The sans-I/O state machine for one authenticated connection (profile §8). `meshnode.sync` describes its use.
+"""The sans-I/O state machine for one authenticated connection (protocol §8). `meshnode.sync` describes its use.
 
 A connection carries two independent event streams, one in each direction, and a control stream for the hellos, acks,
 naks, requests and watermarks. `Sender` and `Receiver` each own one direction. The session decodes frames, routes them,
@@ -138,7 +138,7 @@ class SyncSession:
         self.incoming = 0
         """The number of events that the peer last said it has yet to deliver."""
         self.stopped: str | None = None
-        """Why the outbound stream is stopped (profile §8.9), "" if it is running, or None if not yet tried."""
+        """Why the outbound stream is stopped (protocol §8.9), "" if it is running, or None if not yet tried."""
 
     # --- State.
 
@@ -153,7 +153,7 @@ class SyncSession:
 
     @property
     def may_publish(self) -> bool:
-        """Whether events may be sent (profile §8.8)."""
+        """Whether events may be sent (protocol §8.8)."""
         return not self._publishing_paused
 
     @property
@@ -304,7 +304,7 @@ class SyncSession:
         return self._send_if_supported(FEATURE_IROH, message)
 
     def publish(self, allowed: bool, now_ms: int) -> list[Effect]:
-        """Allow or pause sending events. It pauses while another copy of this device may be running (profile §8.8)."""
+        """Allow or pause sending events. It pauses while another copy of this device may be running (protocol §8.8)."""
         self._publishing_paused = not allowed
         if self._sender is None:
             return []
@@ -360,7 +360,7 @@ class SyncSession:
         return self._process(lambda: self._committed(result), now_ms)
 
     def stream_failed(self, reason: str, now_ms: int) -> list[Effect]:
-        """Stop sending because a job found unreadable state. Receiving continues (profile §8.9)."""
+        """Stop sending because a job found unreadable state. Receiving continues (protocol §8.9)."""
         return self._process(lambda: self._stop_sending(reason), now_ms)
 
     # --- Frames.

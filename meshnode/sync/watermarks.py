@@ -1,4 +1,4 @@
-"""Track the watermarks sent and received on a connection, as coalesced changes (SSP/1 §14.2, profile §8). Pure.
+"""Track the watermarks sent and received on a connection, as coalesced changes (SSP/1 §14.2, protocol §8). Pure.
 
 Reports travel on the control stream and can arrive before the events that they cover. Each one therefore names the last
 frame staged before it (`after`), and the receiver keeps its claims back until that frame is committed.
@@ -36,7 +36,7 @@ class SentWatermarks:
     def select_due(
         self, entries: Sequence[WatermarkEntry], direct: Collection[bytes], now_ms: int
     ) -> Sequence[WatermarkEntry]:
-        """Return the entries to report now, deferring those that would change with every write (profile §14.6).
+        """Return the entries to report now, deferring those that would change with every write (protocol §14.6).
 
         `direct` has the authors whose events reach the peer without a relay. It hardly needs their watermarks from us,
         so after the first report they wait for a pause in writes.
@@ -91,7 +91,7 @@ def _hlc(entry: WatermarkEntry) -> Hlc:
 
 
 class ReceivedWatermarks:
-    """The watermarks that a peer reported on this connection, for display and for the store (profile §6).
+    """The watermarks that a peer reported on this connection, for display and for the store (protocol §6).
 
     A group's watermark never decreases. A claim takes effect once every frame staged before it is committed here.
     Pending claims are merged under the latest such frame, which can only delay them. A claim beyond the skew bound is

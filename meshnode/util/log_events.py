@@ -33,7 +33,7 @@ class LogEvent(StrEnum):
     DIALING = "dialing"  # DEBUG: address, peer (if known)
     DIAL_FAILED = "dial-failed"  # peer, address, reason
     MEMBER_JOINED = "member-joined"  # a device used this node's invite: peer
-    NOTICE = "notice"  # WARNING, or INFO if informational (profile §6): kind, peer, table, count, text
+    NOTICE = "notice"  # WARNING, or INFO if informational (protocol §6): kind, peer, table, count, text
     BATCH_COMMITTED = "batch-committed"  # DEBUG: events were received or written: lane, events, seconds
     ASKED = "asked"  # DEBUG: a control API request: operation
     CONFIG_RELOADED = "config-reloaded"  # changed, restart_required

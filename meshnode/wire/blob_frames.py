@@ -1,4 +1,4 @@
-"""The requests on a blob stream, and the flags in their answers (profile §24.3)."""
+"""The requests on a blob stream, and the flags in their answers (protocol §24.3)."""
 
 from __future__ import annotations
 

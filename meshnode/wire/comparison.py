@@ -1,4 +1,4 @@
-"""The data model of set reconciliation between two members (feature `verify`, profile §15). Pure.
+"""The data model of set reconciliation between two members (feature `verify`, protocol §15). Pure.
 
 Each side has three sets of 16-byte *items*: events, row states, and *frozen* rows, which depend on events below a
 horizon. An item is a keyed BLAKE3 hash of an event's bytes, or of a row's key, clocks and values. The hash key derives

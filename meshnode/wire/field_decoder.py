@@ -1,4 +1,4 @@
-"""Readers that validate the type, size and range of a frame's fields (profile §8, §10).
+"""Readers that validate the type, size and range of a frame's fields (protocol §8, §10).
 
 All input is untrusted, and only ProtocolError is raised.
 """
@@ -89,7 +89,7 @@ def hlc(value: Any) -> Hlc:
 
 def byte_strings(value: Any) -> list[bytes]:
     """Read an array of byte strings without copying it."""
-    # A wrong type is a protocol error. Bytes that are not a valid event are only `malformed` (profile §8).
+    # A wrong type is a protocol error. Bytes that are not a valid event are only `malformed` (protocol §8).
     if type(value) is not list or not set(map(type, value)) <= {bytes}:
         raise ProtocolError("not an array of byte strings")
     return value

@@ -1,4 +1,4 @@
-"""Decode and validate a peer's frames (profile §8, §10, §12).
+"""Decode and validate a peer's frames (protocol §8, §10, §12).
 
 All input is untrusted, and only ProtocolError is raised.
 """

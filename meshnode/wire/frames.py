@@ -1,4 +1,4 @@
-"""The frame types of the control, event and pairing streams, and their encoding (profile §8, §10).
+"""The frame types of the control, event and pairing streams, and their encoding (protocol §8, §10).
 
 Decoding is in `frame_decoder.py`.
 """
@@ -279,7 +279,7 @@ class Bye(Frame, frozen=True, tag="bye"):
 
 
 class Introduce(Frame, frozen=True, tag="introduce"):
-    """The records that make its sender a member (profile §7)."""
+    """The records that make its sender a member (protocol §7)."""
 
     records: tuple[bytes, ...]
 
@@ -361,7 +361,7 @@ class Answered(Frame, frozen=True, tag="answered"):
 
 
 class PairHello(Frame, frozen=True, tag="pair-hello"):
-    """Pairing, step 1: joiner to inviter (profile §10)."""
+    """Pairing, step 1: joiner to inviter (protocol §10)."""
 
     invite: bytes
     nonce: bytes
@@ -391,7 +391,7 @@ class Paired(Frame, frozen=True, tag="paired"):
 
 
 class NearHello(Frame, frozen=True, tag="near-hello"):
-    """Nearby pairing, step 1: the guest commits to a nonce (profile §10.4)."""
+    """Nearby pairing, step 1: the guest commits to a nonce (protocol §10.4)."""
 
     commit: bytes
     name: str
@@ -463,5 +463,5 @@ def encode_frame(frame: Frame) -> bytes:
 
 
 def digest(cbor_bytes: bytes) -> bytes:
-    """Return the BLAKE3-256 hash of a frame's CBOR (profile §8)."""
+    """Return the BLAKE3-256 hash of a frame's CBOR (protocol §8)."""
     return blake3_256(cbor_bytes)

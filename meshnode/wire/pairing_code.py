@@ -1,4 +1,4 @@
-"""Commitments and the six-digit comparison code for pairing without an invite (profile §10.4).
+"""Commitments and the six-digit comparison code for pairing without an invite (protocol §10.4).
 
 Each side commits to its nonce before it learns the other's. A man in the middle therefore cannot steer the two codes to
 match, and succeeds only once in a million comparisons.

@@ -1,4 +1,4 @@
-"""A fixed fan-out tree of digests over the prefixes of a set's items (profile §15). Pure.
+"""A fixed fan-out tree of digests over the prefixes of a set's items (protocol §15). Pure.
 
 A range's total is the count and XOR of its items. Items are keyed hashes, so different ranges collide with probability
 2^-128. Memory is constant: one total for each of the 2^16 leaves and their ancestors.

@@ -1,4 +1,4 @@
-"""The values exchanged between a session and the delivery store: streams, staged frames and acks (profile §8)."""
+"""The values exchanged between a session and the delivery store: streams, staged frames and acks (protocol §8)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Content: TypeAlias = BatchFrame | Live | Offer | Records | Answered
 
 
 GroupName: TypeAlias = tuple[bytes, str, str]
-"""Authoring site, schema and table: the unit of watermarks (profile §1)."""
+"""Authoring site, schema and table: the unit of watermarks (protocol §1)."""
 
 
 class PeerWatermark(NamedTuple):
@@ -112,7 +112,7 @@ class InboundStream(msgspec.Struct, frozen=True):
 
 
 class AdoptEpoch(msgspec.Struct, frozen=True):
-    """Makes the epoch that the peer opened the current one (profile §8)."""
+    """Makes the epoch that the peer opened the current one (protocol §8)."""
 
     epoch: bytes
     next: int
@@ -162,4 +162,4 @@ class LinkState(msgspec.Struct, frozen=True):
     max_hlc: tuple[tuple[bytes, Hlc], ...] = ()
     own_newest: Hlc = ZERO  # our newest own event, including those in private tables
     link: int = 0  # this connection's sequence number
-    outbound_fault: str | None = None  # why our stream to this peer is stopped (profile §8.9)
+    outbound_fault: str | None = None  # why our stream to this peer is stopped (protocol §8.9)

@@ -1,4 +1,4 @@
-"""Release 0.1.1 stores a member's list of pauses (profile §27.8), and shows nothing of it."""
+"""Release 0.1.1 stores a member's list of pauses (protocol §27.8), and shows nothing of it."""
 
 import sqlite3
 from contextlib import closing

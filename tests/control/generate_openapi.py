@@ -53,8 +53,8 @@ TAGS: Final = {
     "attachments": ("Adding, downloading and reading attachments.", ("attachments",)),
     "apps": ("Attached apps, each of which follows and writes one schema.", ("apps",)),
     "conflicts": ("Listing and resolving conflicts.", ("conflicts", "conflict_queries")),
-    "members": ("Membership (profile §9) and clock repair.", ("members", "member_queries", "clock")),
-    "pairing": ("Adding devices (profile §10).", ("pairing",)),
+    "members": ("Membership (protocol §9) and clock repair.", ("members", "member_queries", "clock")),
+    "pairing": ("Adding devices (protocol §10).", ("pairing",)),
     "log": ("Retained events, notices and bundles.", ("log", "bundles")),
 }
 """The description and the services of each tag. Unlisted services belong to `node`."""
@@ -64,7 +64,7 @@ _FIELD: Final = re.compile(r"    (\w+): .*?  # (?!noqa)(.+)")
 VALUES: Final[dict[str, Any]] = {
     "Value": {
         "title": "Value",
-        "description": "A column value (profile §4). A number without a decimal point or exponent is an integer.",
+        "description": "A column value (protocol §4). A number without a decimal point or exponent is an integer.",
         "anyOf": [
             {"type": ["null", "boolean", "string"]},
             {"type": "integer", "minimum": INTEGER_LOW, "maximum": INTEGER_HIGH},

@@ -1,6 +1,6 @@
 """Immutable result types for status, tables, rows and maintenance.
 
-Site ids, mesh tags and digests use their text forms (profile §3). Row values follow profile §4, and `api.json_values`
+Site ids, mesh tags and digests use their text forms (protocol §3). Row values follow protocol §4, and `api.json_values`
 defines their JSON encoding.
 """
 
@@ -22,7 +22,7 @@ from meshnode.model.problems import Problem
 from meshnode.model.tokens import plain_name
 
 Value: TypeAlias = Annotated[Any, msgspec.Meta(extra_json_schema={"$ref": "#/components/schemas/Value"})]
-"""Null, bool, integer, float, text or bytes (profile §4). The OpenAPI generator defines its JSON schema."""
+"""Null, bool, integer, float, text or bytes (protocol §4). The OpenAPI generator defines its JSON schema."""
 
 Values: TypeAlias = dict[str, Value]
 """Column name to value."""
@@ -35,7 +35,7 @@ IDENTITY_CHOICE_HINT = (
     "run `meshnode identity resume` on the copy that keeps this identity, and `meshnode identity renew INVITE` on "
     "the other, with an invite from `meshnode invite` on an authority"
 )
-"""Advice for when two copies of one device exist (profile §8)."""
+"""Advice for when two copies of one device exist (protocol §8)."""
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,7 +43,7 @@ class View(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NoticeView(View, frozen=True, kw_only=True):
-    """A condition that may need attention, with repeats aggregated (profile §6)."""
+    """A condition that may need attention, with repeats aggregated (protocol §6)."""
 
     id: int = 0
     kind: str
@@ -295,7 +295,7 @@ class Status(View, frozen=True, kw_only=True):
     events: int = 0
     held: int = 0
     waiting: dict[str, int] = {}  # held events per missing table
-    unusable: dict[str, str] = {}  # registered tables that cannot sync, with reasons (profile §5)
+    unusable: dict[str, str] = {}  # registered tables that cannot sync, with reasons (protocol §5)
     mismatches: list[MismatchView] = []  # how other members' tables differ from this device's
     mismatches_more: int = 0  # number omitted from `mismatches`
     files: list[AdoptedFileView] = []  # adopted databases
@@ -306,13 +306,13 @@ class Status(View, frozen=True, kw_only=True):
     conflicts: ConflictCounts = ConflictCounts()
     publishing: bool = True
     moved: str = ""  # if the device was moved: where to, and what to do with this copy
-    discovery: str = "off"  # "on", "off", or the reason why it degraded (profile §11)
+    discovery: str = "off"  # "on", "off", or the reason why it degraded (protocol §11)
     discovery_off: str = ""  # why discovery is off
     skipped_interfaces: dict[str, str] = {}  # interfaces that discovery does not use, with reasons
     iroh_relay: str | None = None  # the relay that iroh has chosen, or empty; None unless iroh is running
     restart_required: list[str] = []  # settings changed in config.toml that need a restart
     notices: list[NoticeView] = []
-    warnings: list[str] = []  # clock and membership problems that need action (profile §9)
+    warnings: list[str] = []  # clock and membership problems that need action (protocol §9)
     lagging: list[LaggingView] = []  # the groups in which this node is furthest behind
     lagging_more: int = 0  # number omitted from `lagging`
     catching_up: list[CatchUpView] = []
@@ -354,7 +354,7 @@ class TableView(View, frozen=True, kw_only=True):
     withheld: int = 0
     horizon: tuple[int, int] | None = None
     table_class: str = "shared"  # shared, raw or private (NEOTH)
-    unusable: str = ""  # why the table cannot be replicated (profile §5)
+    unusable: str = ""  # why the table cannot be replicated (protocol §5)
     warnings: list[str] = []  # column types that probably do not do what was intended
     hidden_rows: int = 0  # those of the rows that an adopted file does not show
 
@@ -387,7 +387,7 @@ class PolicyView(View, frozen=True, kw_only=True):
 
 
 class RowView(View, frozen=True, kw_only=True, repr_omit_defaults=True):
-    """A visible row. Columns that were never written are absent, and cleared ones are null (profile §5)."""
+    """A visible row. Columns that were never written are absent, and cleared ones are null (protocol §5)."""
 
     key: Values
     columns: Values
@@ -396,7 +396,7 @@ class RowView(View, frozen=True, kw_only=True, repr_omit_defaults=True):
     incomplete: bool = False  # an edit that had not seen a delete left only part of the row; typed tables hide it
 
     def flat(self) -> Values:
-        """Return key and non-key columns in one dict. Their names never collide (profile §5)."""
+        """Return key and non-key columns in one dict. Their names never collide (protocol §5)."""
         return {**self.key, **self.columns}
 
 
@@ -417,7 +417,7 @@ class ChangeView(View, frozen=True, kw_only=True):
     table: str
     key: Values
     exists: bool  # whether the row is now visible
-    op: str = "upsert"  # upsert, delete, resurrect, withhold, show (profile §5), taken-back (§9), forget
+    op: str = "upsert"  # upsert, delete, resurrect, withhold, show (protocol §5), taken-back (§9), forget
     columns: Values = {}  # new values of the columns that changed, null for a cleared one
     old: Values = {}  # previous values, or all values of a removed row; omits anything over 4 KiB
     cleared: list[str] = []  # columns that are null because of a delete rather than an upsert
@@ -440,7 +440,7 @@ class CellView(View, frozen=True, kw_only=True):
     """A cell's value and the write that produced it."""
 
     name: str
-    state: str  # written, cleared or unmaterialized (profile §5)
+    state: str  # written, cleared or unmaterialized (protocol §5)
     value: Value | msgspec.UnsetType = msgspec.UNSET  # absent if there is none or its event was evicted
     clock: ClockView | None = None  # the upsert that wrote it or the delete that cleared it
 
@@ -451,7 +451,7 @@ class RowExplanation(View, frozen=True, kw_only=True):
     table: str
     key: Values
     exists: bool  # whether the row is visible
-    withheld: bool  # the merged row exists but violates the table's constraints (profile §5)
+    withheld: bool  # the merged row exists but violates the table's constraints (protocol §5)
     reason: str = ""  # why the table differs from the merged state
     existence: ClockView | None = None  # the write that determines existence (SSP/1 §13.2)
     tombstone: ClockView | None = None  # the newest delete, even if superseded (SSP/1 §13.3)
@@ -498,7 +498,7 @@ class RetirementPreview(View, frozen=True, kw_only=True):
 
 
 class HistoryRequest(View, frozen=True, kw_only=True):
-    """A request for a table's history, which persists until peers answer it (profile §8)."""
+    """A request for a table's history, which persists until peers answer it (protocol §8)."""
 
     table: str
     asked: int  # number of peers asked
@@ -552,7 +552,7 @@ class TableDigest(View, frozen=True, kw_only=True):
 
 
 class IdentityView(View, frozen=True, kw_only=True):
-    """This device's identity after it was resumed or renewed (profile §8)."""
+    """This device's identity after it was resumed or renewed (protocol §8)."""
 
     site: str
     short: str
@@ -613,12 +613,12 @@ class MeshCreatedView(View, frozen=True, kw_only=True):
     name: str
     mesh_tag: str
     home: str
-    recovery_key: str  # path of the key file, which should be moved off the device (profile §9)
+    recovery_key: str  # path of the key file, which should be moved off the device (protocol §9)
     port: int
 
 
 def parse_table(text: str) -> tuple[str, str]:
-    """Split `name` or `schema.name` into (schema, table). The default schema is `main` (profile §5)."""
+    """Split `name` or `schema.name` into (schema, table). The default schema is `main` (protocol §5)."""
     if not isinstance(text, str):
         raise UsageError(f"invalid table name {text!r}: use NAME or SCHEMA.NAME")
     schema, dot, name = text.partition(".")

@@ -1,4 +1,4 @@
-"""Result types of `discover`: interfaces, announcements and dial states (profile §11)."""
+"""Result types of `discover`: interfaces, announcements and dial states (protocol §11)."""
 
 from __future__ import annotations
 

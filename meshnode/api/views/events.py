@@ -37,7 +37,7 @@ class EventView(View, frozen=True, kw_only=True):
     op: str = ""  # upsert or delete
     columns: list[str] = msgspec.field(default_factory=list)
     size: int  # bytes
-    verdict: str  # applied, held or unresolved-key (profile §6)
+    verdict: str  # applied, held or unresolved-key (protocol §6)
     # Deliberately removed positions between the next older event shown and this one, counted by reason.
     removed: dict[str, int] = msgspec.field(default_factory=dict)
     bytes: str | msgspec.UnsetType = msgspec.UNSET  # hex

@@ -1,4 +1,4 @@
-"""Result types for members and membership records (profile §9)."""
+"""Result types for members and membership records (protocol §9)."""
 
 from __future__ import annotations
 

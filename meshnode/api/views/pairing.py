@@ -1,4 +1,4 @@
-"""Result types for invites and nearby pairing (profile §10)."""
+"""Result types for invites and nearby pairing (protocol §10)."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class InvitedView(PairingView, frozen=True, kw_only=True):
 
 
 class NearbyView(PairingView, frozen=True, kw_only=True):
-    """The state of nearby pairing, which needs no invite (profile §10)."""
+    """The state of nearby pairing, which needs no invite (protocol §10)."""
 
     state: str  # closed, open, asks (compare the digits), agreed (awaiting the other device), joined
     until_ms: int = 0  # while open

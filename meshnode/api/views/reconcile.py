@@ -1,4 +1,4 @@
-"""Result types of `verify`, which compares two members (profile §15)."""
+"""Result types of `verify`, which compares two members (protocol §15)."""
 
 from __future__ import annotations
 

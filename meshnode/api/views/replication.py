@@ -19,7 +19,7 @@ class StagedView(Struct, frozen=True, kw_only=True):
 
 
 class RequestView(Struct, frozen=True, kw_only=True):
-    """A backfill request, which persists until it is answered (profile §8)."""
+    """A backfill request, which persists until it is answered (protocol §8)."""
 
     id: str
     what: str  # such as `table main.notes` or `site 1eed29b1`

@@ -31,7 +31,7 @@ from meshnode.errors import NotFoundError
 from meshnode.model.formatting import clock_text
 from meshnode.model.tokens import is_internal
 
-_SHORT = 8  # digits of a site id in a table (profile §3)
+_SHORT = 8  # digits of a site id in a table (protocol §3)
 _EXPLAIN_COLUMNS = ("column", "state", "value", "id", "device", "time")
 
 

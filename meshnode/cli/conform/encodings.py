@@ -201,7 +201,7 @@ def run_membership(vectors: dict[str, Any], report: VectorReport) -> None:
 
 
 def _verified_records(records: list[bytes], mesh_id: bytes, founder_key: bytes) -> list[Record]:
-    """Return the records whose signer's key appears in a vouch, as a store would verify them (profile §9)."""
+    """Return the records whose signer's key appears in a vouch, as a store would verify them (protocol §9)."""
     keys = {site_id_of(founder_key): founder_key}
     opened: dict[bytes, Record] = {}
     while True:

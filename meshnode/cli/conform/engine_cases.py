@@ -1,4 +1,4 @@
-"""Run `merge.json` and `events.json`, each case on a fresh engine with an in-memory database (profile §4 to §6)."""
+"""Run `merge.json` and `events.json`, each case on a fresh engine with an in-memory database (protocol §4 to §6)."""
 
 from __future__ import annotations
 
@@ -163,7 +163,7 @@ def _check_values(values: dict[str, Any], columns: dict[str, Any]) -> None:
 
 
 def _state(state: Any, name: str) -> str:
-    """Return whether a column has a value, was cleared by a delete, or was never written (profile §5)."""
+    """Return whether a column has a value, was cleared by a delete, or was never written (protocol §5)."""
     if name in state.columns:
         return "value"
     return "cleared" if state.tombstone is not None else "unmaterialized"

@@ -1,4 +1,4 @@
-"""Record in each local write which earlier writes it replaces (profile §27.3).
+"""Record in each local write which earlier writes it replaces (protocol §27.3).
 
 A write must include the values that its author saw, and no others. Including too little lists a conflict that never
 was. Including too much hides a lost edit. The input is the author's `View`, and the output is a `Claim` per column.
@@ -365,7 +365,7 @@ class AncestryWriter:
             conflict_id = id_of(row.entry, row.key, clash)
             is_touched = clash.column in (None, *replaced)
             is_named = conflict_id in view.settles or conflict_id in view.merges
-            # An ordinary write does not end a conflict in a column with a merge rule (profile §27.3).
+            # An ordinary write does not end a conflict in a column with a merge rule (protocol §27.3).
             is_shown = view.sees_conflicts and clash.column not in row.table.merge_rules
             if not (is_named or (is_touched and (is_shown or conflict_id in dismissed))):
                 continue

@@ -1,4 +1,4 @@
-"""Track which changesets lack events, and stop waiting for the events that will not come (profile §4.6).
+"""Track which changesets lack events, and stop waiting for the events that will not come (protocol §4.6).
 
 They may have been compacted, or be for tables that this device does not get. The wait ends once a peer that must have
 had them has nothing more to send, their author is retired, or `GIVE_UP_MS` has passed.
@@ -69,7 +69,7 @@ def _changes_row(tx: Tx, logged: NewEvent) -> bool:
 
 
 def closing_entries(tx: Tx, sent: Sequence[Watermark], reported: Sequence[WatermarkEntry]) -> list[WatermarkEntry]:
-    """Return the entries that tell a peer to stop waiting, where the `reported` watermarks do not (profile §30).
+    """Return the entries that tell a peer to stop waiting, where the `reported` watermarks do not (protocol §30).
 
     That is so if an author's latest event in the `sent` groups is not reported, or is not the end of its changeset.
     """

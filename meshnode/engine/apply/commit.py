@@ -1,4 +1,4 @@
-"""The second stage of ingest: write verified events to the log, tables, notices and change feed (profile §6).
+"""The second stage of ingest: write verified events to the log, tables, notices and change feed (protocol §6).
 
 Signatures are checked before this, possibly in another process. Here, on the writer thread, `EventValidator` gives each
 event a verdict, which decides what is kept of it:

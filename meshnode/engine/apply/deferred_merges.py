@@ -1,4 +1,4 @@
-"""Merge the waiting events once what they wait for has arrived, or will not arrive (profile §4.6, §24.2)."""
+"""Merge the waiting events once what they wait for has arrived, or will not arrive (protocol §4.6, §24.2)."""
 
 from __future__ import annotations
 

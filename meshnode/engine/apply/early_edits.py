@@ -1,4 +1,4 @@
-"""Recognize an edit that arrives before the row that it edits, so that the merge gate delays it (profile §27.9).
+"""Recognize an edit that arrives before the row that it edits, so that the merge gate delays it (protocol §27.9).
 
 An insert and an edit are both upserts. But the ancestry of an edit names the writes that its author saw, so the oldest
 write of an absent row should name none. If it does, the missing write is tracked like an incomplete changeset of that

@@ -1,4 +1,4 @@
-"""Keep the values that two copies of this device's store have replaced without seeing them (profile §27.7).
+"""Keep the values that two copies of this device's store have replaced without seeing them (protocol §27.7).
 
 By default, a write includes all its author's earlier writes of the period. That is false if the store has *forked*:
 

@@ -1,4 +1,4 @@
-"""Check, timestamp and sign local writes, then pass them to the ingest pipeline (profile §4, §6).
+"""Check, timestamp and sign local writes, then pass them to the ingest pipeline (protocol §4, §6).
 
 A local write is applied by the same code as a peer's event, so this device cannot show a row that its peers would
 compute differently. There are two entry points, which differ in whether the writer can still be told no:
@@ -174,7 +174,7 @@ def _with_ancestry(
 
 
 def _draft_changeset(context: Context, changes: Iterable[tuple[int, LocalChange]], store: Store) -> Iterator[Draft]:
-    """Draft events whose clocks mark them as one changeset (profile §4.6).
+    """Draft events whose clocks mark them as one changeset (protocol §4.6).
 
     The last event is marked as such, hence the look ahead. A lone change needs no mark, and more than `MAX_EVENTS`
     continue in a new changeset.
@@ -203,7 +203,7 @@ def _draft_changeset(context: Context, changes: Iterable[tuple[int, LocalChange]
 def _with_tokens(
     context: Context, tx: Tx, changes: Sequence[LocalChange], tables: Sequence[tuple[TableEntry, ReplicatedTable]]
 ) -> list[LocalChange]:
-    """Turn plain table names and ids into those that replicate (profile §5.10)."""
+    """Turn plain table names and ids into those that replicate (protocol §5.10)."""
     token = birth_token(context.env.wall_ms(), context.env.random_bytes(4))
     return [
         msgspec.structs.replace(

@@ -382,7 +382,7 @@ def _conflict_candidates(destination: ReplicatedTable, ranked: Ranked) -> Applie
 
 
 def report_lost_row(context: Context, tx: Tx, destination: ReplicatedTable, write: MergedRow) -> None:
-    """Record that a row is back without some values, which were evicted while it was hidden (profile §5)."""
+    """Record that a row is back without some values, which were evicted while it was hidden (protocol §5)."""
     names = ", ".join(write.lost)[:100]
     sample = f"row {_key_text(write)} was restored without the values of {names}: their changes were evicted"
     context.record_notice(tx, "partial", None, sample, table=destination.text)
@@ -442,7 +442,7 @@ def _may_be_partial(entry: TableEntry, state: RowState) -> bool:
 def retry_skipped_rows(context: Context, tx: Tx) -> bool:
     """Retry the next rows that were skipped because others caused rollbacks. Return whether more may remain.
 
-    When triggers abort a job too often with RAISE(ROLLBACK), the job skips the rest of that table (profile §5). Each
+    When triggers abort a job too often with RAISE(ROLLBACK), the job skips the rest of that table (protocol §5). Each
     call here has the same rollback limit and settles at least the rows that aborted it, so the work is bounded by the
     number of rows. After a restart, all withheld rows are retried.
     """

@@ -1,4 +1,4 @@
-"""Decide which applied events are merged into their rows now, and which wait (profile §4.6, §24.2).
+"""Decide which applied events are merged into their rows now, and which wait (protocol §4.6, §24.2).
 
 Events are logged, acknowledged and relayed as usual. Only merging waits, so a row's state and its table always agree.
 An event waits:

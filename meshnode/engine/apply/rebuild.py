@@ -1,4 +1,4 @@
-"""Recompute rows from the retained log (SSP/1 §13.4, profile §5, §9).
+"""Recompute rows from the retained log (SSP/1 §13.4, protocol §5, §9).
 
 A rebuild runs in bounded steps, interleaved with other work. Each row keeps its values until one step writes all its
 cells together. Events that arrive meanwhile are merged in before any further row is written. After a restart, the
@@ -227,7 +227,7 @@ def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> None:
 def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowState:
     """Return the part of a row state below the horizon, which cannot be recomputed from the log.
 
-    Revoked writes are left out (profile §9). A rank identifies its signer even after the event is evicted.
+    Revoked writes are left out (protocol §9). A rank identifies its signer even after the event is evicted.
     """
 
     def stays(rank: Rank) -> bool:

@@ -1,4 +1,4 @@
-"""Rewrite table rows to match their row states (profile §5, SSP/1 §13.4, §13.6).
+"""Rewrite table rows to match their row states (protocol §5, SSP/1 §13.4, §13.6).
 
 Normally a table changes only when an event arrives. This module handles the cases in which the two have come apart: a
 schema change has lost values, or revoked events have been taken out of the states.

@@ -1,4 +1,4 @@
-"""Decide each verified event's verdict (profile §6, SSP/1 §12).
+"""Decide each verified event's verdict (protocol §6, SSP/1 §12).
 
 Checks run in a fixed order, starting at `retired-signer`, and the first match wins. The earlier checks are in
 `engine.core.signature_verification`. Validation writes nothing except new entries in the ID maps.
@@ -140,7 +140,7 @@ class EventValidator:
         return True
 
     def retain(self, event: Event, signer: Signer) -> bool:
-        """Track an event that this batch appends. Return whether another event has the same clock (profile §4)."""
+        """Track an event that this batch appends. Return whether another event has the same clock (protocol §4)."""
         hlc = event.hlc
         if signer.newest is None or hlc > signer.newest:
             signer.newest = hlc

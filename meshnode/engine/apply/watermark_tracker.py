@@ -1,4 +1,4 @@
-"""Advance the watermarks of the groups that one batch touches (SSP/1 §14.2, profile §6).
+"""Advance the watermarks of the groups that one batch touches (SSP/1 §14.2, protocol §6).
 
 A watermark must never pass a gap. Here it advances only on the author's own stream, since a relay may have left events
 out. It stays below a rejected event until that is sent again, and does not move while events are held.
@@ -118,7 +118,7 @@ class WatermarkTracker:
         return group
 
     def may_track(self, signer: Signer, target: Target) -> bool:
-        """Return whether a group may be tracked. Groups of unknown tables are limited per site (profile §6)."""
+        """Return whether a group may be tracked. Groups of unknown tables are limited per site (protocol §6)."""
         if target.entry.registered or self._find(signer, target) is not None:
             return True
         if signer.unknown_groups < 0:  # not looked up yet in this batch

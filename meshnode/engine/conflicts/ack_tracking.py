@@ -97,7 +97,7 @@ def _has_pending_resends(tx: Tx, stream: Stream) -> bool:
 
 
 def _ack_clock(ack: Settlement, now_ms: int) -> Hlc | None:
-    """Return the ack's clock, or None if it is absent or too far ahead (profile §8)."""
+    """Return the ack's clock, or None if it is absent or too far ahead (protocol §8)."""
     return None if ack.hlc is None or beyond_skew(ack.hlc.physical, now_ms) else ack.hlc
 
 

@@ -81,7 +81,7 @@ class Concurrency:
             return Relation.SEQUENTIAL
         if ours[SITE_OF_RANK] != self._context.site:  # signed before `identity renew`
             return Relation.UNKNOWN
-        # A reissued event is dated before acks that really preceded it (profile §16).
+        # A reissued event is dated before acks that really preceded it (protocol §16).
         reissued = any(hlc.physical <= void.issued.physical for void in self._context.membership.voids.get(site, ()))
         first_ack = None if reissued else first_acked(ranges, position)
         if first_ack is None:  # no ack dates its arrival, so it must not have left this device
@@ -91,7 +91,7 @@ class Concurrency:
         return Relation.CONCURRENT if concurrent else Relation.UNKNOWN
 
     def may_ignore_blobs(self, theirs: Rank) -> bool:
-        """Return whether an event's author may have run a release without blobs (profile §24).
+        """Return whether an event's author may have run a release without blobs (protocol §24).
 
         Such a release acknowledges a large value or attachment but never shows it, so its ack proves nothing.
         """
@@ -111,7 +111,7 @@ class Concurrency:
 
     @cached_property
     def lacks_history(self) -> bool:
-        """Whether a catch-up has brought current state without the events that it replaced (profile §25)."""
+        """Whether a catch-up has brought current state without the events that it replaced (protocol §25)."""
         return history_gaps.is_arriving(self._tx) or gaps.has_declined_history(self._tx)
 
     def position(self, rank: Rank) -> int | None:

@@ -1,4 +1,4 @@
-"""Infer conflicts between this node's writes and the events of a batch, where either lacks ancestry (profile §5.9).
+"""Infer conflicts between this node's writes and the events of a batch, where either lacks ancestry (protocol §5.9).
 
 Ranks alone decide which value wins (SSP/1 §13); a conflict only records that a write lost to a concurrent one. Only
 rows with a local write or a watched conflict are examined. `row_detection` has the rules.

@@ -1,4 +1,4 @@
-"""Name the rows whose merged values may still hold a revoked edit (profile §27.6).
+"""Name the rows whose merged values may still hold a revoked edit (protocol §27.6).
 
 A purge removes a revoked edit, but not its *share* in the valid writes that built on it. The retiring device takes that
 out with an inverse (`engine/members/corrections.py`). Until one arrives, a notice lists the row. None comes if the edit

@@ -1,4 +1,4 @@
-"""Decide whether this site's events have ancestry, and announce that to the members (profile §27.2).
+"""Decide whether this site's events have ancestry, and announce that to the members (protocol §27.2).
 
 An earlier release would report the ancestry cell as a column that it lacks. So a site writes no ancestry while it knows
 of a member that runs one. It names that member in its announcement, for the sites that never connect to it.

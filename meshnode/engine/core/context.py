@@ -1,11 +1,11 @@
 """The transactions and shared state of the jobs on the writer thread.
 
 The state mirrors the database. It is reloaded after a failed transaction, so that memory never gets ahead of the disk
-(profile §8).
+(protocol §8).
 
 In a *group commit*, queued jobs join the transaction that is about to commit, so that one fsync serves them all. A
 write thus becomes durable together with the frames that carry it to each peer. No job completes before the commit
-(profile §8.3 to §8.5). If anything fails after a second job has joined, the transaction rolls back and each job reruns
+(protocol §8.3 to §8.5). If anything fails after a second job has joined, the transaction rolls back and each job reruns
 alone. A joinable job must therefore be a single transaction with no other side effects.
 """
 
@@ -221,7 +221,7 @@ class Context:
         return cast("C", self._caches[kind])
 
     def record_notice(self, tx: Tx, kind: str, site: bytes | None, sample: str, *, table: str = "") -> None:
-        """Record a notice, to be stored with this transaction (profile §6)."""
+        """Record a notice, to be stored with this transaction (protocol §6)."""
         self.notices.add(kind, site or b"", table, sample)
 
     # --- Membership

@@ -1,4 +1,4 @@
-"""Recover events that a stream has passed without delivering them (profile §8.6).
+"""Recover events that a stream has passed without delivering them (protocol §8.6).
 
 The side that knows of the gap acts. A receiver stores a request, which is repeated until it is answered. A sender
 resends without being asked. Either way, the events go through the sender's resend queue.
@@ -274,7 +274,7 @@ def restart_answers(context: Context, tx: Tx, stream: Stream, before: Outbound) 
 
 
 class StreamCompleteness(msgspec.Struct, frozen=True):
-    """The groups for which a stream may advance watermarks, within a transaction (SSP/1 §14.2, profile §6).
+    """The groups for which a stream may advance watermarks, within a transaction (SSP/1 §14.2, protocol §6).
 
     The check fails closed. An epoch joined midway is complete for no group. A group with an unanswered request is
     incomplete too, because some of its events were dropped here or never sent. Local writes use the default.

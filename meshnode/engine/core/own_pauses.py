@@ -1,4 +1,4 @@
-"""Publish the pauses between this site's events in which its store may have been set back (profile §27.8).
+"""Publish the pauses between this site's events in which its store may have been set back (protocol §27.8).
 
 A node cannot tell that its home was copied back, but it knows when that could have happened: while it was stopped or,
 for a snapshot that includes its memory, while it seemed idle. The events that it has lost are dated within that pause.

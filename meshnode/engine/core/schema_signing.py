@@ -1,4 +1,4 @@
-"""Sign this site's schema records, and store any member's within its quota (profile §21)."""
+"""Sign this site's schema records, and store any member's within its quota (protocol §21)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The first, pure stage of ingest: check envelope, signer, signature and payload shape (profile §6, SSP/1 §4)."""
+"""The first, pure stage of ingest: check envelope, signer, signature and payload shape (protocol §6, SSP/1 §4)."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import TransactionLostError
 
 LoadMembership = Callable[[Tx, bytes], Membership]
-"""Evaluates the stored records, given the founder's public key (profile §9)."""
+"""Evaluates the stored records, given the founder's public key (protocol §9)."""
 
 _NOTICES_BUFFERED = 1024  # older undelivered notices remain in the database only
 _ROLLBACKS_PER_JOB = 8  # after this many, a job skips the whole table instead of single rows
@@ -55,7 +55,7 @@ class Counters:
         self._saved_clock, self._saved = self.clock, sequences
 
     def allocate_position(self) -> int:
-        """Return the next log position. Positions are never reused (profile §1)."""
+        """Return the next log position. Positions are never reused (protocol §1)."""
         position = self.next_position
         self.next_position = position + 1
         return position
@@ -123,7 +123,7 @@ class MembershipState(msgspec.Struct):
 
 
 class SchemaState(msgspec.Struct):
-    """Detects SQLite schema changes, and caches table definitions between them (profile §5)."""
+    """Detects SQLite schema changes, and caches table definitions between them (protocol §5)."""
 
     version: int = -1
     changed: bool = True  # whether a change has yet to be handled

@@ -1,4 +1,4 @@
-"""Fill a peer's resend queue from the log in bounded steps (profile §8.6).
+"""Fill a peer's resend queue from the log in bounded steps (protocol §8.6).
 
 A full backfill queues every matching event. After a policy is widened on either side, a *covering set* is enough: the
 events that each row's state can depend on under any schema, chosen by clock and never by value (SSP/1 §13.1; proof in

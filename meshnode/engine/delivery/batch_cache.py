@@ -1,4 +1,4 @@
-"""Cache batches, so that peers at the same log position share one read and one compression (profile §8).
+"""Cache batches, so that peers at the same log position share one read and one compression (protocol §8).
 
 Only a frame's events are cached; its epoch, number and clock differ per stream. Entries are invalidated when log rows
 change, as shown by `Tx.log_touched` or, for other connections, by `data_version`. Batches that expire are not cached.

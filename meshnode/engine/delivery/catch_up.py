@@ -1,4 +1,4 @@
-"""Send a peer that is far behind the current rows first, and then their history (profile §25, feature `state`).
+"""Send a peer that is far behind the current rows first, and then their history (protocol §25, feature `state`).
 
 Like live events, the current state goes ahead of the cursors without moving them. The stream then reads the log in
 order as usual, and only skips what went ahead on this connection, or history that the peer declined.
@@ -246,7 +246,7 @@ class CatchUp:
         return not self._plan.scan.is_divisible or table_no in self._tx.adopted or mark_of(author, hlc) is not None
 
     def announce_next_cut(self) -> bool:
-        """Sign a cut for one more table whose history is to be left out (profile §21.4). Return False if none is left.
+        """Sign a cut for one more table whose history is to be left out (protocol §21.4). Return False if none is left.
 
         If it cannot be signed, the history is sent after all.
         """
@@ -370,7 +370,7 @@ class _Rows:
         self._tables: dict[int, ReplicatedTable | str] = {}
 
     def needs_history(self, table_no: int, state: RowState) -> bool:
-        """Return whether a row was written after its delete, but not in every column (profile §5.10).
+        """Return whether a row was written after its delete, but not in every column (protocol §5.10).
 
         Only its history then tells whether it was inserted again or just edited, and what its other values were.
         """

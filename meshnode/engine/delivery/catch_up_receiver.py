@@ -1,4 +1,4 @@
-"""Follow a catch-up that a peer sends: its progress, and the history that is missing meanwhile (profile §25)."""
+"""Follow a catch-up that a peer sends: its progress, and the history that is missing meanwhile (protocol §25)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Commit received frames and their acks in one transaction (profile §8).
+"""Commit received frames and their acks in one transaction (protocol §8).
 
 The log, rows, records, notices, high-water mark, acks, frontier and HLC commit atomically, and an ack is sent only
-afterwards (profile §8.4). After a crash, a frame is therefore either unknown and sent again, or known together
+afterwards (protocol §8.4). After a crash, a frame is therefore either unknown and sent again, or known together
 with its ack. A repeat gets that stored ack instead of being validated again, since the ack says which events were
 rejected and the answer might differ by now.
 
@@ -185,7 +185,7 @@ def _commit_batches(
     """Ingest consecutive batches as one, so that a row that several of them touch is written once.
 
     `stage` is set during a catch-up. `author_stream` says that the peer's own events come in order, without gaps.
-    Live events and current state arrive out of order, so, like relayed events, they advance no watermark (profile §6).
+    Live events and current state arrive out of order, so, like relayed events, they advance no watermark (protocol §6).
     """
     context = job.context
     batches = [frame.content for frame in frames if isinstance(frame.content, BatchFrame | Live)]
@@ -271,7 +271,7 @@ def _store_acks(job: _ReceiveJob, epoch: bytes) -> list[StoredAck]:
 
 
 def wanted_indexes(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tuple[int, ...]:
-    """Return the indexes of the offered events to request, and remember that the peer has them all (profile §14).
+    """Return the indexes of the offered events to request, and remember that the peer has them all (protocol §14).
 
     An event is declined only if it is in the log, or was dropped because its row is forgotten. An offer from another
     peer is no reason to decline, because that peer may never deliver.

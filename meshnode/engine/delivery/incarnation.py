@@ -1,4 +1,4 @@
-"""Resolve a duplicate identity: two copies of one site stop publishing until the user decides (profile §8.8).
+"""Resolve a duplicate identity: two copies of one site stop publishing until the user decides (protocol §8.8).
 
 `resume` keeps the identity and requests the site's own events from every peer. `switch_site` gives the copy a new
 identity; it keeps its rows and log, and relays the old site's undelivered events.

@@ -1,4 +1,4 @@
-"""Decide which relayed events to offer to a peer now and which to delay (profile §14, feature `offer`).
+"""Decide which relayed events to offer to a peer now and which to delay (protocol §14, feature `offer`).
 
 An event is delayed if the peer is connected to its author, or to a site that gave it to this node, because the peer
 will probably get it there. In a chain of relays, the one next to the author never defers to another relay. An urgent
@@ -70,7 +70,7 @@ class PeerCache:
         self.positions = Positions()  # events that the peer sent, offered or acknowledged
         self.sent_live = Positions()  # own events that went ahead of the backlog
         self._ids: dict[bytes, None] = {}  # short IDs of events that it offered and this node lacked, oldest first
-        self._sent_frontier: dict[bytes, int] = {}  # the vector clock counters last sent, by site (profile §8.10)
+        self._sent_frontier: dict[bytes, int] = {}  # the vector clock counters last sent, by site (protocol §8.10)
         # `OfferPlanner` scans the log for events to offer. It delays those that the peer will probably get elsewhere.
         self.cursor = 0  # events up to this position were offered, or need no offer
         self.scanned_to = 0  # events up to this position are classified as urgent or delayed; -1 forces a rescan

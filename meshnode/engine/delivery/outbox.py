@@ -1,4 +1,4 @@
-"""The sender's transactions: settle acks, stage and resend frames, open epochs and queue answers (profile §8).
+"""The sender's transactions: settle acks, stage and resend frames, open epochs and queue answers (protocol §8).
 
 An epoch starts at the settled cursors or at genesis. *Room* is the number of frames that may be sent; live and backlog
 frames each have their own.
@@ -76,7 +76,7 @@ def advance(
     """Settle acks in order, stage up to `room` frames of `batch` events, and return all frames above `known_no`.
 
     Up to `live_room` extra frames carry own events beyond `live_after` ahead of a backlog. `linked` is the sites that
-    the peer is connected to, or None if unknown. Offers up to position `offer_to` are due (profile §14).
+    the peer is connected to, or None if unknown. Offers up to position `offer_to` are due (protocol §14).
     `offered` is the peer's scope and features. With `watermarks`, the result includes ours once all is staged.
 
     Raises CorruptStateError if the data to stage is unreadable. The acks still settle, and the cursor stops before it.
@@ -338,7 +338,7 @@ def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection
     """Return the watermarks to report to a peer, within its scope (SSP/1 §14.2).
 
     To fail closed, this omits groups that the policy accepts only in part, own groups while own events are requested
-    from an unretired peer, and the authors in `waiting`, whose offers are delayed (profile §14).
+    from an unretired peer, and the authors in `waiting`, whose offers are delayed (protocol §14).
 
     Other requests only stop watermarks from advancing (`engine.core.missed_events`), so a peer that never answers
     cannot suppress the reports.

@@ -1,4 +1,4 @@
-"""Filter outgoing events by the peer's scope and this node's policy (profile §8.7)."""
+"""Filter outgoing events by the peer's scope and this node's policy (protocol §8.7)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class PeerFilter(msgspec.Struct, frozen=True):
 
     @property
     def offers(self) -> bool:
-        """Whether relayed events are offered before they are sent (profile §14)."""
+        """Whether relayed events are offered before they are sent (protocol §14)."""
         return FEATURE_OFFER in self.features
 
 

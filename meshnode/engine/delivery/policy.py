@@ -1,4 +1,4 @@
-"""Apply a change to the replication policy or a table's class, in one transaction (profile §8.7).
+"""Apply a change to the replication policy or a table's class, in one transaction (protocol §8.7).
 
 Narrowing discards staged frames. Widening durably requests the newly accepted tables from peers, and resends the newly
 shared tables on streams that skipped them.
@@ -30,7 +30,7 @@ class PolicyChange(msgspec.Struct, frozen=True):
 
     narrowed: bool = False  # staged frames may no longer be allowed
     widened: bool = False  # skipped events are now being resent or requested
-    scope: bool = False  # the scope changed, which needs a new hello and so a reconnect (profile §8)
+    scope: bool = False  # the scope changed, which needs a new hello and so a reconnect (protocol §8)
 
     @property
     def any(self) -> bool:

@@ -1,4 +1,4 @@
-"""Store a peer's watermarks, and adopt them once all its earlier frames are committed (SSP/1 §14.2, profile §6).
+"""Store a peer's watermarks, and adopt them once all its earlier frames are committed (SSP/1 §14.2, protocol §6).
 
 Adoption fails closed: a watermark that may cover events missing here is ignored. The next connection repeats it.
 """
@@ -93,7 +93,7 @@ def apply_relay_watermarks_untrusted(
 def own_ahead_untrusted(context: Context, tx: Tx, claims: Sequence[WatermarkEntry]) -> Hlc | None:
     """Return the peer's highest watermark for this site if it exceeds our newest event, or else None.
 
-    That suggests that this database was restored (profile §8.8). The peer's hello allows the same check, but not for
+    That suggests that this database was restored (protocol §8.8). The peer's hello allows the same check, but not for
     events that reached it later.
     """
     own = [Hlc(claim.physical, claim.logical) for claim in claims if claim.site == context.site]
@@ -131,7 +131,7 @@ def _group(context: Context, tx: Tx, claim: WatermarkEntry, scope: Scope) -> Gro
 def save_peer_watermarks_untrusted(
     context: Context, tx: Tx, peer: bytes, reported: Mapping[GroupName, PeerWatermark], *, anew: bool
 ) -> None:
-    """Store a peer's advanced watermarks. With `anew`, first discard those from earlier connections (profile §12).
+    """Store a peer's advanced watermarks. With `anew`, first discard those from earlier connections (protocol §12).
 
     Only members' groups are kept. Groups of unregistered tables are limited per peer and author, so a peer that invents
     groups can neither fill the disk nor use up another peer's quota.

@@ -1,4 +1,4 @@
-"""Load a new session's state, store the peer's hello, and read pending requests (profile §8)."""
+"""Load a new session's state, store the peer's hello, and read pending requests (protocol §8)."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
         notices.end(tx, "clock-offset", hello.site)  # the clocks agree again
     if hello.hlc != ZERO:
-        # A peer's HLC is above all its events, so it has lost any later ones that we rejected (profile §6).
+        # A peer's HLC is above all its events, so it has lost any later ones that we rejected (protocol §6).
         limit = future_limit(max(hello.hlc.physical, row.last_seen_ms))
         abandon_rejected(tx, context.sites.number(tx, hello.site), above=limit)
     if FEATURE_STATE not in hello.features:
@@ -109,7 +109,7 @@ def outstanding_requests(context: Context, peer: bytes, path: str) -> tuple[byte
 def request_own_history(context: Context, peer: bytes, path: str, *, everything: bool = False) -> tuple[bytes, ...]:
     """Request this site's own events from a peer after a restore. Return all pending requests to that peer.
 
-    Set `everything` if lost frames may have told the peer that we have events, which it will not offer (profile §14).
+    Set `everything` if lost frames may have told the peer that we have events, which it will not offer (protocol §14).
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
@@ -156,7 +156,7 @@ def _newest_per_site(context: Context, tx: Tx, peer: bytes) -> tuple[tuple[bytes
     """Return each site's highest HLC in the log or the watermarks, for the hello.
 
     Tables that do not replicate are left out, because the peer cannot request them. If the list is truncated, this site
-    and the peer are kept, so that a restored peer can detect its loss (profile §8.8).
+    and the peer are kept, so that a restored peer can detect its loss (protocol §8.8).
     """
     private = [each for each in context.tables.known(tx) if not context.policy.days(each.table_class)]
     private_numbers = {each.no for each in private}

@@ -1,4 +1,4 @@
-"""Build and store a stream's next frames, each with the cursors that follow it (profile §8).
+"""Build and store a stream's next frames, each with the cursors that follow it (protocol §8).
 
 A `FrameStager` lives for one transaction. It continues from the last staged frame, and takes from these sources in
 order until the window is full:
@@ -18,7 +18,7 @@ the end of a catch-up    it tells the peer that the history has been sent
 Own and relayed events leave in log order, so that an edit follows the write that it edits. Own events therefore stop at
 a relayed one whose offer is due or unanswered, and then share frames with those that the peer wants.
 
-Live events are this node's newest (profile §18). They are sent again in log order, and the peer ignores the duplicates.
+Live events are this node's newest (protocol §18). They are sent again in log order, and the peer ignores duplicates.
 The stream cursor thus stays a single number, and no live state needs to be stored.
 
 Staging runs on the writer thread, so every scan is bounded, even if the peer's filter lets nothing through. The
@@ -258,7 +258,7 @@ class FrameStager:
 
     @property
     def may_report(self) -> bool:
-        """Whether watermarks may be sent. They must follow any events wanted from an offer (profile §14)."""
+        """Whether watermarks may be sent. They must follow any events wanted from an offer (protocol §14)."""
         return self.caught_up and not self._offers_in_flight
 
     # --- Steps
@@ -320,7 +320,7 @@ class FrameStager:
         return True
 
     def _state(self) -> bool:
-        """Stage a catch-up's current state, which moves no cursor (profile §25)."""
+        """Stage a catch-up's current state, which moves no cursor (protocol §25)."""
         catch_up = self._catch_up
         if not catch_up.sends_state:
             self._log_scan_pending = catch_up.awaits_state_ack  # holds back the later steps

@@ -1,4 +1,4 @@
-"""Issue membership records: vouches, roles and retirements (profile §9).
+"""Issue membership records: vouches, roles and retirements (protocol §9).
 
 A `signer` key is the mesh's recovery key, and defaults to this device's own.
 """
@@ -114,7 +114,7 @@ def membership_with(context: Context, tx: Tx, data: bytes) -> Membership:
 
 
 def ended_with(context: Context, tx: Tx, data: bytes) -> list[Member]:
-    """Return the unretired members whose vouches would stop counting if the record `data` were added (profile §9)."""
+    """Return the unretired members whose vouches would stop counting if the record `data` were added (protocol §9)."""
     after = membership_with(context, tx, data)
     return [each for each in context.membership.members() if each.cutoff is None and each.site not in after.by_site]
 
@@ -146,7 +146,7 @@ def own_key(context: Context) -> SiteKey:
 
 
 def next_issued(context: Context, signer: bytes, subject: bytes) -> Hlc:
-    """Advance the HLC past every effective record about the signer or the subject, and return it (profile §9)."""
+    """Advance the HLC past every effective record about the signer or the subject, and return it (protocol §9)."""
     membership = context.membership
     last = max(context.clock, membership.latest_about(signer), membership.latest_about(subject))
     issued = membership.skip_voids(signer, context.counters.stride.tick(last, context.env.wall_ms()))

@@ -1,4 +1,4 @@
-"""Take the edits that a retirement revokes out of the merged values that valid writes hold (profile §27.6).
+"""Take the edits that a retirement revokes out of the merged values that valid writes hold (protocol §27.6).
 
 Only the retiring device does this, so that each correction counts once. It does so before it stores the retirement,
 whose purge removes the events that an inverse needs. `conflicts/revoked_shares.py` reports what cannot be corrected.

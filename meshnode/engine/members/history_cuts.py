@@ -1,4 +1,4 @@
-"""Tell the members that this site sends a table without some of its history, and record what they tell (profile §21.4).
+"""Tell members that this site sends a table without some of its history, and record what they tell (protocol §21.4).
 
 A cut's *sums* are each author's event count and checksum, from which a receiver can tell when it has the whole history.
 A cut is a schema record, so it always arrives before the events that lack their predecessors.

@@ -1,4 +1,4 @@
-"""Ingest membership and schema records: store the valid ones, then re-evaluate the membership (profile §9, §21).
+"""Ingest membership and schema records: store the valid ones, then re-evaluate the membership (protocol §9, §21).
 
 Records are untrusted input. An unusable one is dropped or rejected, and never raises.
 """
@@ -62,7 +62,7 @@ def all_records(tx: Tx) -> list[bytes]:
 
 
 def load_introduction(context: Context, tx: Tx, site: bytes) -> list[bytes]:
-    """Return the records that prove `site`'s membership to a peer that does not know it (profile §7)."""
+    """Return the records that prove `site`'s membership to a peer that does not know it (protocol §7)."""
     stored = {record.record_id: record for record in stored_records(tx)}
     return [record.data for record in introduction(context.membership, stored, site)]
 
@@ -77,7 +77,7 @@ def accept_introduction_untrusted(
 
 
 def load_retirement_proof(context: Context, tx: Tx, site: bytes) -> list[bytes]:
-    """Return the records that prove to a site that it is retired (profile §9.5)."""
+    """Return the records that prove to a site that it is retired (protocol §9.5)."""
     stored = {record.record_id: record for record in stored_records(tx)}
     return [record.data for record in retirement_proof(context.membership, stored, site)]
 
@@ -164,7 +164,7 @@ class _RecordBatch:
         self._new[record_id] = _Candidate(index, envelope, record, verified)
 
     def _is_own(self, record: Record, verified: bool) -> bool:
-        """Return whether the record is ours. Ours skip the skew check, as the clock may step back (profile §6)."""
+        """Return whether the record is ours. Ours skip the skew check, as the clock may step back (protocol §6)."""
         key = self._context.key
         # `_peer` is None if no peer sent the batch. A peer can also send one of our own records back.
         return self._peer is None or (verified and key is not None and record.signer == key.site)

@@ -1,4 +1,4 @@
-"""Purge revoked events from the log and rebuild the rows that they affected (profile §9).
+"""Purge revoked events from the log and rebuild the rows that they affected (protocol §9).
 
 The pending purge commits with the records that cause it, and no revoked event is accepted afterwards. A short purge
 finishes in that transaction. A longer one continues in small transactions, also after a restart, with a notice active
@@ -184,7 +184,7 @@ class _Purge:
         return len(page) == ROWS_LOOKED_AT
 
     def _is_purged(self, tx: Tx, evicted_below: Hlc, rank: Rank) -> bool:
-        """Return whether an event is revoked, or was removed before it became acceptable again (profile §9)."""
+        """Return whether an event is revoked, or was removed before it became acceptable again (protocol §9)."""
         site, hlc = rank[SITE_OF_RANK], hlc_of_rank(rank)
         if self._context.membership.judge(site, hlc) is not None:
             return True
@@ -210,7 +210,7 @@ class _Purge:
         refetch(self._context, tx)
 
     def _unblock_watermarks(self, tx: Tx, site: bytes, site_no: int) -> None:
-        """Stop waiting for rejected events that are now revoked (profile §6)."""
+        """Stop waiting for rejected events that are now revoked (protocol §6)."""
         judge = self._context.membership.judge
         groups = watermarks.of_site(tx, site_no)
         for group in groups:

@@ -1,4 +1,4 @@
-"""Sign this device's voided events again, at the earliest time at which they can have been written (profile §16).
+"""Sign this device's voided events again, at the earliest time at which they can have been written (protocol §16).
 
 A reissued event must beat everything that its author had seen, and must lose to edits made since. Its new HLC depends
 only on what preceded it in this database, so a restored backup reissues the same bytes, which are duplicates.

@@ -1,4 +1,4 @@
-"""Apply the effects of a membership change (profile §9)."""
+"""Apply the effects of a membership change (protocol §9)."""
 
 from __future__ import annotations
 

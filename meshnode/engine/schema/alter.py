@@ -1,4 +1,4 @@
-"""Change a registered table: add, rename or retype columns, or stop replicating it (profile §5.4)."""
+"""Change a registered table: add, rename or retype columns, or stop replicating it (protocol §5.4)."""
 
 from __future__ import annotations
 
@@ -152,7 +152,7 @@ def _run_ddl(context: Context, tx: Tx, statements: list[str], purpose: str) -> N
 
 
 def remove_table(context: Context, tx: Tx, entry: TableEntry, *, linked: Collection[bytes]) -> PolicyChange:
-    """Unregister a table and tell the members. Its SQL table, row states and events are kept (profile §5.4).
+    """Unregister a table and tell the members. Its SQL table, row states and events are kept (protocol §5.4).
 
     The table also becomes private. Peers' events are then acknowledged and dropped instead of being held against their
     quota, and registering the table again requests them like any table that becomes shared.
@@ -187,7 +187,7 @@ def _last_definition(context: Context, tx: Tx, entry: TableEntry, table_no: int)
 def claim(context: Context, tx: Tx, spec: TableSpec) -> None:
     """Give an automatically created table the spec's columns and types. Its other columns and its rows stay.
 
-    This lets the first `table add` succeed after the table has arrived from a peer (profile §21). The table then no
+    This lets the first `table add` succeed after the table has arrived from a peer (protocol §21). The table then no
     longer counts as automatic. Does nothing for any other table. A different key is left for `register` to refuse.
     """
     entry = context.tables.named(tx, spec.schema, spec.name)

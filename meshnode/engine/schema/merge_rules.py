@@ -1,4 +1,4 @@
-"""Declare the merge rules of columns, and agree on them with the other members (profile §21.1).
+"""Declare the merge rules of columns, and agree on them with the other members (protocol §21.1).
 
 The rules in effect are `ReplicatedTable.merge_rules`. Each member repeats them in its own definition, so that they
 outlive the device that declared them.

@@ -1,4 +1,4 @@
-"""Sign and store this site's table definitions and version changes (profile §21).
+"""Sign and store this site's table definitions and version changes (protocol §21).
 
 A peer accepts them through `engine.members.membership.add_records`. `store.log.schema_records.raw_records` returns
 their bytes.

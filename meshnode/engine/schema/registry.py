@@ -1,4 +1,4 @@
-"""Create, check and register replicated tables, and apply their held events (profile §5, §6)."""
+"""Create, check and register replicated tables, and apply their held events (protocol §5, §6)."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
 
 
 def refresh(context: Context, tx: Tx) -> None:
-    """Recheck every replicated table, at startup and after a schema change (profile §5).
+    """Recheck every replicated table, at startup and after a schema change (protocol §5).
 
     This also stores the column renames and merge rules that other members have published.
     """
@@ -103,7 +103,7 @@ def refresh(context: Context, tx: Tx) -> None:
 
 
 def apply_pending(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
-    """Apply a table's held events, if their keys resolve, and retry its withheld rows (profile §5, §6)."""
+    """Apply a table's held events, if their keys resolve, and retry its withheld rows (protocol §5, §6)."""
     _apply_held(context, tx, entry, destination)
     # Recheck the rows that wait for a large value, since the columns that need it may have changed.
     context.pending.waiting_rows |= waiting_rows.make_due(tx)
@@ -242,7 +242,7 @@ def read_page(tx: Tx, destination: ReplicatedTable, after: Sequence[Any] | None,
 
 
 def _key(destination: ReplicatedTable, row: Sequence[Any]) -> Mapping[str, Any] | None:
-    """Return the row's key, or None if it has a type that event keys do not allow (profile §4)."""
+    """Return the row's key, or None if it has a type that event keys do not allow (protocol §4)."""
     key = {column.name: value for column, value in zip(destination.key, row, strict=False)}
     return key if all(type(value) in (int, str, bytes) for value in key.values()) else None
 

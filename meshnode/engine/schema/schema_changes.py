@@ -1,4 +1,4 @@
-"""Detect the application's schema changes and update the rows in batches (SSP/1 §13.6, profile §5.4).
+"""Detect the application's schema changes and update the rows in batches (SSP/1 §13.6, protocol §5.4).
 
 Unaffected tables are skipped (`store/tables/catalog.py`). A changed or emptied table gets two passes. The first
 compares row states with the table, restores missing rows from the log and discards the clocks of dropped columns. The
@@ -183,7 +183,7 @@ def _step_rows(
         if withheld_reason is None or after != state:  # withheld rows were retried when the change was detected
             updates.append(RowUpdate(key_bytes, key, state, withheld_reason, after, partial=partial))
     rematerializer.write(updates)
-    row_states.remove(tx, destination.no, obsolete)  # states under a former primary key (profile §5)
+    row_states.remove(tx, destination.no, obsolete)  # states under a former primary key (protocol §5)
     if len(page) == BATCH_EVENTS:
         return progress._replace(after=page[-1][0])
     if progress.names == [] and not progress.replay:  # no column needs the second pass

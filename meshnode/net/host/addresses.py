@@ -1,4 +1,4 @@
-"""Parse addresses, choose which to announce, and order them for dialing (profile §11)."""
+"""Parse addresses, choose which to announce, and order them for dialing (protocol §11)."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def is_own(address: Address, port: int, interfaces: Sequence[Interface]) -> bool
 
 
 def dialable_untrusted(hosts: Iterable[str], interfaces: Sequence[Interface]) -> tuple[str, ...]:
-    """Return at most 16 dialable hosts from an announcement, nearest first (profile §11)."""
+    """Return at most 16 dialable hosts from an announcement, nearest first (protocol §11)."""
     distances: dict[str, int] = {}
     for host in islice(hosts, HOSTS_PER_ANNOUNCEMENT):
         parsed = parse_host(host)

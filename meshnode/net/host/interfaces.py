@@ -1,4 +1,4 @@
-"""Select the interfaces to use for discovery, with a reason for each one skipped. No I/O (profile §11)."""
+"""Select the interfaces to use for discovery, with a reason for each one skipped. No I/O (protocol §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Detect network changes and wake from sleep, both of which break connections silently (profile §11)."""
+"""Detect network changes and wake from sleep, both of which break connections silently (protocol §11)."""
 
 from __future__ import annotations
 

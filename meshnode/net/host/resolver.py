@@ -1,4 +1,4 @@
-"""Resolve host names on dedicated threads, with a timeout (profile §11).
+"""Resolve host names on dedicated threads, with a timeout (protocol §11).
 
 An unanswered lookup blocks its thread for about 30 s. The event loop's default executor has only five or six threads on
 a small machine, so a few such lookups there would block dials, database reads and process exit.

@@ -1,4 +1,4 @@
-"""A QUIC endpoint whose datagrams travel through Hyperswarm tunnels instead of a socket (profile §7.8)."""
+"""A QUIC endpoint whose datagrams travel through Hyperswarm tunnels instead of a socket (protocol §7.8)."""
 
 from __future__ import annotations
 

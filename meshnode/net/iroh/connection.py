@@ -1,4 +1,4 @@
-"""One iroh connection, as a `Connection` of the transport interface (profile §7.7)."""
+"""One iroh connection, as a `Connection` of the transport interface (protocol §7.7)."""
 
 from __future__ import annotations
 

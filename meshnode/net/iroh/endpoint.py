@@ -1,4 +1,4 @@
-"""An iroh endpoint that dials and accepts connections, and proves which site is behind each (profile §7.7).
+"""An iroh endpoint that dials and accepts connections, and proves which site is behind each (protocol §7.7).
 
 iroh authenticates endpoint ids. Each side then starts its control stream with a greeting that binds its id to its site.
 """
@@ -120,7 +120,7 @@ class IrohEndpoint:
         await self._authenticate_untrusted(connection, await self.socket.connect(address, alpn))
 
     async def _admit_untrusted(self, incoming: iroh.Incoming) -> None:
-        """Start a handshake, within the limits of profile §7.5."""
+        """Start a handshake, within the limits of protocol §7.5."""
         remote, proven = await incoming.remote_addr(), await incoming.remote_addr_validated()
         if isinstance(remote, iroh.IncomingAddr.RELAY):
             source, proven = IrohAddress(remote.endpoint_id.to_bytes()).label, True  # the relay checks the id

@@ -1,4 +1,4 @@
-"""Adapt the `iroh` package: bind an endpoint, and translate its errors (profile §7.7).
+"""Adapt the `iroh` package: bind an endpoint, and translate its errors (protocol §7.7).
 
 This is the only module that uses the package's private names or parses its messages. Tests fail if a release changes
 them.

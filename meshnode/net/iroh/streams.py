@@ -1,4 +1,4 @@
-"""Outgoing queues and side streams on iroh's streams (profile §7.3, §7.7).
+"""Outgoing queues and side streams on iroh's streams (protocol §7.3, §7.7).
 
 Cancelling an iroh call can lose bytes that it has already taken, so each call runs in a task of the connection, and
 callers wait for that task.

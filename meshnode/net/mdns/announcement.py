@@ -1,4 +1,4 @@
-"""Parse an mDNS announcement and verify its attestation. No I/O (profile §11)."""
+"""Parse an mDNS announcement and verify its attestation. No I/O (protocol §11)."""
 
 from __future__ import annotations
 

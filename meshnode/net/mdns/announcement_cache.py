@@ -1,4 +1,4 @@
-"""Track and verify the announcements on the network, and merge them by site. No I/O (profile §11)."""
+"""Track and verify the announcements on the network, and merge them by site. No I/O (protocol §11)."""
 
 from __future__ import annotations
 
@@ -178,7 +178,7 @@ class AnnouncementCache:
             self._rejected[seen.instance] = seen
 
     def _evictions_for(self, entry: _Entry) -> list[str] | None:
-        """Return the instances to evict for a new one, or None if it cannot be cached (profile §12).
+        """Return the instances to evict for a new one, or None if it cannot be cached (protocol §12).
 
         Members evict non-members; non-members evict nothing. Within a site, a newer boot evicts an older one, so that
         replayed attestations cannot hide the site.

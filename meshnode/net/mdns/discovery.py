@@ -1,4 +1,4 @@
-"""Announce this node and browse for others on the local network (profile §11).
+"""Announce this node and browse for others on the local network (protocol §11).
 
 Failures (no interface, no multicast, port 5353 in use, changing addresses) never stop discovery. They are reported in
 its state and retried with jittered exponential backoff.

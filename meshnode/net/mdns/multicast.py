@@ -1,4 +1,4 @@
-"""Test which interfaces can currently use multicast DNS (profile §11, RFC 6762)."""
+"""Test which interfaces can currently use multicast DNS (protocol §11, RFC 6762)."""
 
 from __future__ import annotations
 

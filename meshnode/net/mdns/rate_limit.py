@@ -1,4 +1,4 @@
-"""Limit the CPU time spent on mDNS datagrams, in total and per host (profile §11, §12).
+"""Limit the CPU time spent on mDNS datagrams, in total and per host (protocol §11, §12).
 
 A datagram costs far more to parse than to send. Datagrams over budget are dropped unread, which is safe because mDNS
 retransmits. A host that floods the network loses only its own datagrams.

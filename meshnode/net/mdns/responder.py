@@ -1,4 +1,4 @@
-"""A zeroconf instance that announces, browses and resolves on a fixed set of interfaces (profile §11)."""
+"""A zeroconf instance that announces, browses and resolves on a fixed set of interfaces (protocol §11)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class AnnouncedService(msgspec.Struct, frozen=True):
     tag: bytes
     port: int
     attestation: bytes
-    nearby: int = 0  # the nearby pairing port while pairing mode is open (profile §10.4)
+    nearby: int = 0  # the nearby pairing port while pairing mode is open (protocol §10.4)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""The only module that uses aioquic's private names (profile §7). A test fails if a release changes them.
+"""The only module that uses aioquic's private names (protocol §7). A test fails if a release changes them.
 
 aioquic has no public API for the following:
 

@@ -1,4 +1,4 @@
-"""Create this node's TLS certificate and verify those of peers (profile §7.1, §7.2).
+"""Create this node's TLS certificate and verify those of peers (protocol §7.1, §7.2).
 
 A certificate proves possession of a TLS key, and the transport binding inside it ties that key to a site in this mesh.
 Certificate authorities and dates are ignored: only retirement ends a site's access.

@@ -1,4 +1,4 @@
-"""One QUIC connection: its handshake, streams and shutdown (profile §7).
+"""One QUIC connection: its handshake, streams and shutdown (protocol §7).
 
 Peer input is delivered to the link, closes the connection, or is ignored. Receiving and writing only change aioquic's
 state. The endpoint then calls `process`, which processes the events of all received datagrams and transmits once, so

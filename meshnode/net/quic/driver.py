@@ -1,4 +1,4 @@
-"""Feed datagrams and timers to one QuicConnection, transmit its output and keep it alive (profile §7, §7.5)."""
+"""Feed datagrams and timers to one QuicConnection, transmit its output and keep it alive (protocol §7, §7.5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A QUIC endpoint that dials and accepts many connections on one UDP socket (profile §7)."""
+"""A QUIC endpoint that dials and accepts many connections on one UDP socket (protocol §7)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Run many QUIC connections over one carrier of datagrams: a UDP socket or Hyperswarm tunnels (profile §7).
+"""Run many QUIC connections over one carrier of datagrams: a UDP socket or Hyperswarm tunnels (protocol §7).
 
 Datagrams are routed by connection id, not by address, so a connection survives a change of the peer's address. A
 datagram with an unknown id creates a connection only if it passes `HandshakeAdmission`, which keeps no state. After the
@@ -239,7 +239,7 @@ class AdmittedIds(msgspec.Struct, frozen=True):
 
 
 class HandshakeAdmission:
-    """Screens the first datagram of each connection, using version negotiation and Retry (profile §7.5, §12).
+    """Screens the first datagram of each connection, using version negotiation and Retry (protocol §7.5, §12).
 
     Source addresses are unverified here, so no state is kept and no reply is larger than the datagram that caused it.
     """

@@ -1,4 +1,4 @@
-"""Side streams as bidirectional QUIC streams (profile §7.3).
+"""Side streams as bidirectional QUIC streams (protocol §7.3).
 
 Each has its own receive window, which advances as it is read. Its bytes return their share of the connection's window
 on arrival, so an unread side stream never blocks the control and event streams.

@@ -1,4 +1,4 @@
-"""Authenticate and admit peers after a transport's handshake, turning connections into links (profile §7.2).
+"""Authenticate and admit peers after a transport's handshake, turning connections into links (protocol §7.2).
 
 The transport proves which site is at the other end (`on_authenticated`). This module decides what it may do:
 
@@ -203,7 +203,7 @@ class Authenticator:
     def _classify(self, site: bytes, public_key: bytes, alpn: str, opened_by_us: bool) -> Admission:
         """Ask the node whether a site is a member, and refuse the site if that raises."""
         if alpn in PAIRING_ALPNS and opened_by_us:
-            # This node is joining and knows no members yet. The pairing handshake verifies the peer (profile §10).
+            # This node is joining and knows no members yet. The pairing handshake verifies the peer (protocol §10).
             return Admission.UNKNOWN
         try:
             return self._admit(site, public_key, alpn)
@@ -275,7 +275,7 @@ class Authenticator:
             dial.opened.set_result(link)
 
     def _refuse_self(self, connection: Connection, peer: AuthenticatedPeer) -> None:
-        """Refuse a peer with this node's site id: this process, or a second copy of the device (profile §8.8)."""
+        """Refuse a peer with this node's site id: this process, or a second copy of the device (protocol §8.8)."""
         if peer.instance == self.instance:
             connection.close(CloseCode.DUPLICATE, "this node dialed itself")
             self._fail_dial(connection, CloseCode.DUPLICATE, "that address is this node itself", peer.site)

@@ -1,4 +1,4 @@
-"""Verify the signed binding between a site and the key that its transport proved (profile §7.2)."""
+"""Verify the signed binding between a site and the key that its transport proved (protocol §7.2)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Endpoint limits, ALPN values and admission types (profile §7, §12)."""
+"""Endpoint limits, ALPN values and admission types (protocol §7, §12)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from meshnode import limits
 
 ALPN_SYNC = "ssp/1"
 ALPN_PAIRING = "ssp-pair/1"
-ALPN_NEARBY = "ssp-near/1"  # only on a dedicated endpoint (profile §10.4)
+ALPN_NEARBY = "ssp-near/1"  # only on a dedicated endpoint (protocol §10.4)
 PAIRING_ALPNS = frozenset({ALPN_PAIRING, ALPN_NEARBY})
 
 

@@ -1,4 +1,4 @@
-"""Traffic and handshake counters for metrics (profile §7)."""
+"""Traffic and handshake counters for metrics (protocol §7)."""
 
 from __future__ import annotations
 

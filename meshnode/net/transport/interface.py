@@ -1,4 +1,4 @@
-"""The interface between a transport and the code that all transports share (profile §7).
+"""The interface between a transport and the code that all transports share (protocol §7).
 
 A transport proves which site is at the other end of a `Connection` and gives it to the `Authenticator`, which admits it
 as a `Link` or closes it. Nothing above the link depends on the transport.
@@ -87,7 +87,7 @@ class AuthenticatedPeer(msgspec.Struct, frozen=True):
 
 
 class SideStream(Protocol):
-    """An additional bidirectional byte stream on a link, with its own flow control (profile §7.3).
+    """An additional bidirectional byte stream on a link, with its own flow control (protocol §7.3).
 
     One task may read while another writes. Every stream must be closed or aborted, or it keeps its slot.
     """

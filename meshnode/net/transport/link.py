@@ -1,4 +1,4 @@
-"""A link: an authenticated peer connection with a control stream, two event streams and side streams (profile §7.3).
+"""A link: an authenticated peer connection with a control stream, two event streams and side streams (protocol §7.3).
 
 The node sets callbacks when it is handed the link. An exception in a callback closes only that link. Incoming data is
 bounded by a window that advances as bytes are consumed, and `pause` stops it from advancing. The node bounds outgoing
@@ -110,7 +110,7 @@ class Link:
 
     @property
     def boot(self) -> bytes | None:
-        """The peer's boot id, once the node has read its hello (profile §8.2)."""
+        """The peer's boot id, once the node has read its hello (protocol §8.2)."""
         return self._boot
 
     @boot.setter
@@ -165,7 +165,7 @@ class Link:
             self.connection.consumed(size)
 
     def admit(self) -> None:
-        """Admit the peer after its introduction (profile §7.2). `on_live` follows unless another link is preferred."""
+        """Admit the peer after its introduction (protocol §7.2). `on_live` follows unless another link is preferred."""
         if not self.admitted and self.ending is None:
             self.admitted = True
             self._on_admitted(self)

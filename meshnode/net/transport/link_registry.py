@@ -1,4 +1,4 @@
-"""Keep one live link per member, enforce the link limit and detect twins (profile §7.5, §8.8).
+"""Keep one live link per member, enforce the link limit and detect twins (protocol §7.5, §8.8).
 
 A duplicate link either replaces the live one immediately or waits on standby. If each side dialed one, it waits for a
 PING result. If this node dialed both, it waits for the acceptor to close one: handshakes can finish in a different
@@ -97,7 +97,7 @@ class LinkRegistry:
             # A connection begins with its handshake, and a link once both sides are authenticated.
             overlapping=link.connection.begun < older.begun,
         )
-        if (older.route is Route.LAN) != (link.route is Route.LAN):  # the LAN is preferred (profile §7.9)
+        if (older.route is Route.LAN) != (link.route is Route.LAN):  # the LAN is preferred (protocol §7.9)
             keep = Keep.NEWER if link.route is Route.LAN else Keep.OLDER_IF_ALIVE
         if keep is Keep.NEWER:
             self._replace(older, link)
@@ -154,7 +154,7 @@ class LinkRegistry:
         farther.close(CloseCode.LIMIT, why)
 
     async def _resolve_duplicate(self, older: Link, newer: Link, keep: Keep) -> None:
-        """Close one of two links to a site, or both if they lead to twins (profile §7.5).
+        """Close one of two links to a site, or both if they lead to twins (protocol §7.5).
 
         `keep` is the preference. A link that fails its PING loses regardless.
         """
@@ -179,7 +179,7 @@ class LinkRegistry:
             self._keep_one(kept=older, ended=newer)
 
     async def _close_if_twins(self, one: Link, other: Link) -> bool:
-        """Close both links and return True if their boot ids differ and both answer (profile §8.8)."""
+        """Close both links and return True if their boot ids differ and both answer (protocol §8.8)."""
         boots = {one.reported_boot, other.reported_boot}
         if None in boots or len(boots) == 1:
             return False
@@ -221,7 +221,7 @@ class LinkRegistry:
         self._reconsider_standby(newer.site)
 
     async def _look_for_twin(self, connection: Connection, boot: bytes, newer: Link) -> None:
-        """Close a replaced `connection`, whose peer had the id `boot`, after checking for a twin (profile §8.8).
+        """Close a replaced `connection`, whose peer had the id `boot`, after checking for a twin (protocol §8.8).
 
         If `newer` has another boot id, the peer may just have restarted. It has a twin only if the old connection still
         answers after `duplicate_ping_s`. Then `newer` is closed too.

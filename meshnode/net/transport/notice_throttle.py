@@ -1,4 +1,4 @@
-"""Rate-limit the endpoint's notices (profile §6.3, §7)."""
+"""Rate-limit the endpoint's notices (protocol §6.3, §7)."""
 
 from __future__ import annotations
 

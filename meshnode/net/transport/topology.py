@@ -1,4 +1,4 @@
-"""Choose which links to keep when there are more members than allowed links. No I/O (profile §7.5, §12).
+"""Choose which links to keep when there are more members than allowed links. No I/O (protocol §7.5, §12).
 
 Sites form a ring ordered by id. Each node prefers its nearest reachable neighbour in each direction, and evicts a more
 distant link to make room for one. These local decisions close the ring, so every write reaches every member, provided

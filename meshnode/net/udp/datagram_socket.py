@@ -1,4 +1,4 @@
-"""The node's UDP socket: dual-stack where possible, with batched reads and writes (profile §7)."""
+"""The node's UDP socket: dual-stack where possible, with batched reads and writes (protocol §7)."""
 
 from __future__ import annotations
 
@@ -281,7 +281,7 @@ class _Watcher:
 
 
 class SourceAddresses:
-    """Replies from the local address that a peer dialed, since it drops replies from any other (profile §7.5).
+    """Replies from the local address that a peer dialed, since it drops replies from any other (protocol §7.5).
 
     A host can have many addresses: stable and temporary IPv6 ones, bridges and tunnels. On a wildcard socket the kernel
     chooses the source by route, which often differs from the dialed address.

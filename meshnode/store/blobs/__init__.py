@@ -1,4 +1,4 @@
-"""The blob store: the content of large values and attachments, and the events that refer to it (profile §24).
+"""The blob store: the content of large values and attachments, and the events that refer to it (protocol §24).
 
 An event *waits* while the content of one of its large values is missing: it is logged, but not merged into its row. The
 row is *due* when merging should be tried again.

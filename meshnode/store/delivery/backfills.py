@@ -1,4 +1,4 @@
-"""Store pending backfills: events to resend because a peer requested them or a table was opted in (profile §8).
+"""Store pending backfills: events to resend because a peer requested them or a table was opted in (protocol §8).
 
 A backfill can cover any number of events. It feeds the resend queue in bounded steps as the peer consumes them.
 """

@@ -1,4 +1,4 @@
-"""Store the progress of catch-ups that send current state before history, in both directions (profile §25)."""
+"""Store the progress of catch-ups that send current state before history, in both directions (protocol §25)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What this device has written to the sync folder for each peer, and read from it (profile §8.13)."""
+"""What this device has written to the sync folder for each peer, and read from it (protocol §8.13)."""
 
 from __future__ import annotations
 

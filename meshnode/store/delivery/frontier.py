@@ -1,4 +1,4 @@
-"""Store the causal frontier: a vector clock with one counter, or *slot*, per authenticated peer (profile §8.10).
+"""Store the causal frontier: a vector clock with one counter, or *slot*, per authenticated peer (protocol §8.10).
 
 The frontier is diagnostic only; no decision depends on it.
 """

@@ -1,4 +1,4 @@
-"""Store an inbound stream: its high-water mark, recent acks and this node's unanswered requests (profile §8)."""
+"""Store an inbound stream: its high-water mark, recent acks and this node's unanswered requests (protocol §8)."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def peers_that_sent(tx: Tx) -> list[int]:
 
 
 def add_request(tx: Tx, request_id: bytes, site_no: int, body: bytes, *, restored: bool = False) -> None:
-    """Store a request to one peer until it is answered (profile §8).
+    """Store a request to one peer until it is answered (protocol §8).
 
     `restored` means that third-party events may have been lost, but none of the peer's own were dropped.
     """

@@ -1,4 +1,4 @@
-"""Read the events and records to send to a peer, in position order (SSP/1 §14.1, profile §8).
+"""Read the events and records to send to a peer, in position order (SSP/1 §14.1, protocol §8).
 
 Each read is bounded in rows and bytes, even if the peer's filter lets nothing through, and says how far it got. An
 event that the cursor passes is not looked at again. So a damaged event, or a missing position that `removed_ranges`
@@ -255,7 +255,7 @@ def newest_of(tx: Tx, site_no: int, after: int, limit: int, *, after_ms: int = -
 
 
 def records_after(tx: Tx, position: int, allowed: RecordFilter = MEMBERSHIP_RECORDS) -> FrameContent:
-    """Return the next records that the filter allows (profile §9)."""
+    """Return the next records that the filter allows (protocol §9)."""
     if all((last or 0) <= position for (last,) in fetch_cached(tx, _LAST)):
         return FrameContent([], [], position, exhausted=True)
     content = FrameContent.after(position)
@@ -293,7 +293,7 @@ def _checked_record(position: int, record: object, record_id: object) -> bytes:
 
 
 def check_removed(tx: Tx, first: int, last: int) -> None:
-    """Raise CorruptStateError unless all of these missing positions were recorded as removed (profile §8)."""
+    """Raise CorruptStateError unless all of these missing positions were recorded as removed (protocol §8)."""
     lost = removed_ranges.first_unrecorded(tx, first, last)
     if lost is not None:
         raise CorruptStateError(

@@ -1,4 +1,4 @@
-"""Store an outbound stream: its cursor, staged frames and past epochs (SSP/1 §14.1, profile §8.3).
+"""Store an outbound stream: its cursor, staged frames and past epochs (SSP/1 §14.1, protocol §8.3).
 
 Every function runs in the caller's transaction. An unreadable row is never silently reset.
 """
@@ -83,7 +83,7 @@ class Outbound(msgspec.Struct, frozen=True):
 
     @property
     def offers(self) -> bool:
-        """Whether other sites' events are offered before they are sent (profile §14)."""
+        """Whether other sites' events are offered before they are sent (protocol §14)."""
         return self.offer_cursor is not None
 
     @property

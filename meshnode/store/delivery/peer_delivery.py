@@ -1,4 +1,4 @@
-"""Answer whether a peer has an event of this node's log, from the stream to it (profile §8.3, §14.2).
+"""Answer whether a peer has an event of this node's log, from the stream to it (protocol §8.3, §14.2).
 
 A cursor alone does not say: an event behind it may be in flight, queued to be sent again, or part of a backfill.
 """

@@ -1,4 +1,4 @@
-"""Store each peer's latest hello and addresses, and this device's iroh port (profile §8, §11, §23)."""
+"""Store each peer's latest hello and addresses, and this device's iroh port (protocol §8, §11, §23)."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def scope_of(tx: Tx, site: bytes) -> Scope:
 
 
 def save_address(tx: Tx, site: bytes, address: str, now_ms: int) -> None:
-    """Save an address at which the site was reached, keeping only the latest ADDRESSES_PER_SITE (profile §11)."""
+    """Save an address at which the site was reached, keeping only the latest ADDRESSES_PER_SITE (protocol §11)."""
     # The manifest keeps a copy, so that the device can find its peers after losing the database.
     tx.manifest_touched = True
     tx.execute("INSERT OR REPLACE INTO meshnode_addresses VALUES (?, ?, ?)", (site, address, now_ms))

@@ -1,4 +1,4 @@
-"""Store the replication policy in effect and its generation number (profile §8.7).
+"""Store the replication policy in effect and its generation number (protocol §8.7).
 
 Streams were filtered by the stored policy, so comparing it with a new one shows what was widened or narrowed.
 """

@@ -1,4 +1,4 @@
-"""Store each peer's resend queue and its unanswered requests (profile §8).
+"""Store each peer's resend queue and its unanswered requests (protocol §8).
 
 An entry is *due* if it can be sent now. One that the peer rejected is *waiting* until the next retry cycle.
 """
@@ -36,7 +36,7 @@ def start_cycle(tx: Tx, stream: Stream, cursor: int) -> None:
 def rewind(tx: Tx, stream: Stream) -> None:
     """Defer queued events until a stream that restarts from the start of the log has passed them.
 
-    The peer may treat the restarted stream as complete (profile §6), so sending later events first would hide a gap.
+    The peer may treat the restarted stream as complete (protocol §6), so sending later events first would hide a gap.
     The peer's own events stay due, because the stream skips them.
     """
     tx.execute(

@@ -1,4 +1,4 @@
-"""Decide which schema records a peer may receive, and resend them when that changes (profile §21)."""
+"""Decide which schema records a peer may receive, and resend them when that changes (protocol §21)."""
 
 from __future__ import annotations
 

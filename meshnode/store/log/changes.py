@@ -31,9 +31,9 @@ from meshnode.store.sqlite.database import Tx
 UPSERT: Final = "upsert"
 DELETE: Final = "delete"
 RESURRECT: Final = "resurrect"  # a row that had been deleted exists again (SSP/1 §13.2)
-WITHHOLD: Final = "withhold"  # the row exists, but its table rejects it (profile §5)
+WITHHOLD: Final = "withhold"  # the row exists, but its table rejects it (protocol §5)
 SHOW: Final = "show"  # the table now accepts a withheld row
-PURGED: Final = "taken-back"  # the row was rebuilt without revoked events (profile §9)
+PURGED: Final = "taken-back"  # the row was rebuilt without revoked events (protocol §9)
 FORGET: Final = "forget"  # a row was forgotten; its key is not recorded
 
 HIDES: Final = frozenset((DELETE, WITHHOLD, FORGET))

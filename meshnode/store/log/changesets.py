@@ -1,4 +1,4 @@
-"""The changesets of which only some events have arrived (profile §4.6)."""
+"""The changesets of which only some events have arrived (protocol §4.6)."""
 
 from __future__ import annotations
 

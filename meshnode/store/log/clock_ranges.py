@@ -1,4 +1,4 @@
-"""Query the log by clock, and handle what is dated in the future after a wrong clock (profile §16)."""
+"""Query the log by clock, and handle what is dated in the future after a wrong clock (protocol §16)."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def events_within(
 ) -> list[FoundEvent]:
     """Return the site's first events with an HLC in the span `(lower, upper]`, in clock order.
 
-    A bound of None is unlimited. `max_logical` also limits each event's logical counter, as a void record does (profile
+    A bound of None is unlimited. `max_logical` also limits each event's logical counter, like a void record (protocol
     §16).
     """
     lower, upper = span[0] or (-1, 0), span[1] or (2**64 - 1, 2**64 - 1)

@@ -1,4 +1,4 @@
-"""The event log: the exact bytes of each event, at positions that are never reused (SSP/1 §2, profile §1)."""
+"""The event log: the exact bytes of each event, at positions that are never reused (SSP/1 §2, protocol §1)."""
 
 from __future__ import annotations
 
@@ -377,7 +377,7 @@ def checked_bytes(tx: Tx, position: int, stored: object, prefix: object) -> byte
 
 
 def unreadable(position: int) -> NoReturn:
-    """Raise CorruptStateError for a damaged event, which must not be skipped (profile §8.9)."""
+    """Raise CorruptStateError for a damaged event, which must not be skipped (protocol §8.9)."""
     raise CorruptStateError(
         f"the event at log position {position} cannot be read, so sync stops there. {RECOVERY_HINT}"
     )

@@ -1,4 +1,4 @@
-"""Track held events (those for missing tables), ignored columns and forgotten rows (profile §6)."""
+"""Track held events (those for missing tables), ignored columns and forgotten rows (protocol §6)."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ def ignored_since(tx: Tx, table_no: int, first_ms: int, last_ms: int) -> list[st
 
 
 def is_forgotten(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
-    """Return whether the row was forgotten on this node (profile §5.7)."""
+    """Return whether the row was forgotten on this node (protocol §5.7)."""
     row = tx.execute(
         "SELECT 1 FROM meshnode_forgotten WHERE table_no = ? AND key = ?", (table_no, blake3_256(key_bytes))
     ).fetchone()
@@ -123,7 +123,7 @@ def forget(tx: Tx, table_no: int, key_bytes: bytes) -> None:
 def unforget(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
     """Accept a row's events again, and return whether it had been forgotten.
 
-    A leftover receipt would make this node decline offers of the row's events (profile §14). Receipts do not identify
+    A leftover receipt would make this node decline offers of the row's events (protocol §14). Receipts do not identify
     their row, so all are deleted. Rows that stay forgotten get new receipts when their events arrive again.
     """
     tx.manifest_touched = True

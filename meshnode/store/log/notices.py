@@ -1,4 +1,4 @@
-"""Store a bounded set of notices for the operator, aggregated by kind, site and table (profile §6)."""
+"""Store a bounded set of notices for the operator, aggregated by kind, site and table (protocol §6)."""
 
 from __future__ import annotations
 

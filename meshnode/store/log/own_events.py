@@ -1,4 +1,4 @@
-"""Tell this site's events that the store signed from those that another copy of it did (profile §27.7).
+"""Tell this site's events that the store signed from those that another copy of it did (protocol §27.7).
 
 An event that a peer returns can be either, because the store may have removed it.
 """

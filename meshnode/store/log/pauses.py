@@ -1,4 +1,4 @@
-"""Read the pauses that members publish, and find the events that lie in them (profile §27.8).
+"""Read the pauses that members publish, and find the events that lie in them (protocol §27.8).
 
 A site's store has never had an event of its own within one of its pauses. Such an event was therefore signed by another
 copy of that store, and is *lost*: its author needs it back, and may have overwritten it unseen.

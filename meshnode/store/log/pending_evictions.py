@@ -1,4 +1,4 @@
-"""Stored evictions in progress, which resume after a restart (profile §5.5).
+"""Stored evictions in progress, which resume after a restart (protocol §5.5).
 
 An eviction removes a table's old events. With `everything`, that includes those that hold current values.
 """

@@ -1,4 +1,4 @@
-"""Store membership records and the keyring derived from them (profile §9)."""
+"""Store membership records and the keyring derived from them (protocol §9)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Track the last log position at which each site's events arrived by relay or bundle (profile §14).
+"""Track the last log position at which each site's events arrived by relay or bundle (protocol §14).
 
 A site restored from a backup can tell from a hello that it has lost frames of its own stream, and requests them. Stream
 state does not reveal events that arrived by other routes.

@@ -1,4 +1,4 @@
-"""Record the log positions whose events were removed deliberately, as merged ranges (profile §8.9).
+"""Record the log positions whose events were removed deliberately, as merged ranges (protocol §8.9).
 
 Only these positions may be skipped. Any other missing position means data loss, and stops the code that finds it.
 """

@@ -1,4 +1,4 @@
-"""Store the members' table definitions, version changes and history cuts (profile §21).
+"""Store the members' table definitions, version changes and history cuts (protocol §21).
 
 They share their positions with the membership records, so one cursor per peer delivers both in order.
 """
@@ -48,7 +48,7 @@ def version_changes(tx: Queryable) -> list[Published[VersionChange]]:
 
 
 def announcements(tx: Queryable) -> list[Published[VersionChange]]:
-    """Return the records by which members announce the periods in which their events carry ancestry (profile §27).
+    """Return the records by which members announce the periods in which their events carry ancestry (protocol §27).
 
     They are stored as version changes of the pseudo file NODE_FILE. Each signer's come in the order of issue.
     """

@@ -1,4 +1,4 @@
-"""Store each group's applied watermark: the clock up to which no event is missing (SSP/1 §14.2, profile §6)."""
+"""Store each group's applied watermark: the clock up to which no event is missing (SSP/1 §14.2, protocol §6)."""
 
 from __future__ import annotations
 
@@ -150,7 +150,7 @@ def is_stalled(tx: Tx, group: Group) -> bool:
 
 
 def unknown_groups(tx: Tx, site_no: int) -> int:
-    """Count the site's groups whose tables are not registered here (profile §6)."""
+    """Count the site's groups whose tables are not registered here (protocol §6)."""
     row = tx.execute(
         "SELECT count(*) FROM meshnode_watermarks AS w JOIN meshnode_tables AS t ON t.no = w.table_no "
         "WHERE w.site_no = ? AND t.registered = 0",
@@ -184,7 +184,7 @@ def abandon_rejected(tx: Tx, site_no: int, *, above: Hlc) -> None:
 
 
 def retract(tx: Tx, site_no: int, is_void: Callable[[Hlc], bool]) -> None:
-    """Withdraw the watermarks and rejections at clocks that the site has cancelled as future-dated (profile §16)."""
+    """Withdraw the watermarks and rejections at clocks that the site has cancelled as future-dated (protocol §16)."""
     groups = of_site(tx, site_no)
     for group in groups:
         group.clear_rejected(is_void)

@@ -209,7 +209,7 @@ def fetch_cached(tx: Queryable, query: str, parameters: Parameters = ()) -> Rows
 
 
 class Database:
-    """The write connection, using WAL and `synchronous=FULL` so that every ack follows an fsync (profile §8).
+    """The write connection, using WAL and `synchronous=FULL` so that every ack follows an fsync (protocol §8).
 
     `sqlite` is the DB-API module: sqlite3, or SQLCipher together with `key`. Raises StoreError if the file is unusable.
     """
@@ -237,7 +237,7 @@ class Database:
             self._connection.execute("PRAGMA journal_mode = WAL")
             self._connection.execute("PRAGMA synchronous = FULL")
             self._connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-            self._connection.execute("PRAGMA foreign_keys = OFF")  # profile §5: rows arrive in any order
+            self._connection.execute("PRAGMA foreign_keys = OFF")  # protocol §5: rows arrive in any order
             self._queries = QueryCache(self._connection)
             self._guard = self._guard_files()
             self._limit_wal()

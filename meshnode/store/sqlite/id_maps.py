@@ -79,7 +79,7 @@ class TableEntry(msgspec.Struct):
 
     @property
     def text(self) -> str:
-        """The display and SQL name: `name` in schema main, otherwise `schema.name` (profile §5)."""
+        """The display and SQL name: `name` in schema main, otherwise `schema.name` (protocol §5)."""
         name = plain_name(self.name)
         return name if self.schema == "main" else f"{self.schema}.{name}"
 
@@ -109,7 +109,7 @@ class TableNumbers:
         """Return the entry for a table name that a user gave.
 
         A table whose key has a token replicates under a marked name that users do not see. So both names are tried
-        (profile §5.10).
+        (protocol §5.10).
         """
         entry = self.entry(tx, schema, name)
         if entry.registered:
@@ -159,7 +159,7 @@ class TableNumbers:
         entry.registered = False
 
     def set_horizon(self, tx: Tx, entry: TableEntry, horizon: Hlc) -> None:
-        """Set the horizon, below which events no longer change the table (profile §5)."""
+        """Set the horizon, below which events no longer change the table (protocol §5)."""
         tx.execute(
             "UPDATE meshnode_tables SET horizon_physical = ?, horizon_logical = ? WHERE no = ?",
             (to_sql(horizon.physical), to_sql(horizon.logical), self.number(tx, entry)),
@@ -167,7 +167,7 @@ class TableNumbers:
         entry.horizon = horizon
 
     def set_class(self, tx: Tx, entry: TableEntry, table_class: TableClass) -> None:
-        """Set the table's replication class (profile §8.7)."""
+        """Set the table's replication class (protocol §8.7)."""
         tx.manifest_touched = True
         tx.execute("UPDATE meshnode_tables SET class = ? WHERE no = ?", (table_class.value, self.number(tx, entry)))
         entry.table_class = table_class

@@ -1,4 +1,4 @@
-"""The writer thread, which owns the write connection, and its fair job queue (profile §8.11).
+"""The writer thread, which owns the write connection, and its fair job queue (protocol §8.11).
 
 Local jobs alternate with peer jobs, and peers are served round-robin. The next local job waits for at most one peer
 job. A peer's next job waits for at most one job per other peer and as many local jobs, so a flood delays only its own

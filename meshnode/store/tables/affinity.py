@@ -1,4 +1,4 @@
-"""Predict how SQLite stores a value, given a column's affinity or STRICT type (profile §5).
+"""Predict how SQLite stores a value, given a column's affinity or STRICT type (protocol §5).
 
 The rules are in https://www.sqlite.org/datatype3.html §3 and https://www.sqlite.org/stricttables.html. The tests check
 the predictions against SQLite.

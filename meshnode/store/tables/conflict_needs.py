@@ -1,4 +1,4 @@
-"""Work out what unresolved conflicts need, so that each can still be resolved either way (profile §5.6, §24.2).
+"""Work out what unresolved conflicts need, so that each can still be resolved either way (protocol §5.6, §24.2).
 
 Compaction, eviction, blob collection and downloads all ask here. A conflict between events has their values only if
 they are small, and any other has its values whole. In both, an attachment is only a description, and bringing back a

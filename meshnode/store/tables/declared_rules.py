@@ -1,4 +1,4 @@
-"""Store the winning declaration of each column's merge rule (profile §21.1)."""
+"""Store the winning declaration of each column's merge rule (protocol §21.1)."""
 
 from __future__ import annotations
 

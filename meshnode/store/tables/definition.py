@@ -1,4 +1,4 @@
-"""Describe the SQLite tables to which events are applied (profile §5)."""
+"""Describe the SQLite tables to which events are applied (protocol §5)."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ class ReplicatedTable(msgspec.Struct, frozen=True):
     has_triggers: bool
     key_names: frozenset[str] = frozenset()
     shows_defaults: tuple[str, ...] = ()  # the columns with `shows_default`
-    has_token: bool = False  # the key is an id and a birth token (profile §5.10)
+    has_token: bool = False  # the key is an id and a birth token (protocol §5.10)
     aliases: dict[str, str] = {}  # the columns that other names in events stand for
     merge_rules: dict[str, MergeRule] = {}  # of the columns that have one
 
     @property
     def has_origin(self) -> bool:
-        """Whether each row can be written only by the site that its key names (profile §5.11)."""
+        """Whether each row can be written only by the site that its key names (protocol §5.11)."""
         return ORIGIN in self.key_names
 
     @property
@@ -78,7 +78,7 @@ class ReplicatedTable(msgspec.Struct, frozen=True):
     def takes(self, event: Event) -> bool:
         """Return whether a logged event applies to a row: its key fits, and its author may write that key.
 
-        An older release may have logged a write to a row that belongs to another origin (profile §5.11).
+        An older release may have logged a write to a row that belongs to another origin (protocol §5.11).
         """
         return event.key is not None and self.resolves(event.key) and not is_forged(event)
 

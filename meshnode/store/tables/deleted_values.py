@@ -1,4 +1,4 @@
-"""Decide whether the log has all the values that a delete took from a row (profile §5.6).
+"""Decide whether the log has all the values that a delete took from a row (protocol §5.6).
 
 An insert may leave out its nulls, so a column without an event is either null or lost. Retention and catch-ups drop a
 deleted row's last values all together or not at all. A write that the log had before the delete, and still has,
@@ -227,7 +227,7 @@ def _hash(data: bytes) -> bytes:
 
 
 class FetchedRow(msgspec.Struct, frozen=True, array_like=True):
-    ranks: tuple[Rank, ...] = ()  # the events that the record is about; it counts while the log has all (profile §28)
+    ranks: tuple[Rank, ...] = ()  # the events that the record is about; it counts while the log has all (protocol §28)
     whole: bool = False  # a member has supplied all of the row's last values
     sources: tuple[bytes, ...] = ()  # the members that have nothing to add
     doubtful: bool = False  # some events came from a member that may lack later ones

@@ -1,4 +1,4 @@
-"""Check that a table can be replicated: at registration, at startup and after each schema change (profile §5)."""
+"""Check that a table can be replicated: at registration, at startup and after each schema change (protocol §5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rows whose concurrent edits have yet to be merged, or found to be in conflict (profile §27.6)."""
+"""The rows whose concurrent edits have yet to be merged, or found to be in conflict (protocol §27.6)."""
 
 from __future__ import annotations
 

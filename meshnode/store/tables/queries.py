@@ -1,4 +1,4 @@
-"""Read-only queries for rows, digests, changes, notices and tables (profile §5).
+"""Read-only queries for rows, digests, changes, notices and tables (protocol §5).
 
 An unmaterialized column is omitted, whatever its SQL cell holds. A cleared column is null (SSP/1 §13.6). Deleted and
 withheld rows are not live.
@@ -330,7 +330,7 @@ def changes_since(tx: Tx, seq: int, limit: int, size: int) -> list[FeedEntry]:
 
 
 def notice_count(tx: Tx) -> int:
-    """Count the stored notices, whose number is bounded (profile §12)."""
+    """Count the stored notices, whose number is bounded (protocol §12)."""
     return int(tx.execute("SELECT count(*) FROM meshnode_notices").fetchone()[0])
 
 

@@ -1,6 +1,6 @@
 """Store the renames of each table's columns, and derive the other names by which events may set a column.
 
-Events are signed, so they keep the column names that their author used (profile §5.4).
+Events are signed, so they keep the column names that their author used (protocol §5.4).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A checksum is the XOR of the ids of winning events: one over the rows' newest upserts, and one for each column. Ids are
 hashes already, and a state is taken out by adding it again, so a write costs the same in a table of any size.
-Compaction and eviction leave the checksums alone (profile §26).
+Compaction and eviction leave the checksums alone (protocol §26).
 """
 
 from __future__ import annotations

@@ -120,7 +120,7 @@ class RowFamily:
     def repeated_deletes(self, row: RowId, delete: Rank) -> list[Rank]:
         """Return a delete and its author's directly preceding ones.
 
-        An author deletes a deleted row again when it signs a value that lost to the delete (profile §27.1).
+        An author deletes a deleted row again when it signs a value that lost to the delete (protocol §27.1).
         """
         earlier = (event for _, event in event_log.newest_of_row(self._tx, *row) if event.rank < delete)
         repeated = takewhile(lambda event: event.columns is None and event.site == delete[SITE_OF_RANK], earlier)

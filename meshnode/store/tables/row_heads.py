@@ -1,4 +1,4 @@
-"""Load a row's heads from the log, and remember those that its merge state does not name (profile §27.5).
+"""Load a row's heads from the log, and remember those that its merge state does not name (protocol §27.5).
 
 Most rows have no entry in `meshnode_heads`. Their winners are their only heads, and include all the earlier writes of
 their authors. Any other row's entry lists the further events that its heads follow from, which retention must keep.

@@ -1,4 +1,4 @@
-"""Store each row's merge state by table and key (profile §5)."""
+"""Store each row's merge state by table and key (protocol §5)."""
 
 from __future__ import annotations
 

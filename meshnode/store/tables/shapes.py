@@ -1,7 +1,7 @@
 """Store each table's last known shape and the progress of its rebuild after a schema change (SSP/1 §13.6).
 
 An added column is rebuilt from the log, a dropped column loses its clocks, and a changed primary key makes a new table
-(profile §5). Storing the shape also reveals changes made while the node was stopped.
+(protocol §5). Storing the shape also reveals changes made while the node was stopped.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def write_progress(tx: Tx, table_no: int, progress: RebuildProgress | None) -> N
 
 
 def recompute_later(tx: Tx, table_no: int, top: int) -> None:
-    """Schedule recomputing the row states of a table whose events were purged while it was unusable (profile §9).
+    """Schedule recomputing the row states of a table whose events were purged while it was unusable (protocol §9).
 
     `top` is the end of the log, from which the rebuild reads backwards.
     """

@@ -1,4 +1,4 @@
-"""Write merged rows to a replicated table, so that a rejected row does not affect the others (profile §5).
+"""Write merged rows to a replicated table, so that a rejected row does not affect the others (protocol §5).
 
 A row that the table rejects is withheld: it is removed from the table, keeps its state, and is retried at its next
 write. Statements use OR ABORT to override the ON CONFLICT clauses of the table and its triggers, so a failed statement

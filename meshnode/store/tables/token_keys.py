@@ -1,4 +1,4 @@
-"""Find the rows of a token-keyed table by their plain key (profile §5.10)."""
+"""Find the rows of a token-keyed table by their plain key (protocol §5.10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Look up column values in the log by rank, which identifies the event that wrote them (profile §5)."""
+"""Look up column values in the log by rank, which identifies the event that wrote them (protocol §5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tell a whole row from the remainder that an edit leaves of a deleted row, and recover the rest (profile §5.10).
+"""Tell a whole row from the remainder that an edit leaves of a deleted row, and recover the rest (protocol §5.10).
 
 Suppose that desk deletes a note, and lap, which is offline, later sets its `done`. The merge brings the row back with
 only that column. An application must not be shown this remainder, but it must be shown a new row that reuses the key.

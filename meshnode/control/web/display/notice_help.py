@@ -1,4 +1,4 @@
-"""A title and advice for each kind of notice (profile §6)."""
+"""A title and advice for each kind of notice (protocol §6)."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ class QrCode:
 
 
 def qr_of(text: str) -> QrCode:
-    """Encode an invite in upper case, which is equivalent (profile §10) and a third smaller."""
+    """Encode an invite in upper case, which is equivalent (protocol §10) and a third smaller."""
     import segno  # takes 15 ms, and most pages do not need it
 
     rows = list(segno.make(text.upper(), error="l", micro=False).matrix_iter(border=QUIET))

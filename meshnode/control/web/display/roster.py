@@ -1,4 +1,4 @@
-"""The names and states of devices, and the actions that the Devices page offers (profile §9).
+"""The names and states of devices, and the actions that the Devices page offers (protocol §9).
 
 These only guide the user. The node enforces the rules when it signs a record.
 """

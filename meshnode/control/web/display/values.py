@@ -1,4 +1,4 @@
-"""Formatting of row values and their changes, and the encoding of row keys in URLs (profile §5)."""
+"""Formatting of row values and their changes, and the encoding of row keys in URLs (protocol §5)."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def _hex_dump(data: bytes) -> list[str]:
 
 
 def cells_of(columns: Sequence[str], values: Values, cleared: Sequence[str]) -> list[DisplayValue]:
-    """Format a row's cells. Columns `cleared` by a delete, and those never written, differ from null (profile §5)."""
+    """Format a row's cells. Columns `cleared` by a delete, and those never written, differ from null (protocol §5)."""
     cleared_names = frozenset(cleared)
     return [
         CLEARED if name in cleared_names else display_value(values[name]) if name in values else UNMATERIALIZED

@@ -1,4 +1,4 @@
-"""The Join page, which moves this device into another mesh, by comparing digits or with an invite (profile §10.5)."""
+"""The Join page, which moves this device into another mesh, by comparing digits or with an invite (protocol §10.5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Devices page: members, roles, retirement, nearby pairing, invites and join requests (profile §9, §10)."""
+"""The Devices page: members, roles, retirement, nearby pairing, invites and join requests (protocol §9, §10)."""
 
 from __future__ import annotations
 
