@@ -1,6 +1,6 @@
 """Data types for conflicts: concurrent writes to one cell by two sites.
 
-SSP/1 resolves them by last-writer-wins. The conflict ledger records that neither author had seen the other's write
+SSP/1 resolves them by last-writer-wins. The conflict store records that neither author had seen the other's write
 (protocol §5.9, §27).
 """
 

@@ -1,4 +1,4 @@
-"""Check the conflict ledger against the events that each author really had when it wrote."""
+"""Check the conflict store against the events that each author really had when it wrote."""
 
 from __future__ import annotations
 

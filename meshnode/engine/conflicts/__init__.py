@@ -1,6 +1,6 @@
 """Conflict detection, which runs inside the transactions that apply events and settle acks.
 
-`conflict_store` is the *ledger* of all conflicts, in which `repeats` lists each only once. A conflict between events is
+`conflict_store` holds all conflicts, and `repeats` ensures that each is listed only once. A conflict between events is
 *watched* while later events can affect it. One that an adopted file records is *active* while its row is hidden or
 invalid.
 

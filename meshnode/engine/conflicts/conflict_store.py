@@ -1,4 +1,4 @@
-"""The conflict ledger: every stored conflict, and its status.
+"""The conflict store: every stored conflict, and its status.
 
 | Conflict | Stays |
 |---|---|
@@ -443,7 +443,7 @@ def select(tx: Queryable, where: str, *values: Any) -> list[Conflict]:
 
 
 def _conflict(row: Sequence[Any]) -> Conflict:
-    """Decode a row of the ledger. Raises CorruptStateError."""
+    """Decode a row of the conflict store. Raises CorruptStateError."""
     conflict_id, table_no, key, column, ours, our_value, position, theirs, their_value, their_no, *rest = row
     certain, status, reason, is_watched, recorded_ms, change, is_derived, cells, packed, _, active, joined = rest
     try:
@@ -479,7 +479,7 @@ def _packed_cells(cells: Mapping[str, Rank]) -> bytes | None:
 
 
 def _packed(side: Side) -> bytes | None:
-    """Encode a side's value. Return None if it is too large for the ledger, or is already unavailable."""
+    """Encode a side's value. Return None if it is too large for the conflict store, or is already unavailable."""
     if side.has_large_value:
         return None
     packed = cbor.encode(cast("cbor.Value", side.value))

@@ -1,6 +1,6 @@
-"""Keep the conflict ledger equal to the conflicts that follow from ancestry (`merge/heads.py`).
+"""Keep the conflict store equal to the conflicts that follow from ancestry (`merge/heads.py`).
 
-Conflicts are a function of a row's events. The ledger only indexes them, and adds this device's acknowledgements.
+Conflicts are a function of a row's events. The conflict store indexes them, and adds this device's acknowledgements.
 
 A row's state names the winner of each cell. If its conflicts depend on other events too, such as a write that lost, the
 ranks of those are saved in `row_heads`. Most rows have none saved.
@@ -15,8 +15,8 @@ a series of events that one author wrote in one period, each of which replaces t
 | Each new event had seen what it overwrites  | Devices taking turns   | Ancestry cells                         |
 | Anything else, or the row has saved ranks   | Concurrent edits       | The row's heads, or its whole history  |
 
-Only the last case, `_derive`, changes the ledger. It keeps a conflict in a column with a merge rule unlisted, and
-queues the row for `features/conflicts/write_backs.py`, which merges the edits or lists the conflict.
+Only the last case, `_derive`, changes the conflict store. It keeps a conflict in a column with a merge rule unlisted,
+and queues the row for `features/conflicts/write_backs.py`, which merges the edits or lists the conflict.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from dataclasses import replace
 
 from meshnode.engine.conflicts import conflict_store, repeats, revoked_shares
 from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE, Conflict
-from meshnode.engine.conflicts.detection import WatchedRows, trim_ledger
+from meshnode.engine.conflicts.detection import WatchedRows, trim_conflicts
 from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
@@ -196,7 +196,7 @@ class Derivation:
             )
             clashes = heads.clashes(self._table.listed_columns)
             self._save_ranks(key, state, saved_ranks, heads, clashes)
-            self._update_ledger(key, clashes, new)
+            self._store_clashes(key, clashes, new)
             self._end_inferred(key, heads)
             self._queue_for_merging(key, heads, clashes)
         except (CorruptStateError, EnvelopeError) as error:  # must not block the events
@@ -212,7 +212,7 @@ class Derivation:
             claims = filter(None, (write.claim(column) for write in heads.heads(column)))
             # `others` has the writes that a claim names explicitly, beyond its author's own run.
             is_resolved = any(all(rank in claim.others for rank in sides) for claim in claims)
-            # If both sides have ancestry, the conflict is derived, and `_update_ledger` ends it.
+            # If both sides have ancestry, the conflict is derived, and `_store_clashes` ends it.
             if is_resolved and any(self._periods.start(rank) is None for rank in sides):
                 conflict_store.end(self._tx, conflict, *self._closing_status)
 
@@ -250,7 +250,7 @@ class Derivation:
         elif saved_ranks is not None:
             row_heads.remove(self._tx, self._table.no, key)
 
-    def _update_ledger(self, key: bytes, clashes: Sequence[Clash], new: Sequence[Event]) -> None:
+    def _store_clashes(self, key: bytes, clashes: Sequence[Clash], new: Sequence[Event]) -> None:
         """Store a row's current conflicts, and end the stored ones that are no longer among them."""
         tx = self._tx
         stored = {each.id: each for each in conflict_store.derived(tx, self._table.no, key)}
@@ -293,7 +293,7 @@ class Derivation:
                 conflict_store.end(tx, each, *self._closing_status)
 
     def _conflict(self, key: bytes, clash: Clash) -> Conflict:
-        """Build the ledger's record of a clash. If this device wrote exactly one side, that side is `ours`."""
+        """Build the conflict store's record of a clash. If this device wrote exactly one side, that side is `ours`."""
         context = self._context
         column, rival = clash.column, clash.rival
         if column is None:  # writes against a delete
@@ -322,9 +322,9 @@ class Derivation:
         )
 
     def _trim(self) -> None:
-        """Enforce the ledger's limits for the sites with conflicts that are no longer derived."""
+        """Enforce the conflict store's limits for the sites with conflicts that are no longer derived."""
         if self._sites_to_trim:
-            trim_ledger(self._context, self._tx, self._sites_to_trim, {})
+            trim_conflicts(self._context, self._tx, self._sites_to_trim, {})
 
 
 def _events_of(conflict: Conflict) -> tuple[object, ...]:

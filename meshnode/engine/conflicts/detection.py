@@ -30,7 +30,7 @@ from meshnode.store.sqlite.id_maps import TableEntry
 
 
 class WatchedRows(Cache):
-    """Saves a ledger query for most rows. A stale entry or a hash collision only causes a needless check."""
+    """Saves a conflict store query for most rows. A stale entry or a hash collision only causes a needless check."""
 
     def __init__(self) -> None:
         self._rows: set[tuple[int, int]] | None = None
@@ -94,7 +94,7 @@ class ConflictDetector:
             except (CorruptStateError, EnvelopeError) as error:  # must not block the events
                 self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=entry.text)
         if self._recorded:
-            trim_ledger(self._context, self._tx, self._recorded, self._dropped)
+            trim_conflicts(self._context, self._tx, self._recorded, self._dropped)
 
     def _examine(
         self, evidence: Concurrency, entry: TableEntry, key_bytes: bytes, before: RowState, applied: Applied
@@ -122,7 +122,7 @@ class ConflictDetector:
         self._store_results(entry, key_bytes, row)
 
     def _store_results(self, entry: TableEntry, key_bytes: bytes, row: RowConflicts) -> None:
-        """Write what was found in one row to the ledger: new conflicts, those over the limit, and closed ones."""
+        """Store what was found in one row: new conflicts, those over the limit, and closed ones."""
         for found in row.found:
             self._store(entry, key_bytes, found)
         for site in row.overflow:
@@ -134,7 +134,7 @@ class ConflictDetector:
             conflict_store.end(self._tx, conflict, Status.RESOLVED, reason)
 
     def _store(self, entry: TableEntry, key_bytes: bytes, found: DetectedConflict) -> None:
-        """Add a conflict to the ledger and watch its row, unless it is known or over the batch's limit."""
+        """Add a conflict to the conflict store and watch its row, unless it is known or over the batch's limit."""
         assert entry.no is not None
         their_no = self._context.sites.number(self._tx, found.theirs.site)
         if self._is_over_limit(their_no, found):
@@ -163,7 +163,7 @@ class ConflictDetector:
     def _conflict(
         self, entry: TableEntry, table_no: int, key_bytes: bytes, number: int, found: DetectedConflict
     ) -> Conflict:
-        """Build the ledger's record of a detected conflict. `number` is the other author's site number."""
+        """Build the conflict store's record of a detected conflict. `number` is the other author's site number."""
         pair: tuple[Rank, Rank] = found.ours.rank, found.theirs.rank
         if found.agreed:  # equal values are only watched, in case the other author's next write differs
             status = Status.UNLISTED
@@ -188,8 +188,8 @@ class ConflictDetector:
         )
 
 
-def trim_ledger(context: Context, tx: Tx, sites: Iterable[int], dropped: Mapping[int, int]) -> None:
-    """Enforce the ledger's limits for these site numbers. Report the open conflicts dropped now, or before storing."""
+def trim_conflicts(context: Context, tx: Tx, sites: Iterable[int], dropped: Mapping[int, int]) -> None:
+    """Enforce the conflict limits for these site numbers. Report the open conflicts dropped now, or before storing."""
     for number, count in (Counter(conflict_store.trim(tx, sites)) + Counter(dropped)).items():
         sample = f"too many conflicts with this device: dropped {count} unresolved from the list"
         context.record_notice(tx, "conflicts-dropped", context.sites.site_of(tx, number), sample)

@@ -40,7 +40,7 @@ _UNDECIDED: Final = "(watched OR active OR status = 'open')"
 
 
 def join_all(tx: Tx) -> None:
-    """Join the repeats in a ledger that was migrated or salvaged."""
+    """Join the repeats in a conflict store that was migrated or salvaged."""
     for row in tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE status = 'open'").fetchall():
         join(tx, row)
 

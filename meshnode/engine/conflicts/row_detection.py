@@ -93,7 +93,7 @@ class RowConflicts:
         self._may_be_sql = may_be_sql  # the events may come from an application that saw only the winner
         self._pairs: dict[str | None, list[_Pair]] = {}  # the conflicts that later events can affect, by column
         for each in known:
-            # The ledger may not have kept our value, so take it from the log.
+            # The conflict store may not have kept our value, so take it from the log.
             ours = lookup_side(tx, context.sites, each.ours, each.column)
             self._watch(_Pair(each.column, ours, each.position, each.theirs, each))
 
@@ -252,7 +252,7 @@ class RowConflicts:
     def _restores_loser(self, pair: _Pair, columns: Columns) -> bool:
         """Return whether a write sets the conflict's losing values again, so that closing it loses nothing."""
         loser = min(pair.ours, pair.theirs, key=lambda side: side.rank)
-        if not loser.kept:  # the ledger lacks the value, so try the log
+        if not loser.kept:  # the conflict store lacks the value, so try the log
             loser = lookup_side(self._tx, self._context.sites, loser, pair.column)
         cells = loser.value if pair.column is None else {pair.column: loser.value}
         if not isinstance(cells, dict):
@@ -323,7 +323,7 @@ class RowConflicts:
         self._pairs.setdefault(pair.column, []).append(pair)
 
     def _end(self, pair: _Pair, reason: str) -> None:
-        """Stop watching a conflict and close it, whether it is in the ledger or was found in this batch."""
+        """Stop watching a conflict and close it, whether it is in the conflict store or was found in this batch."""
         self._pairs[pair.column].remove(pair)
         if isinstance(pair.stored, Conflict):
             self.ended.append((pair.stored, reason))
@@ -337,7 +337,7 @@ def _add_to_delete_conflict(on_row: _Pair, column: str, ours: Side) -> bool:
     """Add our value of `column` to `on_row`, a conflict with a delete. Return whether it then has that value.
 
     It starts with only the cells that we had won. Nothing is added if our values are unavailable, if it has a later
-    value of ours in that column, or if it is already in the ledger.
+    value of ours in that column, or if it is already in the conflict store.
     """
     cells = on_row.ours.value
     if not (isinstance(cells, dict) and ours.kept):

@@ -4,7 +4,7 @@
 takes a decision, whose writes `plans` works out. `write_backs` merges the edits that a merge rule covers, and
 `ruled_cell` explains and decides those that it leaves. `adoption` defines the terms for adopted files.
 
-- An *entry* is a `Conflict` of the *ledger*, which `engine.conflicts` defines.
+- An *entry* is a `Conflict` in `engine.conflicts.conflict_store`.
 - An *origin* is the device that wrote a row, in a table whose key includes that (protocol §5.11). Conflicts between
   origins are computed from the rows. A *content ID* is a row's key as text, without its origin.
 - A *card* presents a *group* of conflicts with one cause, and *settling* it resolves them all. The first, its *lead*,

@@ -133,6 +133,6 @@ class JointCard(Card):
 def _importance(group: Group) -> tuple[object, ...]:
     """Sort deletes first, then by row, and a row's longest text before its other cells."""
     lead = group.lead
-    # A value that is not at hand was too large for the ledger.
+    # A value that is not at hand was too large for the conflict store.
     size = max(len(each.value) if isinstance(each.value, str) else 0 if each.kept else 1 << 62 for each in lead.sides)
     return lead.kind is Kind.CELL, group.row, -size, lead.column or ""

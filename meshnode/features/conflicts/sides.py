@@ -36,7 +36,7 @@ class Candidate(msgspec.Struct):
     """One of the versions in a group."""
 
     entry: Conflict
-    side: Side  # as the ledger has it
+    side: Side  # as the conflict store has it
     loaded: Side  # with its value, if that is available
     shown: bool  # the application sees this version now
     owner: str = ""  # such as "lap's", or "lap's second" if it wrote several

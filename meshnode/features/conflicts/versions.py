@@ -71,7 +71,7 @@ class RowVersions:
         if chosen is None:
             origins = ", ".join(short_text(row.version.site) for row in self.rows)
             raise UsageError(f"device {short_text(site)} has no version of this content: its origins are {origins}")
-        # The ledger drops old resolved records, but keeps acknowledged ones.
+        # The conflict store drops old resolved records, but keeps acknowledged ones.
         pairs = [
             self._conflict(chosen, row, Status.ACKNOWLEDGED) for row in self._distinct if row.digest != chosen.digest
         ]

@@ -317,7 +317,7 @@ class Rebuilder:
         repeats.join_all(tx)
         if self._source.damaged & {"meshnode_conflicts", "meshnode_file_conflicts"}:
             self._report_loss(
-                "entries of the conflict ledger may be missing: the other author of each still has it, unless it was "
+                "conflicts may be missing: the other author of each still has it, unless it was "
                 "a value that only an adopted file had"
             )
 
@@ -439,7 +439,7 @@ def _reset_state(row: dict[str, Any]) -> bytes | None:
 
 
 def older_conflicts(tx: Tx, source: Salvage) -> Iterator[dict[str, Any]]:
-    """Yield the conflicts that had a table of their own up to format 13, as rows of the ledger."""
+    """Yield the conflicts that had a table of their own up to format 13, as rows of the conflict store."""
     if ("table", "meshnode_file_conflicts") in source.schema:
         # `rows` takes the layout from a table of that name.
         columns = "id PRIMARY KEY, table_no, key, status, active, change, recorded_ms, detail"

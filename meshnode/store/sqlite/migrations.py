@@ -21,7 +21,7 @@ OWN: Final = frozenset(re.findall(r"CREATE TABLE (\w+)", "".join(MIGRATIONS)))
 """The names of the node's tables."""
 
 _ROW_HASHES_FORMAT: Final = 9
-_ONE_LEDGER_FORMAT: Final = 14
+_ONE_CONFLICT_TABLE_FORMAT: Final = 14
 _GATED_FORMAT: Final = 5
 _GATED_TRIGGER: Final = re.compile("meshnode_capture_[0-9]+_(insert|update|move|delete)")  # as named in format 5
 _GATE: Final = "WHEN NOT EXISTS (SELECT 1 FROM meshnode_gate) "
@@ -39,7 +39,7 @@ def migrate(tx: Tx) -> bool:
                 tx.execute(statement)
     if 0 < stored_format < _ROW_HASHES_FORMAT:
         row_hashes.build(tx)  # index the existing events, which SQL alone cannot decode
-    if stored_format < _ONE_LEDGER_FORMAT:
+    if stored_format < _ONE_CONFLICT_TABLE_FORMAT:
         found = tx.execute("SELECT no, detail FROM meshnode_conflicts WHERE detail NOT NULL")
         sql = "UPDATE meshnode_conflicts SET (ours, theirs, column_name, rival) = (?, ?, ?, ?) WHERE no = ?"
         tx.executemany(sql, [(*detail_columns(detail).values(), no) for no, detail in found])
@@ -49,7 +49,7 @@ def migrate(tx: Tx) -> bool:
 
 
 def detail_columns(packed: Any) -> dict[str, Any]:
-    """Return the ledger's columns that a file's conflict had only inside its `detail`, up to format 13."""
+    """Return the conflict store's columns that a file's conflict had only inside its `detail`, up to format 13."""
     try:
         detail = msgspec.msgpack.decode(packed)
         values = detail["first"][0], detail["second"][0], detail["column"], detail.get("rival")

@@ -46,7 +46,7 @@ class _Conflict(NamedTuple):
     is_open: bool
     column: str | None = None  # None if resolving it may bring back the whole row
     sides: tuple[Rank, ...] = ()
-    has_values: bool = True  # the ledger holds the values of both sides
+    has_values: bool = True  # the conflict store holds the values of both sides
     is_derived: bool = False
     hides_row: bool = False
 
@@ -97,7 +97,7 @@ class ConflictNeeds:
             return set()
         if any(each.hides_row for each in conflicts):  # an invalid row goes back to its last valid version
             return {event.rank for event in self._logged_events(row)}
-        # The two sides are needed if the ledger lacks their values, or they may refer to blobs.
+        # The two sides are needed if the conflict store lacks their values, or they may refer to blobs.
         has_blobs = references.of_row_exist(self._tx, *row)
         ranks = {rank for each in conflicts if has_blobs or not each.has_values for rank in each.sides}
         if any(each.is_derived for each in conflicts):  # found from ancestry, so the row's heads must stay
@@ -131,7 +131,7 @@ class ConflictNeeds:
         return blobs_in(values) | (self._attachments_by_row.get(row, set()) if conflicts else set())
 
     def attachments(self) -> set[Blob]:
-        """Return the attachments that the ledger describes. No event may refer to them any more, or yet."""
+        """Return the attachments that the conflict store describes. No event may refer to them any more, or yet."""
         return set().union(*self._attachments_by_row.values())
 
     def _open_conflicts(self, row: RowId) -> list[_Conflict]:

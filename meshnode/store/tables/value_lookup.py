@@ -30,7 +30,7 @@ def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict
 
 
 def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> Side:
-    """Fill in a conflict side's value from the log, if the ledger did not keep it and the log still has it.
+    """Fill in a conflict side's value from the log, if the conflict store did not keep it and the log still has it.
 
     `column` is None for a conflict about a whole row, where the value is a map of columns.
     """

@@ -45,13 +45,13 @@ def write(bench: Bench, key: object, columns: dict[str, Scalar] | None) -> Event
     return event
 
 
-def ledger(bench: Bench) -> list[Conflict]:
+def stored(bench: Bench) -> list[Conflict]:
     found: list[Conflict] = bench.read(lambda tx: list(conflict_store.read_all(tx)))
     return found
 
 
 def shown(bench: Bench) -> list[tuple[str | None, object, object, str]]:
-    return [(each.column, each.ours.value, each.theirs.value, each.status.value) for each in ledger(bench)]
+    return [(each.column, each.ours.value, each.theirs.value, each.status.value) for each in stored(bench)]
 
 
 def retire(bench: Bench, number: int, cutoff_ms: int) -> None:
@@ -91,7 +91,7 @@ def test_change_numbers_are_never_reused(bench: Bench) -> None:
         write(bench, number, {"a": 1})
         bench.deliver([bench.event(2, 2000 * number, {"id": number}, {"a": 2})])
         last = bench.read(conflict_store.last_change)
-        assert [each.change for each in ledger(bench)] == [last]
+        assert [each.change for each in stored(bench)] == [last]
         assert bench.read(conflict_store.changed_after, last, 9) == []
         assert len(bench.read(conflict_store.changed_after, number - 1, 9)) == 1
         forget(bench.engine.context, "main", "t", {"id": number})
@@ -101,7 +101,7 @@ def test_a_value_that_is_too_large_is_not_kept_twice(bench: Bench) -> None:
     large = "x" * CONFLICT_VALUE_BYTES
     write(bench, 1, {"a": large})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": "y"})])
-    (conflict,) = ledger(bench)
+    (conflict,) = stored(bench)
     assert (conflict.ours.kept, conflict.ours.value) == (False, None)
     assert resolve(bench.engine.context, conflict.id, site_key(1).site) is not None
     row = bench.get({"id": 1})
@@ -112,7 +112,7 @@ def test_a_value_that_is_too_large_is_not_kept_twice(bench: Bench) -> None:
 def test_preferring_a_value_that_is_no_longer_stored_is_refused(bench: Bench) -> None:
     write(bench, 1, {"a": "x" * CONFLICT_VALUE_BYTES})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": "y"}), bench.event(2, 2001, {"id": 1}, {"b": "z"})])
-    (conflict,) = ledger(bench)
+    (conflict,) = stored(bench)
     bench.engine.context.transact(lambda tx: acknowledge(tx, conflict))
     sweep = compaction(bench.engine.context, "main", "t")
     while sweep.step():
@@ -126,7 +126,7 @@ def test_preferring_a_value_that_is_no_longer_stored_is_refused(bench: Bench) ->
 def test_check_names_a_conflict_whose_event_was_lost(bench: Bench) -> None:
     write(bench, 1, {"a": 1})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": 2})])
-    (conflict,) = ledger(bench)
+    (conflict,) = stored(bench)
     bench.sql("UPDATE meshnode_conflicts SET theirs = ?", conflict.theirs.rank[:32] + bytes(32))
     found = bench.read(check_store, sqlite3, bench.membership.key_of)
     assert [each.what for each in found.differences] == [
@@ -143,7 +143,7 @@ def test_a_compacted_event_that_returns_is_not_a_conflict(bench: Bench) -> None:
     while sweep.step():
         pass
     assert bench.deliver([theirs]) == ["applied"]
-    assert ledger(bench) == []
+    assert stored(bench) == []
 
 
 def test_an_evicted_event_that_returns_does_not_replace_a_later_write(bench: Bench) -> None:
@@ -166,7 +166,7 @@ def test_own_writes_from_before_a_restore_are_merged_and_new_ones_can_conflict(b
     write(bench, 4, {"a": 1})
     bench.deliver([bench.event(2, 402, {"id": 4}, {"a": 2})])
     assert [bench.get({"id": key})["a"] for key in (1, 2, 3, 4)] == [1, 2, 1, 1]
-    assert (cbor.encode({"id": 4}), 2) in [(each.key_bytes, each.theirs.value) for each in ledger(bench)]
+    assert (cbor.encode({"id": 4}), 2) in [(each.key_bytes, each.theirs.value) for each in stored(bench)]
 
 
 def test_forgetting_a_row_erases_its_conflicts(bench: Bench) -> None:
@@ -174,9 +174,9 @@ def test_forgetting_a_row_erases_its_conflicts(bench: Bench) -> None:
     write(bench, "PRIVATE", {"a": "SECRET" * 50})
     write(bench, "other", {"a": "x"})
     bench.deliver([bench.event(2, 2000, {"id": key}, {"a": "SECRET"}) for key in ("PRIVATE", "other")])
-    assert len(ledger(bench)) == 2
+    assert len(stored(bench)) == 2
     forget(bench.engine.context, "main", "t", {"id": "PRIVATE"})
-    assert [each.key_bytes for each in ledger(bench)] == [bench.event(2, 1, {"id": "other"}, {}).key_bytes]
+    assert [each.key_bytes for each in stored(bench)] == [bench.event(2, 1, {"id": "other"}, {}).key_bytes]
     files = [each for each in bench.path.parent.iterdir() if each.name.startswith(bench.path.name)]
     assert not any(b"PRIVATE" in each.read_bytes() for each in files)
 
@@ -186,8 +186,8 @@ def test_a_conflict_with_a_purged_event_is_withdrawn(bench: Bench) -> None:
     write(bench, 2, {"a": 1})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": 2}), bench.event(3, 2000, {"id": 2}, {"a": 2})])
     retire(bench, 2, 0)
-    assert [each.status for each in ledger(bench)] == [Status.WITHDRAWN, Status.OPEN]
-    assert ledger(bench)[0].reason == "one of the two events was taken back"
+    assert [each.status for each in stored(bench)] == [Status.WITHDRAWN, Status.OPEN]
+    assert stored(bench)[0].reason == "one of the two events was taken back"
 
 
 def test_a_write_from_before_its_authors_cutoff_conflicts_after_the_purge(bench: Bench) -> None:
@@ -225,16 +225,16 @@ def test_one_member_cannot_displace_open_conflicts_with_another(bench: Bench, mo
         write(bench, number, {"a": 0})
     bench.deliver([bench.event(3, 2000, {"id": number}, {"a": 3}) for number in range(2)])
     bench.deliver([bench.event(2, 2000, {"id": number}, {"a": 2}) for number in range(2, 8)])
-    kept = [(each.theirs.site, each.status) for each in ledger(bench)]
+    kept = [(each.theirs.site, each.status) for each in stored(bench)]
     assert kept == [(site_key(3).site, Status.OPEN)] * 2 + [(site_key(2).site, Status.OPEN)] * 3
     notice = bench.notices()["conflicts-dropped"]
     assert (notice.site, notice.count) == (site_key(2).site, 1)
     assert "dropped 3 " in notice.sample
-    seen = ledger(bench)[3]
+    seen = stored(bench)[3]
     bench.engine.context.transact(lambda tx: acknowledge(tx, seen))
     write(bench, 9, {"a": 0})
     bench.deliver([bench.event(2, 2001, {"id": 9}, {"a": 2})])
-    assert [each.status for each in ledger(bench)] == [Status.OPEN] * 5  # acknowledged ones are evicted first
+    assert [each.status for each in stored(bench)] == [Status.OPEN] * 5  # acknowledged ones are evicted first
 
 
 def test_equal_writes_of_two_imports_cost_little(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -252,7 +252,7 @@ def test_a_private_table_has_no_conflicts(bench: Bench) -> None:
     with context.transaction() as tx:
         context.tables.set_class(tx, context.tables.entry(tx, "main", "t"), TableClass.PRIVATE)
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": 2})])
-    assert ledger(bench) == []
+    assert stored(bench) == []
 
 
 def test_conflict_tracking_continues_after_a_restart(bench: Bench) -> None:
@@ -260,9 +260,9 @@ def test_conflict_tracking_continues_after_a_restart(bench: Bench) -> None:
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": 2})])
     bench.reopen()
     bench.deliver([bench.event(2, 2001, {"id": 1}, {"a": 3})])
-    assert [(each.theirs.value, each.status) for each in ledger(bench)] == [(2, Status.RESOLVED), (3, Status.OPEN)]
+    assert [(each.theirs.value, each.status) for each in stored(bench)] == [(2, Status.RESOLVED), (3, Status.OPEN)]
     write(bench, 1, {"a": 4})
-    assert {each.status for each in ledger(bench)} == {Status.RESOLVED}
+    assert {each.status for each in stored(bench)} == {Status.RESOLVED}
 
 
 def test_an_unreadable_conflict_is_reported(bench: Bench) -> None:

@@ -22,19 +22,19 @@ from meshnode.features.integrity.findings import Findings
 from meshnode.model.conflict import Status
 
 
-def ledger(node: Node) -> list[Conflict]:
+def stored(node: Node) -> list[Conflict]:
     with node.context.transaction() as tx:
         return [each for each in conflict_store.read_all(tx) if each.status is not Status.UNLISTED]
 
 
 def unresolved(node: Node) -> list[tuple[str | None, object, object, bool]]:
     """Return the column, both values and the certainty of each open conflict."""
-    found = [each for each in ledger(node) if each.status is Status.OPEN]
+    found = [each for each in stored(node) if each.status is Status.OPEN]
     return [(each.column, each.ours.value, each.theirs.value, each.certain) for each in found]
 
 
 def states(node: Node) -> list[str]:
-    return [each.status.value for each in ledger(node)]
+    return [each.status.value for each in stored(node)]
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def test_concurrent_writes_of_one_cell_are_kept_at_both_authors(pair: tuple[Node
     link(left, right)
     assert unresolved(left) == [("title", "Milk", "Oat milk", True)]
     assert unresolved(right) == [("title", "Oat milk", "Milk", True)]
-    assert ledger(left)[0].id == ledger(right)[0].id
+    assert stored(left)[0].id == stored(right)[0].id
 
 
 def renew(node: Node, voucher: Node, number: int) -> bytes:
@@ -84,7 +84,7 @@ def test_a_conflict_survives_an_identity_renewal(pair: tuple[Node, Node], prefer
     before = renew(left, right, 9)
     link(left, right)
     assert unresolved(left) == [("title", "Milk", "Oat milk", True)]
-    (conflict,) = ledger(left)
+    (conflict,) = stored(left)
     with pytest.raises(UsageError, match="no value in this conflict"):
         resolve(left.context, conflict.id, left.site)
     resolve(left.context, conflict.id, before if prefer == "old self" else right.site)
@@ -133,7 +133,7 @@ def test_sequential_or_equal_writes_do_not_conflict(pair: tuple[Node, Node]) -> 
     right.write("n3", "alone")
     right.write("n3", "alone, again")
     link(left, right)
-    assert ledger(left) == ledger(right) == []
+    assert stored(left) == stored(right) == []
     assert left.rows() == right.rows() == {"n1": "Rice milk", "n2": "the same", "n3": "alone, again"}
 
 
@@ -181,7 +181,7 @@ def test_two_concurrent_deletes_do_not_conflict(pair: tuple[Node, Node]) -> None
     left.write("n1", None)
     right.write("n1", None)
     link(left, right)
-    assert ledger(left) == ledger(right) == []
+    assert stored(left) == stored(right) == []
 
 
 def test_resolving_closes_the_conflict_at_the_other_author_too(pair: tuple[Node, Node]) -> None:
@@ -190,7 +190,7 @@ def test_resolving_closes_the_conflict_at_the_other_author_too(pair: tuple[Node,
     right.time.now_ms += 1
     right.write("n1", "Oat milk")
     link(left, right)
-    (conflict,) = ledger(left)
+    (conflict,) = stored(left)
     done = resolve(left.context, conflict.id, left.site)
     assert done is not None
     assert done.columns == {"title": "Milk"}
@@ -198,7 +198,7 @@ def test_resolving_closes_the_conflict_at_the_other_author_too(pair: tuple[Node,
     link(left, right)
     assert left.rows() == right.rows() == {"n1": "Milk"}
     assert states(left) == states(right) == ["resolved"]
-    assert (ledger(left)[0].ours.value, ledger(left)[0].theirs.value) == ("Milk", "Oat milk")
+    assert (stored(left)[0].ours.value, stored(left)[0].theirs.value) == ("Milk", "Oat milk")
 
 
 def test_preferring_the_current_value_writes_nothing(pair: tuple[Node, Node]) -> None:
@@ -207,7 +207,7 @@ def test_preferring_the_current_value_writes_nothing(pair: tuple[Node, Node]) ->
     right.time.now_ms += 1
     right.write("n1", None) if right.rows() else right.write("n1", "Oat milk")
     link(left, right)
-    (conflict,) = ledger(left)
+    (conflict,) = stored(left)
     with pytest.raises(UsageError, match="has no value in this conflict"):
         resolve(left.context, conflict.id, bytes(16))
     assert resolve(left.context, conflict.id, right.site) is None
@@ -228,7 +228,7 @@ def test_a_row_conflict_is_resolved_by_a_delete_or_a_full_write(pair: tuple[Node
     right.time.now_ms += 1
     left.write("n1", None)
     link(left, right)
-    (conflict,) = ledger(right)
+    (conflict,) = stored(right)
     resolve(right.context, conflict.id, left.site if prefer == "delete" else right.site)
     link(left, right)
     assert left.rows() == right.rows() == ({} if prefer == "delete" else {"n1": "Oat milk"})
@@ -241,7 +241,7 @@ def test_an_acknowledged_conflict_stays_closed_and_a_new_one_opens(pair: tuple[N
     right.time.now_ms += 1
     right.write("n1", "Oat milk")
     link(left, right)
-    conflict = ledger(left)[0]
+    conflict = stored(left)[0]
     left.context.transact(lambda tx: acknowledge(tx, conflict))
     assert unresolved(left) == []
     left.lose(left.backup())  # the peer's stream restarts from the beginning
@@ -261,7 +261,7 @@ def test_a_relay_records_nothing_and_a_relayed_conflict_is_only_possible(tmp_pat
     settle(wires)
     right.write("n1", "Oat milk")  # after seeing Milk, but no ack tells the left node that
     settle(wires)
-    assert ledger(middle) == ledger(right) == []
+    assert stored(middle) == stored(right) == []
     assert unresolved(left) == [("title", "Milk", "Oat milk", False)]
     for wire in wires:
         wire.cut()
@@ -274,7 +274,7 @@ def test_a_write_exported_in_a_bundle_gives_no_certain_conflict(pair: tuple[Node
     right.write("n1", "Oat milk")  # after seeing Milk, but before acknowledging the frame that repeats it
     link(left, right)
     assert [certain for *_, certain in unresolved(left)] in ([], [False])
-    assert ledger(right) == []
+    assert stored(right) == []
 
 
 def test_a_later_ack_withdraws_a_possible_conflict(pair: tuple[Node, Node]) -> None:
@@ -321,7 +321,7 @@ def test_a_write_sent_before_a_restore_gives_no_certain_conflict(pair: tuple[Nod
     right.time.now_ms += 61_000
     link(left, right)
     assert left.rows() == right.rows() == {"n1": "b1"}
-    assert not any(each.certain for each in ledger(left))
+    assert not any(each.certain for each in stored(left))
 
 
 @pytest.mark.parametrize("lost", [0, 1])
@@ -350,4 +350,4 @@ def test_writes_to_a_private_table_never_conflict(pair: tuple[Node, Node]) -> No
     with left.context.transaction() as tx:
         change = LocalChange(*NOTES, {"id": "n1"}, {"title": "x"})
         write_changes(left.context, tx, [change])
-    assert ledger(left) == []
+    assert stored(left) == []

@@ -1,4 +1,4 @@
-"""Retention, blob collection and downloads keep what the conflicts of both ledgers need."""
+"""Retention, blob collection and downloads keep what conflicts need, between events or in adopted files."""
 
 import pytest
 from support.engines import PLAIN, Bench
@@ -54,7 +54,7 @@ def survives_collection(device, attachment):
 
 
 @pytest.mark.parametrize("drop", [compact, evict_all])
-def test_a_value_that_is_too_long_for_the_ledger_can_still_be_chosen(tmp_path, drop):
+def test_a_value_that_is_too_long_for_the_conflict_store_can_still_be_chosen(tmp_path, drop):
     bench, long = Bench(tmp_path), "x" * CONFLICT_VALUE_BYTES
     bench.engine.register_table(PLAIN)
     bench.engine.write([LocalChange("main", "t", {"id": 1}, {"a": long})])
