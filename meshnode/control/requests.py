@@ -78,7 +78,7 @@ STATUSES: Final[Mapping[type[MeshError], int]] = {
 
 
 class Arguments(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The base of all request structs."""
+    """The base class of all request structs."""
 
 
 class Pong(msgspec.Struct, frozen=True, kw_only=True):

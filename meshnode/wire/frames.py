@@ -74,7 +74,7 @@ WHAT_SITE: Final = "site"
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """Base of all frames; `tag` is the value of the key `t`."""
+    """The base class of all frames; `tag` is the value of the key `t`."""
 
 
 class Inbound(msgspec.Struct, frozen=True):

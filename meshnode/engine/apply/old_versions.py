@@ -1,6 +1,6 @@
 """Decide which large events are old versions, which may be stored as deltas (`store/log/large_events.py`).
 
-A delta is lost with its base. So an event stays whole while its row or a conflict needs it, and one of this device's
+A delta is lost with its source. So an event stays whole while its row or a conflict needs it, and one of this device's
 also until a member has acknowledged it.
 """
 

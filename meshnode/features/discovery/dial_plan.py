@@ -136,7 +136,7 @@ class DialPlan:
         for target in self._targets.values():
             target.supersede_attempt()
             target.is_own_address = False  # the address may be another device's in this network
-            self._reset_backoff(target, now + self._random() * self._policy.base_s)
+            self._reset_backoff(target, now + self._random() * self._policy.initial_s)
 
     def redial(self, site: bytes, now: float) -> None:
         """Redial a site without backoff after its link was closed deliberately.
@@ -274,9 +274,9 @@ class DialPlan:
         target.failures += code is not CloseCode.DUPLICATE
         is_persistent = code in PERSISTENT_FAILURES
         policy = self._policy
-        base, cap = (policy.lasting_s, policy.lasting_cap_s) if is_persistent else (policy.base_s, policy.cap_s)
+        first, cap = (policy.lasting_s, policy.lasting_cap_s) if is_persistent else (policy.initial_s, policy.cap_s)
         # Exponential backoff with full jitter, except that a persistent refusal waits at least half of it.
-        bound = min(cap, base * 2.0 ** min(max(target.failures - 1, 0), 16))
+        bound = min(cap, first * 2.0 ** min(max(target.failures - 1, 0), 16))
         target.due = now + bound * (0.5 + self._random() / 2 if is_persistent else self._random())
 
     # --- scheduling

@@ -53,9 +53,9 @@ class DialReason:
 
 
 class DialPolicy(msgspec.Struct, frozen=True):
-    base_s: float = 1.0  # upper bound of the first backoff; doubles with each failure
+    initial_s: float = 1.0  # upper bound of the first backoff; doubles with each failure
     cap_s: float = 60.0
-    lasting_s: float = 30.0  # replaces `base_s` for PERSISTENT_FAILURES
+    lasting_s: float = 30.0  # replaces `initial_s` for PERSISTENT_FAILURES
     lasting_cap_s: float = 600.0
     yield_s: float = 0.5  # the larger site id waits for the smaller to dial, which avoids most duplicate links
     delay_s: float = 0.0  # added before a first attempt, so that a preferred transport can connect

@@ -82,18 +82,18 @@ class LogSalvage:
     def _read_events(self) -> None:
         """Queue each event of the damaged log for the replay, if its signature is valid."""
         tx = self._tx
-        tx.execute("CREATE TEMP TABLE meshnode_salvaged_deltas (base, delta BLOB)")
+        tx.execute("CREATE TEMP TABLE meshnode_salvaged_deltas (source, delta BLOB)")
         for row in self._source.rows(tx, "meshnode_log", verified=True):
             stored = bytes(row["event"]) if isinstance(row.get("event"), bytes) else b""
-            if base := stored_events.base_of(stored):  # its base may not have been read yet
-                tx.execute("INSERT INTO meshnode_salvaged_deltas VALUES (?, ?)", (base, stored))
+            if position := stored_events.source_of(stored):  # a delta, whose source may not have been read yet
+                tx.execute("INSERT INTO meshnode_salvaged_deltas VALUES (?, ?)", (position, stored))
             else:
                 self._stage_if_valid(stored_events.unpack(stored), row.get("position"))
         tx.execute("CREATE INDEX temp.meshnode_salvaged_position ON meshnode_salvaged (position)")
-        for delta, base_bytes in tx.execute(
-            "SELECT delta, (SELECT event FROM meshnode_salvaged WHERE position = base) FROM meshnode_salvaged_deltas"
+        for delta, source_bytes in tx.execute(
+            "SELECT delta, (SELECT event FROM meshnode_salvaged WHERE position = source) FROM meshnode_salvaged_deltas"
         ):
-            self._stage_if_valid(stored_events.unpack(delta, base_bytes or b""))
+            self._stage_if_valid(stored_events.unpack(delta, source_bytes or b""))
         tx.execute("DROP TABLE temp.meshnode_salvaged_deltas")
 
     def _stage_if_valid(self, data: bytes, position: int | None = None) -> None:

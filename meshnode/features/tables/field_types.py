@@ -63,8 +63,8 @@ def to_column_value(value: Any) -> Scalar:
 
 def enum_codec(python: type[Enum]) -> FieldCodec | None:
     """Return a codec that stores a member as its value, or None if no column can store the values."""
-    base = _common_codec([member.value for member in python.__members__.values()])
-    if base is None:
+    underlying = _common_codec([member.value for member in python.__members__.values()])
+    if underlying is None:
         return None
 
     def member(value: Any) -> Enum:
@@ -74,23 +74,23 @@ def enum_codec(python: type[Enum]) -> FieldCodec | None:
             raise ValueError(f"{format_value(value)} is not a member of {python.__name__}") from None
 
     return replace(
-        base,
+        underlying,
         name=python.__name__,
-        write=lambda value: base.write(member(value).value),
-        read=lambda value: member(base.read(value)),
+        write=lambda value: underlying.write(member(value).value),
+        read=lambda value: member(underlying.read(value)),
     )
 
 
 def literal_codec(choices: Sequence[Any]) -> FieldCodec | None:
     """Return a codec that accepts only these values, or None if no column can store them."""
-    base = _common_codec([each.value if isinstance(each, Enum) else each for each in choices])
-    if base is None:
+    underlying = _common_codec([each.value if isinstance(each, Enum) else each for each in choices])
+    if underlying is None:
         return None
     stored = {to_column_value(each): each for each in choices}
     name = f"Literal{list(choices)}"
 
     def write(value: Any) -> Scalar:
-        converted = base.write(value.value if isinstance(value, Enum) else value)
+        converted = underlying.write(value.value if isinstance(value, Enum) else value)
         read(converted)  # raises unless it is one of the choices
         return converted
 
@@ -99,7 +99,7 @@ def literal_codec(choices: Sequence[Any]) -> FieldCodec | None:
             raise _type_error(name, value)
         return stored[value]
 
-    return replace(base, name=name, write=write, read=read)
+    return replace(underlying, name=name, write=write, read=read)
 
 
 def path_codec(python: type[PurePath]) -> FieldCodec:

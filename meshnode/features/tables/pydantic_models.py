@@ -32,7 +32,7 @@ def is_pydantic_type(python: Any) -> bool:
     return isinstance(python, type) and hasattr(python, "__get_pydantic_core_schema__")
 
 
-def base_type(python: Any) -> Any:
+def standard_type(python: Any) -> Any:
     """Return the standard type that a class such as `AwareDatetime` stands for, or else the argument."""
     is_marker = isinstance(python, type) and python.__module__ == "pydantic.types"
     return _CONSTRAINED.get(python.__name__, python) if is_marker else python

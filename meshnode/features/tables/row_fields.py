@@ -135,7 +135,7 @@ def _members(hint: Any) -> Iterator[Any]:
     elif type(hint).__name__ == "TypeAliasType":  # the `type` statement of Python 3.12
         yield from _members(hint.__value__)
     else:
-        yield pydantic_models.base_type(hint)
+        yield pydantic_models.standard_type(hint)
 
 
 def _codec(members: list[Any]) -> FieldCodec | None:

@@ -1,7 +1,8 @@
 """Store the old versions of a row's large events as deltas, and track them in `meshnode_large_events`.
 
-A delta depends on one *base*, an old version of the same row, and a base depends on nothing. So a read decodes at most
-two rows, and damage to a base loses at most `MOST_DELTAS` other old versions. Damage to a delta loses only itself.
+A delta depends on one *source*, an old version of the same row, whose position is in the column `base`. A source
+depends on nothing. So a read decodes at most two rows, and damage to a source loses at most `MOST_DELTAS` other old
+versions. Damage to a delta loses only itself.
 
 An event is *due* if it may have become an old version. `engine/apply/old_versions.py` decides whether it has.
 """
@@ -17,13 +18,13 @@ from meshnode.store.sqlite import stored_events
 from meshnode.store.sqlite.database import Tx
 
 LARGE_BYTES: Final = KIB
-MOST_DELTAS: Final = 100  # per base
-_BASES_TRIED: Final = 3  # edits may alternate between a row's large columns
+MOST_DELTAS: Final = 100  # per source
+_SOURCES_TRIED: Final = 3  # edits may alternate between a row's large columns
 
 # The values of the column `state`, which are part of the stored format.
 _WHOLE: Final = 0
 _DUE: Final = 1
-_BASE: Final = 2
+_SOURCE: Final = 2
 _DELTA: Final = 3
 
 SIZE_SQL: Final = (
@@ -64,28 +65,28 @@ def postpone(tx: Tx, position: int) -> None:
 
 
 def shrink(tx: Tx, position: int, key_bytes: bytes, data: bytes) -> None:
-    """Store an old version as a delta if one of its row's latest bases is similar enough, and otherwise as a base."""
-    bases = tx.execute(
-        "SELECT base.position FROM meshnode_large_events AS event JOIN meshnode_large_events AS base USING (row_hash)"  # noqa: S608
-        f" WHERE event.position = ? AND base.state = {_BASE} AND base.base IS NULL ORDER BY base.position DESC LIMIT ?",
-        (position, _BASES_TRIED),
+    """Store an old version as a delta if one of its row's latest sources is similar enough, or else as a source."""
+    sources = tx.execute(
+        "SELECT old.position FROM meshnode_large_events AS event JOIN meshnode_large_events AS old USING (row_hash)"  # noqa: S608
+        f" WHERE event.position = ? AND old.state = {_SOURCE} AND old.base IS NULL ORDER BY old.position DESC LIMIT ?",
+        (position, _SOURCES_TRIED),
     )
-    for (base_position,) in bases.fetchall():
-        count = len(_deltas_of(tx, base_position))
-        base = _read(tx, base_position) if count < MOST_DELTAS else None
-        # Hashes can collide, and another row's base would keep its values after `forget`.
-        if base is None or key_bytes_untrusted(base) != key_bytes:
+    for (source_position,) in sources.fetchall():
+        count = len(_deltas_of(tx, source_position))
+        source = _read(tx, source_position) if count < MOST_DELTAS else None
+        # Hashes can collide, and another row's source would keep its values after `forget`.
+        if source is None or key_bytes_untrusted(source) != key_bytes:
             continue
-        delta = stored_events.pack_delta(data, key_bytes, base_position, base)
-        # Deltas grow as the row drifts from their base. A new base pays once they take about as much space as it does.
-        if len(delta) * max(count, 4) <= 2 * len(data) and stored_events.unpack(delta, base) == data:
+        delta = stored_events.pack_delta(data, key_bytes, source_position, source)
+        # Deltas grow as the row drifts from their source. A new one pays once they take about as much space as it does.
+        if len(delta) * max(count, 4) <= 2 * len(data) and stored_events.unpack(delta, source) == data:
             if not count:
-                _rewrite(tx, base_position, stored_events.pack_delta(base, key_bytes))
+                _rewrite(tx, source_position, stored_events.pack_delta(source, key_bytes))
             _rewrite(tx, position, delta)
-            _set_state(tx, position, _DELTA, base_position)
+            _set_state(tx, position, _DELTA, source_position)
             return
     _rewrite(tx, position, stored_events.pack(data))  # it may have been a delta
-    _set_state(tx, position, _BASE)
+    _set_state(tx, position, _SOURCE)
 
 
 def expand(tx: Tx, positions: Iterable[int]) -> None:
@@ -98,7 +99,7 @@ def expand(tx: Tx, positions: Iterable[int]) -> None:
 
 
 def detach(tx: Tx, positions: Collection[int]) -> None:
-    """Give other bases to the deltas that depend on these events, which are about to be removed."""
+    """Give other sources to the deltas that depend on these events, which are about to be removed."""
     orphans = {delta for position in positions for delta in _deltas_of(tx, position)}.difference(positions)
     tx.executemany("DELETE FROM meshnode_large_events WHERE position = ?", [(each,) for each in positions])
     for position in sorted(orphans):
@@ -106,11 +107,11 @@ def detach(tx: Tx, positions: Collection[int]) -> None:
             shrink(tx, position, key_bytes_untrusted(data), data)
 
 
-def _deltas_of(tx: Tx, base_position: int) -> list[int]:
+def _deltas_of(tx: Tx, source_position: int) -> list[int]:
     found = tx.execute(
         f"SELECT position FROM meshnode_large_events WHERE base = ? AND state = {_DELTA}"  # noqa: S608
         " AND row_hash = (SELECT row_hash FROM meshnode_large_events WHERE position = ?)",
-        (base_position, base_position),
+        (source_position, source_position),
     )
     return [position for (position,) in found]
 
@@ -127,5 +128,5 @@ def _rewrite(tx: Tx, position: int, stored: bytes) -> None:
     tx.execute(sql, (stored, position, stored))
 
 
-def _set_state(tx: Tx, position: int, state: int, base: int | None = None) -> None:
-    tx.execute("UPDATE meshnode_large_events SET state = ?, base = ? WHERE position = ?", (state, base, position))
+def _set_state(tx: Tx, position: int, state: int, source: int | None = None) -> None:
+    tx.execute("UPDATE meshnode_large_events SET state = ?, base = ? WHERE position = ?", (state, source, position))

@@ -4,8 +4,8 @@
 tells the forms apart:
 
     0x01, 0x02   an upsert or a delete: four lengths, then the parts between the fixed strings
-    0x03         a delta: its base's log position, the row key with its length, and a `codec/deltas.py` frame.
-                 Position 0 means no base. This is the only form that can depend on another row
+    0x03         a delta: its source's log position, the row key with its length, and a `codec/deltas.py` frame.
+                 Position 0 means no source. This is the only form that can depend on another row
     0x00         the rest is the original, which itself starts with one of these four bytes
     other        the original, as up to format 10
 
@@ -35,7 +35,7 @@ _TAIL_BYTES: Final = 72  # the rest of the physical time, and the signature with
 _TAIL_START: Final = -len(_PHYSICAL) - _TAIL_BYTES
 _ESCAPE: Final = b"\x00"
 _DELTA: Final = b"\x03"
-_DELTA_HEAD: Final = struct.Struct(">cqI")  # the tag, the base's position and the key's length
+_DELTA_HEAD: Final = struct.Struct(">cqI")  # the tag, the source's position and the key's length
 _TAGS: Final = (_ESCAPE, b"\x01", b"\x02", _DELTA)
 _PREAMBLE_BYTES: Final = 5  # the tag and the four lengths
 _SAVED_BYTES: Final = len(_HEADER + _PAYLOAD + _ROW_KEY + _OPERATIONS[1] + _LOGICAL + _PHYSICAL) - _PREAMBLE_BYTES
@@ -68,35 +68,35 @@ def pack(data: bytes) -> bytes:
     return _ESCAPE + data if data.startswith(_TAGS) else data
 
 
-def pack_delta(data: bytes, key_bytes: bytes, base_position: int = 0, base: bytes = b"") -> bytes:
+def pack_delta(data: bytes, key_bytes: bytes, source_position: int = 0, source: bytes = b"") -> bytes:
     """Return an event's stored form as a delta against the event at a log position, or else just compressed."""
-    return _DELTA_HEAD.pack(_DELTA, base_position, len(key_bytes)) + key_bytes + deltas.encode(data, base)
+    return _DELTA_HEAD.pack(_DELTA, source_position, len(key_bytes)) + key_bytes + deltas.encode(data, source)
 
 
 def is_delta(stored: object) -> TypeGuard[bytes]:
     return isinstance(stored, bytes) and stored.startswith(_DELTA) and len(stored) > _DELTA_HEAD.size
 
 
-def base_of(stored: object) -> int:
+def source_of(stored: object) -> int:
     """Return the log position of the event that a stored one depends on, or 0."""
     return int(_DELTA_HEAD.unpack_from(stored)[1]) if is_delta(stored) else 0
 
 
 def load(tx: Queryable, stored: T) -> T | bytes:
-    """Return the original bytes of a log row's event. Damage to it or its base yields something `verified` rejects."""
-    if not (position := base_of(stored)):
+    """Return a logged event's original bytes. Damage to it or its source yields something `verified` rejects."""
+    if not (position := source_of(stored)):
         return unpack(stored)
     row = tx.execute("SELECT CAST(event AS BLOB) FROM meshnode_log WHERE position = ?", (position,)).fetchone()
     return unpack(stored, unpack(row and row[0]) or b"")
 
 
-def unpack(stored: T, base: bytes = b"") -> T | bytes:
-    """Return the bytes that were packed, given those of the `base_of` event, if any. Never raises."""
+def unpack(stored: T, source: bytes = b"") -> T | bytes:
+    """Return the bytes that were packed, given those of the `source_of` event, if any. Never raises."""
     if not isinstance(stored, bytes) or not stored.startswith(_TAGS):
         return stored
     if stored.startswith(_DELTA):
         frame_at = _DELTA_HEAD.size + _DELTA_HEAD.unpack_from(stored)[2] if is_delta(stored) else 0
-        return deltas.decode(stored[frame_at:], base, EVENT_BYTES) or b""
+        return deltas.decode(stored[frame_at:], source, EVENT_BYTES) or b""
     # An escaped original, or a damaged value that is too short to hold the four lengths.
     if stored[0] == 0 or len(stored) < _PREAMBLE_BYTES:
         return stored[1:]

@@ -73,7 +73,7 @@ def test_an_unresponsive_site_is_redialed_until_its_link_answers() -> None:
     plan.mark_unresponsive(LARGE, 10.0)
     (attempt,) = plan.due(10.0)
     plan.failed(attempt, 10.5)
-    assert plan.due(10.5 + POLICY.base_s) != [], "as long as the doubt stands, with pauses as ever"
+    assert plan.due(10.5 + POLICY.initial_s) != [], "as long as the doubt stands, with pauses as ever"
     plan.mark_responsive(LARGE)
     assert plan.next_due() is None
 
@@ -163,7 +163,7 @@ def test_a_link_that_closed_unnoticed_is_redialed() -> None:
     plan.record_announcement(LARGE, b"", [HERE], 0.0)
     (attempt,) = plan.due(0.0)
     plan.succeeded(attempt, HERE, LARGE, 1.0)
-    assert plan.due(1.0 + POLICY.base_s) == []  # a new connection gets time for its hello
+    assert plan.due(1.0 + POLICY.initial_s) == []  # a new connection gets time for its hello
     assert plan.due(1.0 + POLICY.settled_s) != []
 
 
@@ -291,7 +291,7 @@ def test_repeated_early_disconnects_increase_the_backoff() -> None:
     assert waits == [1, 2, 4, 8]
     plan.linked(LARGE, now)
     plan.unlinked(LARGE, now + POLICY.settled_s + 1)
-    assert plan.next_due() == now + POLICY.settled_s + 1 + POLICY.base_s
+    assert plan.next_due() == now + POLICY.settled_s + 1 + POLICY.initial_s
 
 
 def test_a_duplicate_is_not_a_failure() -> None:

@@ -45,7 +45,7 @@ class Network:
 
 class Rig:
     def __init__(self, network: Network, stagger_s: float) -> None:
-        self.plan = DialPlan(OWN, lambda: 0.0, DialPolicy(base_s=0.01))
+        self.plan = DialPlan(OWN, lambda: 0.0, DialPolicy(initial_s=0.01))
         self.plan.set_members([PEER], 0.0)
         self.worked: asyncio.Queue[tuple[bytes, Address]] = asyncio.Queue()
         self.failed: asyncio.Queue[tuple[Attempt, str]] = asyncio.Queue()

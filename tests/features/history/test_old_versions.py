@@ -163,7 +163,7 @@ async def test_a_version_that_becomes_current_again_is_stored_whole(devices, clo
     assert not (await a.check()).count
 
 
-async def test_deltas_outlive_their_base_and_removing_them_frees_space(devices, clock):
+async def test_deltas_outlive_their_source_and_removing_them_frees_space(devices, clock):
     (a,) = await start(devices)
     versions = typed(80)
     await save(a, versions[:20])
@@ -193,7 +193,7 @@ async def test_forget_erases_every_version_and_spares_a_similar_row(devices, mon
 
 @pytest.fixture
 def home(tmp_path, monkeypatch):
-    """A stopped node with 30 versions of a note, of which 10 depend on each base."""
+    """A stopped node with 30 versions of a note, of which 10 depend on each source."""
     monkeypatch.setattr(large_events, "MOST_DELTAS", 10)
 
     async def write():
@@ -215,7 +215,7 @@ def stored_bodies(home):
     return asyncio.run(read())
 
 
-@pytest.mark.parametrize(("position", "lost"), [(12, range(11, 22)), (15, [14])], ids=["base", "delta"])
+@pytest.mark.parametrize(("position", "lost"), [(12, range(11, 22)), (15, [14])], ids=["source", "delta"])
 def test_damage_loses_only_the_versions_that_depend_on_it(home, position, lost):
     cut = f"UPDATE meshnode_log SET event = substr(event, 1, length(event) - 9) WHERE position = {position}"
     execute(home / "meshnode.db", cut)

@@ -8,7 +8,7 @@ from support.records import MESH_ID, site_key
 
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
-from meshnode.store.sqlite.stored_events import SIZE_SQL, base_of, id_prefix, pack, pack_delta, unpack, verified
+from meshnode.store.sqlite.stored_events import SIZE_SQL, id_prefix, pack, pack_delta, source_of, unpack, verified
 
 # Texts whose CBOR encoding contains the strings that `pack` cuts out.
 TRAPS = (
@@ -78,16 +78,16 @@ def test_any_bytes_round_trip_and_damage_is_detected():
     db.close()
 
 
-def test_a_damaged_delta_or_base_is_detected():
+def test_a_damaged_delta_or_source_is_detected():
     chooser = random.Random(13)
-    base, each = (event({"id": 1}, {"a": "some text " * 300 + end}) for end in ("", "more"))
-    delta = pack_delta(each.data, each.key_bytes, 7, base.data)
-    assert (unpack(delta, base.data), base_of(delta)) == (each.data, 7)
+    source, each = (event({"id": 1}, {"a": "some text " * 300 + end}) for end in ("", "more"))
+    delta = pack_delta(each.data, each.key_bytes, 7, source.data)
+    assert (unpack(delta, source.data), source_of(delta)) == (each.data, 7)
     assert delta.startswith(bytes.fromhex("03 0000000000000007 00000005") + each.key_bytes + b"\x28\xb5\x2f\xfd")
     for _ in range(500):
-        assert unpack(delta, mutated(chooser, base.data)) in (b"", each.data)
+        assert unpack(delta, mutated(chooser, source.data)) in (b"", each.data)
         damaged = b"\3" + mutated(chooser, delta[1:])
-        assert unpack(damaged, base.data) in (b"", each.data)
+        assert unpack(damaged, source.data) in (b"", each.data)
 
 
 def test_the_stored_layout_does_not_change():
