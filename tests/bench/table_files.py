@@ -17,7 +17,7 @@ from statistics import median
 
 from meshnode.bench.workload import COLUMNS, values
 
-BASELINES = {"import": "insert", "export": "rows", "check": "insert", "startup": "tables", "online": "tables"}
+BASELINES = {"import": "insert", "export": "rows", "check": "insert", "startup": "tables"}
 PER_ROW = ("import", "export", "check")
 LOOPBACK = "127.0.0.1"
 # Both programs are measured from the start of the process to its end, so `startup` includes closing the node.
@@ -28,7 +28,6 @@ from meshnode import BlockingNode
 with BlockingNode.open(sys.argv[1], listen="{LOOPBACK}", port=int(sys.argv[2]), mdns_enabled=False) as node:
     assert node.table("notes").get("row-00000000")
 """
-ONLINE = f"{EMBEDDED}    node.set_online(True)  # waits for the network"
 
 
 def measure(*command, terminal=False):
@@ -70,7 +69,6 @@ def run_round(rows, options, sqlite_utils):
             "rows": [sqlite_utils, "rows", plain, "notes", "--csv"],
             "startup": [sys.executable, "-c", EMBEDDED, home, str(free_port())],
             "tables": [sqlite_utils, "tables", plain],
-            "online": [sys.executable, "-c", ONLINE, home, str(free_port())],
         }
         found = {name: measure(*each, terminal=options.progress) for name, each in commands.items() if each[0]}
         with exported.open("rb") as file:

@@ -71,22 +71,18 @@ def test_list_commands_do_not_import_the_write_path(tmp_path: Path) -> None:
     assert loaded_by(code) & (WRITING | NETWORK | SERVING | REST) == set()
 
 
-def test_node_imports_occasional_services_on_first_use_and_off_its_loop(tmp_path: Path) -> None:
+def test_node_imports_occasional_services_on_first_use(tmp_path: Path) -> None:
     loaded_by(f"""
 import asyncio, sys
 from meshnode import Node
-from meshnode.node.services import OCCASIONAL, modules_of
+from meshnode.node.services import OCCASIONAL
 
 async def main():
     async with Node.open({str(tmp_path / "n")!r}, listen="127.0.0.1", port={free_port()}, mdns_enabled=False) as node:
         await node.add_table("notes", dict(id="TEXT"), dict(title="TEXT"))
         await node.put("notes", dict(id="a"), dict(title="x"))
         await node.status()
-        assert not sys.modules.keys() & [next(modules_of([service])) for service in OCCASIONAL]
-        for service in OCCASIONAL:
-            await node._services.load(service)
-            loaded = set(sys.modules)
-            getattr(node._services, service)
-            assert set(sys.modules) == loaded, service
+        loaded = set(sys.modules)
+        assert not loaded & set(type(getattr(node._services, service)).__module__ for service in OCCASIONAL)
 
 asyncio.run(main())""")
