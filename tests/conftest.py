@@ -16,7 +16,6 @@ from hypothesis import HealthCheck, settings
 from meshnode.codec import pkcs8
 from meshnode.features.discovery import dial_plan
 from meshnode.model.notice_kinds import NOTICE_KINDS
-from meshnode.node.network_loading import load_network
 from meshnode.store.log.notices import NoticeBuffer
 
 sys.path.insert(0, str(Path(__file__).parent))
@@ -29,9 +28,6 @@ pytest_plugins = [
     "support.fast_tier",  # imports support.selection
     "support.temp_root",
 ]
-
-# Otherwise the first node of each process would start its network in the background, whichever test that is.
-load_network()
 
 # The tests start Python hundreds of times, and without cached bytecode each start compiles the package again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)

@@ -1,15 +1,12 @@
-"""Binary deltas. A delta is a zstd frame with a checksum, whose dictionary is a similar byte string, its *base*.
-
-zstandard is imported on first use, because most commands never meet a delta.
-"""
+"""Binary deltas. A delta is a zstd frame with a checksum, whose dictionary is a similar byte string, its *base*."""
 
 from __future__ import annotations
+
+import zstandard
 
 
 def encode(data: bytes, base: bytes) -> bytes:
     """Return the delta that turns `base` into `data`. With an empty base, that is `data` compressed."""
-    import zstandard
-
     dictionary = zstandard.ZstdCompressionDict(base, dict_type=zstandard.DICT_TYPE_RAWCONTENT)
     # The default tables are too small to find matches throughout a large base.
     bits = max(len(base) + len(data), 1024).bit_length()
@@ -19,8 +16,6 @@ def encode(data: bytes, base: bytes) -> bytes:
 
 def decode(delta: bytes, base: bytes, most_bytes: int) -> bytes | None:
     """Return the encoded data, or None if the delta or its base is damaged, or the data exceeds `most_bytes`."""
-    import zstandard
-
     dictionary = zstandard.ZstdCompressionDict(base, dict_type=zstandard.DICT_TYPE_RAWCONTENT)
     try:
         if not 0 <= zstandard.frame_content_size(delta) <= most_bytes:

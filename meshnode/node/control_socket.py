@@ -5,9 +5,7 @@ A PyInstaller hook is named after this module, and leaves the server out of froz
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager
 
 from meshnode.api.interface import Operations
 from meshnode.errors import ConfigError
@@ -15,15 +13,8 @@ from meshnode.home.config import Config
 from meshnode.home.directory import Home
 
 
-@asynccontextmanager
-async def serve_control(node: Operations, home: Home, config: Config) -> AsyncIterator[None]:
-    """Serve commands and the dashboard inside the block, as `meshnode up` does."""
-    serve_node = await asyncio.to_thread(_import_server)  # keeps the application's event loop responsive
-    async with serve_node(node, home, config):
-        yield
-
-
-def _import_server() -> Callable[[Operations, Home, Config], AbstractAsyncContextManager[None]]:
+def serve_control(node: Operations, home: Home, config: Config) -> AbstractAsyncContextManager[None]:
+    """Return a context that serves commands and the dashboard, as `meshnode up` does."""
     try:
         from meshnode.control.server import serve_node
     except ModuleNotFoundError as error:
@@ -31,4 +22,4 @@ def _import_server() -> Callable[[Operations, Home, Config], AbstractAsyncContex
             f"`control=True` needs the module {error.name}: "
             "with PyInstaller, add `--hidden-import meshnode.control.server`"
         ) from error
-    return serve_node
+    return serve_node(node, home, config)

@@ -56,7 +56,6 @@ class LocalNode(Operations, TableAccess):
         that file. Raises RegistrationError, and changes nothing, if a table that is named cannot be adopted.
         """
         self.refuse_ended()
-        await self._services.load("adoption")
         return await self._services.adoption.adopt(*tables, own_numbers=own_numbers, table_class=table_class)
 
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
@@ -66,8 +65,6 @@ class LocalNode(Operations, TableAccess):
         its signed progress report. After `timeout_s` seconds, raises a BehindError that says who is behind and why.
         Raises NotFoundError if no member has the name or device ID `peer`.
         """
-        await self._services.network_ready.wait()
-        await self._services.load("waiting")
         return await self._services.waiting.wait_synced(peer, timeout_s)
 
     async def add_attachment(
@@ -82,7 +79,6 @@ class LocalNode(Operations, TableAccess):
         `name` defaults to a file's name. `progress` gets the bytes stored and the total, or 0 if that is unknown.
         Raises the errors of `import_attachment`.
         """
-        await self._services.load("attachments")
         return await self._services.attachments.add_attachment(source, name, progress)
 
     async def write_rows(self, writes: Sequence[RequestedWrite]) -> Receipt:

@@ -1,4 +1,8 @@
-"""`Node`: startup and shutdown of a running device, embedded in a program or run by `meshnode up`."""
+"""`Node`: startup and shutdown of a running device, embedded in a program or run by `meshnode up`.
+
+The network's libraries are imported with this module. If one of the node's threads imported them later, the program's
+own import of the same package could fail at that moment.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +14,11 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, Unpack
+from typing import TYPE_CHECKING, Self, Unpack
 
+import cryptography.hazmat.backends.openssl  # noqa: F401 - the first TLS handshake would import it
 from msgspec.structs import replace
 
-from meshnode.api.operation import Operation
 from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
 from meshnode.api.views.replication import SyncStatus
@@ -22,10 +26,14 @@ from meshnode.engine.core import ancestry_periods
 from meshnode.errors import CloseCode, ClosedError, UsageError
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
-from meshnode.features.replication.listeners import BoundPort, bind_port
+from meshnode.features.pairing.invite_join import join
+from meshnode.features.pairing.invite_listener import InviteListener
+from meshnode.features.reconcile.coordinator import ComparisonCoordinator
+from meshnode.features.replication.network import Network
 from meshnode.features.retention.history_limit import limit_history
 from meshnode.features.retention.maintenance import follow_purges, follow_requests, run_maintenance
 from meshnode.features.settings.service import store_policy
+from meshnode.features.status import alerts
 from meshnode.features.status.sending import log_unsent, send_last_save
 from meshnode.home import location
 from meshnode.home.app_home import app_home, default_home
@@ -35,25 +43,19 @@ from meshnode.home.lock import EMBEDDED, LOCK_WAIT_S, HomeLock, acquire_lock, ho
 from meshnode.home.move_marker import check_not_moved
 from meshnode.home.network_settings import SOFTWARE, NetworkSettings
 from meshnode.model.site import SiteKey
-from meshnode.model.transports import TRANSPORT_QUIC
 from meshnode.node.callbacks import ErrorCallback, Subscription, report_error, subscribe_on_loop
 from meshnode.node.control_socket import serve_control
 from meshnode.node.local import LocalNode, open_storage
-from meshnode.node.network_loading import is_network_loaded, load_network
 from meshnode.node.open_options import OpenOptions, Settings, use_database
-from meshnode.node.services import EVERYDAY
 from meshnode.runtime.bootstrap import create_mesh
-from meshnode.runtime.peers import Offline
-from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import store_own_name
-from meshnode.runtime.storage import CLOSED_MESSAGE, wall_ms
+from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.paths import database_path, path_of
 from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 
 if TYPE_CHECKING:
     from meshnode.features.folder.service import FolderSync
-    from meshnode.features.replication.network import Network
     from meshnode.node.database.database import Database
 
 
@@ -88,7 +90,6 @@ class Node(LocalNode):
         self._lock_timeout_s = patience_s
         self._lock = lock
         self._tasks: list[asyncio.Task[None]] = []
-        self._connecting: asyncio.Task[None] | None = None
         self._folder: FolderSync | None = None
         self._repairing = asyncio.Lock()
         self._servers = AsyncExitStack()
@@ -123,24 +124,21 @@ class Node(LocalNode):
         scans all loaded code, which pauses every thread for 40 ms or more under load.
 
         Entering raises BusyError if the home stays locked for `patience_s` seconds, ConfigError for invalid settings,
-        InviteError or PairingError if joining fails, and StoreError or TransportError if the database or the UDP port
-        cannot be used.
+        InviteError or PairingError if joining fails, StoreError if the database cannot be used, and TransportError if
+        a `port` or `listen` that was passed cannot. If the network fails to start otherwise, the node opens offline,
+        and `on_status` reports the problem `network-failed`.
         """
         if app is not None:
             if home is not None:
                 raise UsageError("pass either `home` or `app`, not both")
             home = app_home(app)
-        wanted = OpenOptions(None, settings, database_path(database), invite, control, background=True)
+        wanted = OpenOptions(None, settings, database_path(database), invite, control, may_start_offline=True)
         return cls(home, patience_s=patience_s, freeze=freeze, wanted=wanted.validated())
 
     async def __aenter__(self) -> Self:
         if self._entered:
             raise ClosedError("a Node can be entered only once: call Node.open() again")
         self._entered, self._runtime.loop = True, asyncio.get_running_loop()
-        self._freeze = self._freeze and not gc.get_freeze_count()  # a later node would freeze earlier nodes' garbage
-        if not is_network_loaded():
-            await self._services.load("definitions", "live_config", "tables", "write_backs")
-        self._services.build(["tables"])  # a write that waited for it could be overtaken
         if self._options.invite and not self.home.founded:  # the home has no mesh yet
             await self._join()
         await asyncio.to_thread(self.home.prepare)
@@ -155,7 +153,7 @@ class Node(LocalNode):
         except BaseException:
             await self._shutdown()
             raise
-        if self._freeze:
+        if self._freeze and not gc.get_freeze_count():  # a later node would freeze earlier nodes' garbage
             gc.freeze()
         return self
 
@@ -176,7 +174,8 @@ class Node(LocalNode):
     async def set_online(self, online: bool) -> None:
         """Stop or restart all networking. Local reads and writes continue while the node is offline.
 
-        Going online raises UsageError if the node was started with the setting `enabled` false.
+        Going online raises UsageError if the node was started with the setting `enabled` false, and TransportError if
+        the network cannot start.
         """
         self.refuse_ended()
         async with self._mesh.lock:
@@ -208,7 +207,6 @@ class Node(LocalNode):
         that this device passed, so that an older version of the application does not undo a newer one's.
         """
         self.refuse_ended()
-        await self._services.load("files")
         from meshnode.features.adoption.declarations import arguments  # these load adoption
         from meshnode.node.database import database, opening
 
@@ -232,7 +230,6 @@ class Node(LocalNode):
         membership for the new file.
         """
         self.refuse_ended()
-        await self._services.load("integrity")
         if not repair:
             return await self._services.integrity.check()
         in_place = partial(self._services.integrity.repair_in_place, self._reconnect)
@@ -260,27 +257,17 @@ class Node(LocalNode):
     ) -> BackupView:
         """Write a verified backup as `meshnode.backup` does. `progress` is called on a worker thread."""
         self.refuse_ended()
+        from meshnode.features.backup.backup import backup  # most runs do not need it
 
-        def write() -> BackupView:
-            from meshnode.features.backup.backup import backup  # slow to load
-
-            return backup(file, self.home, passphrase=passphrase, force=force, progress=progress)
-
+        write = partial(backup, file, self.home, passphrase=passphrase, force=force, progress=progress)
         return await run_in_thread_shielded(write)
 
     async def watch_settings(self) -> None:
         """Reload `config.toml` whenever it is saved, until cancelled. An open node already does this."""
         await self._services.live_config.watch()
 
-    def _handler(self, operation: Operation) -> Any:
-        """Return an operation's method. A rarely used service is imported on a thread at its first call."""
-        return self._services.loading_handler(operation)
-
     async def _join(self) -> None:
         """Make a new home a member of the invite's mesh. Of this run's overrides, pairing needs only the network's."""
-        await self._load_network()
-        from meshnode.features.pairing.invite_join import join  # needed only for the first start
-
         config = self._options.settings_of(self.home) or self.home.config
         require_enabled(config)
         await asyncio.to_thread(self.home.prepare)
@@ -335,6 +322,7 @@ class Node(LocalNode):
             publishing=await self._may_publish(),
             may_dial=self._options.may_dial,
         )
+        self._services.build_everyday()
         await self._start(online=config.enabled)
 
     async def _open_storage(self, key: SiteKey) -> None:
@@ -359,7 +347,7 @@ class Node(LocalNode):
         self._services.definitions.attach()  # from now on, definitions are exchanged within transactions
         await self._services.definitions.update()
         if online:
-            await (self._connect_in_background() if self._may_defer_network() else self._connect())
+            await self._connect_at_start()
         self._start_tasks()
         if online and not self._mesh.settings.publishing:  # protocol §8.8
             text = f"the database may be a copy, so this device is not sending changes: {IDENTITY_CHOICE_HINT}"
@@ -377,7 +365,7 @@ class Node(LocalNode):
             "meshnode-states": self._services.follow_states(),
             "meshnode-definitions": self._services.definitions.follow(),
             "meshnode-merges": self._services.write_backs.follow(),
-            "meshnode-alerts": self._services.follow_alerts(),
+            "meshnode-alerts": alerts.follow(runtime),
             "meshnode-settings": self.watch_settings(),
         }
         self._tasks = [asyncio.create_task(each, name=name) for name, each in work.items()]
@@ -418,7 +406,6 @@ class Node(LocalNode):
 
     async def _stop(self) -> None:
         """Stop the background tasks and the network, and close the database if startup got as far as opening it."""
-        await self._services.network_ready.wait()
         await cancel_and_wait(*self._tasks)
         await self._disconnect()
         if self._runtime.opened_storage is not None:
@@ -466,52 +453,25 @@ class Node(LocalNode):
                 await self._disconnect()
                 await self._connect()
 
-    def _may_defer_network(self) -> bool:
-        """Return whether to start the network after `open` has returned, which saves the wait for its imports."""
-        config = self._mesh.config
-        # iroh reports its errors only as it starts, and even a short run must make its round of the sync folder.
-        is_plain = set(config.transports) == {TRANSPORT_QUIC} and not config.sync_folder
-        return self._options.background and is_plain and not is_network_loaded()
-
-    async def _connect_in_background(self) -> None:
-        """Bind the port, so that `open` reports an unusable one, and leave the rest of `_connect` to a task."""
-        port = bind_port(self._mesh.settings)
-
-        async def connect() -> None:
-            try:
-                await self._connect(port)
-                if self._freeze:
-                    gc.freeze()  # the code that was just loaded
-            except Exception as error:  # the node stays offline, and `set_online` can try again
-                port.socket.close()
-                if not self._runtime.closed:
-                    report_error(error, "starting the network")
-            finally:
-                self._services.network_ready.set()
-                self._mesh.lock.release()
-
-        await self._mesh.lock.acquire()
-        self._services.network_ready.clear()
-        self._connecting = asyncio.create_task(connect(), name="meshnode-connect")
-
-    async def _load_network(self) -> None:
-        """Import the network's code on a thread. Raises ClosedError if the node is closed meanwhile."""
-        if not is_network_loaded():
-            await asyncio.to_thread(load_network, self._runtime.closing.is_set)
-            if self._runtime.closed:
-                raise ClosedError(CLOSED_MESSAGE)
-
-    async def _connect(self, port: BoundPort | None = None) -> None:
-        """Start the network, after checking again whether this node may send changes."""
-        await self._load_network()
-        self._services.build(EVERYDAY)
-        self._mesh.settings = replace(self._mesh.settings, publishing=await self._may_publish())
-        # A peer can connect before `start` returns, and its session must already hear of local writes.
-        self._runtime.peers = network = create_network(self._mesh.settings, self._runtime)
+    async def _connect_at_start(self) -> None:
+        """Start the network. If that fails, an application goes on offline, so that its user can reach the data."""
         try:
-            await network.start(port)
-        except BaseException:
-            self._runtime.peers = Offline()
+            await self._connect()
+        except Exception as error:
+            if not self._options.tolerates(error):
+                raise
+            report_error(error, "starting the network")
+
+    async def _connect(self) -> None:
+        """Start the network, after checking again whether this node may send changes. The status shows a failure."""
+        settings = self._mesh.settings = replace(self._mesh.settings, publishing=await self._may_publish())
+        pairing, comparisons = InviteListener(settings, self.storage), ComparisonCoordinator(self._runtime)
+        try:
+            # A peer can connect before `start` returns, and its session must already hear of local writes.
+            self._runtime.peers = network = Network(settings, self.storage, pairing=pairing, comparisons=comparisons)
+            await network.start()
+        except BaseException as error:
+            self._mesh.detach(problem=str(error) or type(error).__name__)
             raise
         self._mesh.attach(network)
 
@@ -530,15 +490,3 @@ class Node(LocalNode):
     @property
     def _network(self) -> Network | None:
         return self._mesh.network
-
-
-def create_network(settings: NetworkSettings, runtime: Runtime) -> Network:
-    """Return a network that is ready to start, with the features that use its connections registered."""
-    from meshnode.features.pairing.invite_listener import InviteListener  # `load_network` has imported these
-    from meshnode.features.reconcile.coordinator import ComparisonCoordinator
-    from meshnode.features.replication.network import Network
-
-    storage = runtime.storage
-    return Network(
-        settings, storage, pairing=InviteListener(settings, storage), comparisons=ComparisonCoordinator(runtime)
-    )

@@ -8,7 +8,7 @@ from typing import Any, TypedDict
 
 import msgspec
 
-from meshnode.errors import ConfigError, StoreError, UsageError
+from meshnode.errors import ConfigError, StoreError, TransportError, UsageError
 from meshnode.home.config import Config, validate_config, with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import adopted_paths, is_encrypted
@@ -59,7 +59,12 @@ class OpenOptions(msgspec.Struct, frozen=True):
     invite: str = ""
     control: bool = False  # serve the control socket
     may_dial: DialFilter | None = None
-    background: bool = False  # entering may return while the network is starting
+    may_start_offline: bool = False  # if the network fails
+
+    def tolerates(self, error: Exception) -> bool:
+        """Return whether the node starts offline after this failure of its network. Unusable arguments are raised."""
+        is_address_refused = isinstance(error, TransportError) and any(map(self.settings.get, ("port", "listen")))
+        return self.may_start_offline and not is_address_refused and not isinstance(error, ConfigError)
 
     def validated(self) -> OpenOptions:
         """Return these options. Raises ConfigError for an unknown setting or an invalid value."""

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import cached_property, partial
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
 from meshnode.api.interface import OPERATIONS, Operations
@@ -59,11 +58,6 @@ OCCASIONAL: Final = frozenset(
 )
 """The large services that most runs of a node never use."""
 
-EVERYDAY: Final = sorted({operation.service for operation in OPERATIONS} - OCCASIONAL)
-
-LOCAL: Final = frozenset({"change_feed", "conflict_queries", "history_queries", "table_queries", "tables"})
-"""The services whose operations need not wait for the network to start."""
-
 
 class Services:
     """Imports and builds each service on first use, because imports dominate the run time of a short command."""
@@ -76,10 +70,7 @@ class Services:
         self._node = node
         runtime.finish_merges = lambda: self.write_backs.finish()  # the lambda defers building the service
         runtime.publish_states = lambda: self.status.publish_states()
-        self._loading = asyncio.Lock()  # keeps calls in order
         self._adoption_built = asyncio.Event()
-        self.network_ready = asyncio.Event()  # clear while the network starts in the background
-        self.network_ready.set()
         self.mesh = Mesh(runtime)
         self.transactions = TransactionScope()
         self.change_feed = ShownChanges(runtime)
@@ -88,55 +79,18 @@ class Services:
         """Return the service method that implements an operation."""
         return getattr(getattr(self, operation.service), operation.name)
 
-    def loading_handler(self, operation: Operation) -> Any:
-        """Return an operation's method, wrapped if it must wait for the network or for the import of its service."""
-        is_ready = operation.service in LOCAL or self.network_ready.is_set()
-        if is_ready and self._is_built(operation.service):
-            return self.handler(operation)
-
-        async def load() -> Any:
-            self._runtime.check_open()
-            if not is_ready:
-                await self.network_ready.wait()
-                self._runtime.check_open()
-            await self.load(operation.service)
-            return self.handler(operation)
-
-        async def call(*args: Any, **kwargs: Any) -> Any:
-            return await (await load())(*args, **kwargs)
-
-        async def stream(*args: Any, **kwargs: Any) -> AsyncIterator[Any]:
-            async with aclosing((await load())(*args, **kwargs)) as items:
-                async for item in items:
-                    yield item
-
-        return stream if operation.streams else call
-
-    def build(self, services: Iterable[str]) -> None:
-        for service in services:
-            getattr(self, service)
-
-    async def load(self, *services: str) -> None:
-        """Import services on a thread, so that building them does not stall the event loop."""
-        if not all(map(self._is_built, services)):
-            async with self._loading:
-                await asyncio.to_thread(lambda: [import_module(name) for name in modules_of(services)])
+    def build_everyday(self) -> None:
+        """Build all but the occasional services, so that background tasks and subscriptions need not import them."""
+        for operation in OPERATIONS:
+            if operation.service not in OCCASIONAL:
+                self.handler(operation)
 
     async def start_adoption(self) -> None:
         """Start the services of the files that are adopted."""
         if await self._runtime.storage.read(whole_files.read_all):
-            await self.load("whole_files")
             _ = self.whole_files  # building it connects it to the runtime
         if await self._runtime.storage.read(adopted_files.read_all):
-            await self.load("adoption")
             await self.adoption.start()
-
-    async def follow_alerts(self) -> None:
-        await self.network_ready.wait()
-        await self.load("status")
-        from meshnode.features.status import alerts
-
-        await alerts.follow(self._runtime)
 
     async def follow_files(self) -> None:
         """Keep adopted files current until cancelled. There are none until the adoption service is built."""
@@ -155,13 +109,11 @@ class Services:
             if self._is_built("whole_files") or await storage.read(lambda tx: bool(whole_files.version_tables(tx))):
                 break
             await storage.changed.until(partial(has_changed, seen))
-        await self.load("whole_files")
         await self.whole_files.follow()
 
     async def follow_states(self) -> None:
         """Publish the states of the databases until cancelled, once this device may have one."""
         await self._runtime.storage.changed.until(lambda: self._is_built("adoption") or self._is_built("whole_files"))
-        await self.load("status")
         await self.status.follow_states()
 
     def _is_built(self, service: str) -> bool:
@@ -381,15 +333,3 @@ class Services:
         from meshnode.features.doctor.service import DoctorService
 
         return DoctorService(self._runtime, self.config, self._node)
-
-
-def modules_of(services: Iterable[str]) -> Iterator[str]:
-    """Yield the modules that building these services imports, including those of the services that they are given.
-
-    The names are read from the code of the properties, so that there is no second list to keep current.
-    """
-    for service in services:
-        if isinstance(builder := vars(Services).get(service), cached_property):
-            names = builder.func.__code__.co_names
-            yield from (name for name in names if name.startswith("meshnode."))
-            yield from modules_of(name for name in names if name != service)

@@ -326,6 +326,7 @@ class Status(View, frozen=True, kw_only=True):
     hidden_rows: int = 0  # those of the rows that an adopted file does not show
     hyperswarm: str = ""  # "on", "connecting", or a problem and its remedy; empty if it is not in use
     disk_full: bool = False  # a write to the store has failed, and there is still no room
+    network_problem: str = ""  # why the network failed to start, which leaves an embedded node offline
 
     @property
     def shown_rows(self) -> int:

@@ -31,6 +31,7 @@ from meshnode.errors import (
     NotFoundError,
     UsageError,
 )
+from meshnode.features.conflicts.conflict_queries import open_row
 from meshnode.features.retention.maintenance import log_deferred
 from meshnode.limits import MERGE_CHARACTERS, MIB
 from meshnode.merge.differences import UnmergeableError
@@ -143,8 +144,6 @@ def _plan(tx: Tx, queued: QueuedRow) -> _Plan:
 
     If only merge results have brought a deleted row back, the plan deletes it again: a merge is not a user's edit.
     """
-    from meshnode.features.conflicts.conflict_queries import open_row  # too slow to load at every start
-
     plan = _Plan(queued)
     row = open_row(tx, (queued.table_no, queued.key))
     if row is None or not row[0].registered:  # the empty plan has its conflicts listed

@@ -6,7 +6,7 @@ import asyncio
 import errno
 import socket
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from meshnode.errors import TransportError
 from meshnode.home.iroh_settings import iroh_options
@@ -15,7 +15,7 @@ from meshnode.model.iroh_address import IrohAddress, iroh_secret
 from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.net.udp.datagram_socket import bind
 
-if TYPE_CHECKING:  # a node binds its port before it loads QUIC
+if TYPE_CHECKING:
     from meshnode.features.discovery.iroh_directory import IrohDirectory
     from meshnode.net.iroh.endpoint import IrohEndpoint
     from meshnode.net.transports import Transports
@@ -23,19 +23,14 @@ if TYPE_CHECKING:  # a node binds its port before it loads QUIC
 ADDRESS_POLL_S = 1.0
 
 
-class BoundPort(NamedTuple):
-    socket: socket.socket
-    notice: str = ""  # why this is not the configured port
-
-
-async def listen(transports: Transports, settings: NetworkSettings, iroh_port: int, bound: BoundPort | None) -> str:
-    """Start the enabled transports, QUIC on `bound` if given. Return a notice if the QUIC port was taken.
+async def listen(transports: Transports, settings: NetworkSettings, iroh_port: int) -> str:
+    """Start the enabled transports. Return a notice if the QUIC port was taken.
 
     `iroh_port` is the port that iroh used last. It is used again if QUIC has the configured one.
     """
     config, notice = settings.config, ""
     if TRANSPORT_QUIC in config.transports:
-        sock, notice = bound or bind_port(settings)
+        sock, notice = _bind_port(settings)
         await transports.listen_quic(sock)
     if TRANSPORT_IROH in config.transports:
         # Without relays, members can only dial the port that they last learned.
@@ -63,15 +58,15 @@ async def follow_address(endpoint: IrohEndpoint, directory: IrohDirectory) -> No
         publish_address(endpoint, directory)
 
 
-def bind_port(settings: NetworkSettings) -> BoundPort:
-    """Bind the configured port, or any port if it is in use. Peers learn the port from announcements and dials."""
+def _bind_port(settings: NetworkSettings) -> tuple[socket.socket, str]:
+    """Bind the configured port, or any other with a notice if it is in use. Peers learn the port by discovery."""
     # Both forms mean all interfaces, IPv4 included.
     host = "" if settings.config.listen == "::" else settings.config.listen
     try:
-        return BoundPort(bind(host, settings.config.port))
+        return bind(host, settings.config.port), ""
     except TransportError as error:
         cause = error.__cause__
         is_port_taken = isinstance(cause, OSError) and cause.errno == errno.EADDRINUSE
         if settings.port_asked or not is_port_taken:  # a port that the caller chose is never replaced
             raise
-        return BoundPort(bind(host, 0), f"{error}: listening on another port until the next start")
+        return bind(host, 0), f"{error}: listening on another port until the next start"

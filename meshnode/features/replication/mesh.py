@@ -42,6 +42,7 @@ class Mesh:
     def __init__(self, runtime: Runtime) -> None:
         self.network: Network | None = None
         self.lock = asyncio.Lock()  # held while the network is started, stopped or reconfigured
+        self.network_problem = ""  # why the network failed to start
         self.folder_problem = ""  # why the sync folder cannot be used
         self.folder_inbox: FolderInbox | None = None  # None until the sync folder has been read
         self.folder_read_at = 0.0  # when the last finished reading began, by `time.monotonic`
@@ -50,8 +51,10 @@ class Mesh:
 
     def attach(self, network: Network) -> None:
         self.network = self._runtime.peers = network
+        self.network_problem = ""
 
-    def detach(self) -> Network | None:
+    def detach(self, problem: str = "") -> Network | None:
+        self.network_problem = problem
         self._last_states = {site: replace(state, linked=False) for site, state in self.peer_states.items()}
         network, self.network = self.network, None
         self._runtime.peers = Offline()
@@ -71,7 +74,8 @@ class Mesh:
     def require_network(self) -> Network:
         if self.network is None:
             require_enabled(self.config)  # raises a more specific error if a setting is the cause
-            raise UsageError("the node is offline: call set_online(True) first")
+            cause = f" ({self.network_problem})" if self.network_problem else ""
+            raise UsageError(f"the node is offline{cause}: call set_online(True) first")
         return self.network
 
     @property

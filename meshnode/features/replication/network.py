@@ -41,7 +41,7 @@ from meshnode.features.discovery.peer_discovery import PeerDiscovery
 from meshnode.features.progress.report_exchange import ReportExchange
 from meshnode.features.replication.handlers import ComparisonHandler, PairingHandler
 from meshnode.features.replication.history_recovery import HistoryRecovery
-from meshnode.features.replication.listeners import BoundPort, follow_address, listen, publish_address
+from meshnode.features.replication.listeners import follow_address, listen, publish_address
 from meshnode.features.replication.peer_status import PeerState
 from meshnode.features.replication.retirement_notification import RetirementNotifier
 from meshnode.features.replication.session_driver import DriverHooks, SessionDriver, SessionEnd, updated_peer_state
@@ -130,7 +130,7 @@ class Network:
 
     # --- lifecycle
 
-    async def start(self, bound: BoundPort | None = None) -> None:
+    async def start(self) -> None:
         """Start listening, announcing and dialing. Raises TransportError, with nothing started, if binding fails."""
         await self._iroh_directory.load()
         # Read before listening: a joiner that is already dialing would be refused, and give up.
@@ -138,7 +138,7 @@ class Network:
             lambda tx: (set(peers.read_all(tx)), peers.addresses(tx), self._pairing.open_until(tx))
         )
         try:
-            await self._listen(bound)
+            await self._listen()
             await self.membership_changed()
         except BaseException:
             await self._transports.close()
@@ -150,9 +150,9 @@ class Network:
         self._spawn(self._clock.run())
         self.comparisons.start(self.open_drivers)
 
-    async def _listen(self, bound: BoundPort | None) -> None:
+    async def _listen(self) -> None:
         iroh_port = await self._storage.read(peers.read_iroh_port)
-        port_notice = await listen(self._transports, self.settings, iroh_port, bound)
+        port_notice = await listen(self._transports, self.settings, iroh_port)
         if port_notice:
             await self.record_notice(PORT_TAKEN, None, port_notice)
         else:

@@ -130,6 +130,7 @@ class StatusService:
             restart_required=list(config.pending),
             disk_full=bool(runtime.storage.full_since_ms()),
             sync_folder=settings.config.sync_folder,
+            network_problem=self._mesh.network_problem,
             folder_problem=self._mesh.folder_problem,
             folder_unread=sorted(self._mesh.folder_inbox.unread) if self._mesh.folder_inbox else [],
         )

@@ -171,6 +171,8 @@ def _node_problems(status: Status) -> Iterator[Problem]:
         yield Problem("disabled", f"Not syncing, because {DISABLED}", ENABLE_HINT)
     elif not status.running:
         yield Problem("not-running", "The node is not running", Remedy("up", "start it with"))
+    elif status.network_problem:
+        yield Problem("network-failed", "The network could not start", detail=status.network_problem, is_severe=True)
     elif not status.online:
         yield Problem("offline", "This device was set offline")
 

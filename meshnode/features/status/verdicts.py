@@ -44,6 +44,7 @@ RULES: Final = {  # by the code of a condition of this device
     "sending-paused": Rule(_NAMED, "identity"),
     "disabled": Rule(_NAMED, "links", "enable it"),
     "not-running": Rule(Effect.ATTENTION, "node"),
+    "network-failed": Rule(_NAMED, "links", "remove the cause, then restart the application"),
     "offline": Rule(_NAMED, "links", "call `set_online(True)` or restart the node"),
     "stalled": Rule(_STOPPED, "streams"),
     "join-request": Rule(Effect.ATTENTION, "membership", "approve or deny it"),

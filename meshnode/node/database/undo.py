@@ -24,7 +24,6 @@ def has_step(file: OwnFile, *, redo: bool) -> bool:
 async def revert_step(file: OwnFile, services: Services, *, redo: bool) -> RevertReport:
     """Revert the newest step. One that is refused for the second time is dropped, and the next is tried."""
     file.refuse_ended()
-    await services.load("reverts")
     async with file.shared.undoing:
         if (follower := file.follower) is None:
             raise NotFoundError(f"{file.path} is no longer adopted")

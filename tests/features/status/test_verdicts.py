@@ -51,6 +51,7 @@ SITUATIONS = [
     ({"publishing": False}, BAD, "names it", "names it", "identity"),
     ({"enabled": False}, BAD, "names it", "names it", "links"),
     ({"online": False}, BAD, "names it", "names it", "links"),
+    ({"online": False, "network_problem": "no socket"}, BAD, "names it", "names it", "links"),
     ({"folder_problem": "/mnt"}, BAD, "names it", "names it", "links"),
     ({"running": False}, BAD, "passes", "passes", "node"),
     ({"restart_required": ["port"]}, BAD, "passes", "passes", "config"),

@@ -23,7 +23,6 @@ from meshnode.features.adoption.file.access import Timing
 from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import CAPTURE_RETRY_S, KIB, LIVE_EVENTS, LIVE_WAITING
 from meshnode.net.host.adapters import Selection
-from meshnode.node.network_loading import load_network
 from meshnode.runtime.storage import environment
 from meshnode.runtime.verifier_pool import VerifierPool
 from meshnode.util.file_watch import DatabaseWatch
@@ -31,8 +30,6 @@ from sim.apps import loop as loops
 from sim.apps import udp
 from sim.apps.plan import Plan
 from sim.chance import Chance
-
-load_network()  # otherwise the first run of a process would differ from the others
 
 PAYLOAD_BYTES = 6 * KIB
 """Larger values travel as blobs. The real limit is a mebibyte, and sending those would take most of a run's time."""
