@@ -19,6 +19,7 @@ from meshnode.api.json_values import to_json
 from meshnode.control.requests import encode_error
 from meshnode.control.responses import JSON_TYPE, STOPPED
 from meshnode.errors import BusyError, ConfigError, MeshError, TransportError, UsageError
+from meshnode.util.forks import close_in_forks
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import ChangeNotifier
 
@@ -58,7 +59,7 @@ async def serve_http(app: ASGIApp, listener: socket.socket, stopping: asyncio.Ev
 
 def loopback_listener(port: int = 0, setting: str = "") -> socket.socket:
     """Listen on a loopback TCP port, or any free one if `port` is 0. Raises ConfigError, naming `setting` if given."""
-    listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    listener = close_in_forks(socket.socket(socket.AF_INET, socket.SOCK_STREAM))
     try:
         if os.name == "posix":  # elsewhere it would let another program take the port
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

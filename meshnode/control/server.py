@@ -34,6 +34,7 @@ from meshnode.errors import BusyError, ConfigError, MeshError
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.util.disk_sync import replace_file
+from meshnode.util.forks import close_in_forks
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.private_files import write_private
 
@@ -137,7 +138,7 @@ def _unix_listener(path: Path) -> socket.socket:
     if sys.platform == "win32":
         raise NotImplementedError("Python has no Unix sockets on Windows")
     temporary = path.with_name(f"{path.name}.{os.getpid()}")
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    listener = close_in_forks(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
     try:
         temporary.unlink(missing_ok=True)
         listener.bind(str(temporary))

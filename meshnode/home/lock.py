@@ -14,6 +14,7 @@ from typing import TypeVar
 import msgspec
 
 from meshnode.errors import BusyError, ConfigError, reason_of
+from meshnode.util.forks import close_in_forks
 
 if sys.platform == "win32":
     import msvcrt
@@ -51,8 +52,6 @@ class Holder(msgspec.Struct, frozen=True):
 class HomeLock:
     """A lock held until `release` or until the process exits."""
 
-    __slots__ = ("_descriptor",)
-
     def __init__(self, descriptor: int) -> None:
         self._descriptor: int | None = descriptor
 
@@ -60,6 +59,11 @@ class HomeLock:
         """Release the lock. The file stays, because removing it would let two processes lock different files."""
         if self._descriptor is not None:
             os.ftruncate(self._descriptor, 0)
+        self.close()
+
+    def close(self) -> None:
+        """Close this process's descriptor. After a fork, the lock lasts while the other process has its own."""
+        if self._descriptor is not None:
             _unlock_and_close(self._descriptor)
             self._descriptor = None
 
@@ -88,7 +92,7 @@ def try_lock(path: Path, command: str, *, control: bool = False) -> HomeLock | N
     with suppress(OSError):  # on a full disk the lock still works, without naming its holder
         os.ftruncate(descriptor, 0)
         os.write(descriptor, msgspec.json.encode(holder))
-    return HomeLock(descriptor)
+    return close_in_forks(HomeLock(descriptor))
 
 
 def is_free(path: Path) -> bool:

@@ -36,6 +36,7 @@ _FLOCK: Final = struct.Struct("hhqqi0q")  # type, whence, start, length, pid
 # Descriptors that cannot be closed yet without dropping another connection's locks. Finalizers use this, so it relies
 # on atomic deque operations instead of a mutex.
 _idle: Final[deque[int]] = deque()
+_opened: Final[set[int]] = set()  # those, and the ones in use
 
 
 class FileLocks:
@@ -139,6 +140,7 @@ def _close_idle() -> None:
             if _holder(descriptor, _WHOLE_FILE) is not None:
                 _idle.append(descriptor)
                 continue
+        _opened.discard(descriptor)
         os.close(descriptor)
 
 
@@ -147,7 +149,9 @@ def _open(path: Path) -> int:
     status, idle = path.stat(), _take_idle()
     found = next((each for each in idle if os.path.samestat(os.fstat(each), status)), None)
     _idle.extend(each for each in idle if each != found)
-    return os.open(path, os.O_RDONLY) if found is None else found
+    descriptor = os.open(path, os.O_RDONLY) if found is None else found
+    _opened.add(descriptor)
+    return descriptor
 
 
 def _take_idle() -> list[int]:
@@ -160,7 +164,7 @@ def _take_idle() -> list[int]:
 
 def _release(descriptors: list[int], owner_pid: int) -> None:
     if os.getpid() != owner_pid:
-        return  # a forked child shares these locks with its parent
+        return  # a forked child has closed them already
     for descriptor in descriptors:
         with suppress(OSError):
             _fcntl(descriptor, fcntl.F_OFD_SETLK, fcntl.F_UNLCK, _WHOLE_FILE)
@@ -177,5 +181,12 @@ def _fcntl(descriptor: int, command: int, kind: int, span: tuple[int, int]) -> b
     return bytes(fcntl.fcntl(descriptor, command, _FLOCK.pack(kind, os.SEEK_SET, *span, 0)))
 
 
+def _close_inherited() -> None:
+    """Close a forked child's descriptors. They share the parent's locks, and would keep them if it were killed."""
+    _idle.clear()
+    while _opened:
+        os.close(_opened.pop())
+
+
 if sys.platform == "linux":
-    os.register_at_fork(after_in_child=_idle.clear)  # reusing them would share locks with the parent
+    os.register_at_fork(after_in_child=_close_inherited)

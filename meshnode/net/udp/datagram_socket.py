@@ -17,6 +17,7 @@ from meshnode.errors import TransportError
 from meshnode.limits import ANSWERED_ADDRESSES, HANDSHAKE_S
 from meshnode.net.host.addresses import Address as HostAddress
 from meshnode.net.host.resolver import HostResolver
+from meshnode.util.forks import close_in_forks
 
 DRAIN_DATAGRAMS = 64  # datagrams to read before replying and yielding to the event loop
 _DATAGRAM_BYTES = 65_535
@@ -64,7 +65,7 @@ def open_socket(host: str, port: int) -> socket.socket:
 
 
 def _bind(family: socket.AddressFamily, host: str, port: int) -> socket.socket:
-    sock = socket.socket(family, socket.SOCK_DGRAM)
+    sock = close_in_forks(socket.socket(family, socket.SOCK_DGRAM))
     try:
         sock.setblocking(False)
         if family == socket.AF_INET6:
