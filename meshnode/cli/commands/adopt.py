@@ -129,7 +129,8 @@ def run_adopt(options: argparse.Namespace) -> None:
     device gets the one that the others use. For another application, start from `--draft-profile`.
 
     On a device that joined the mesh, a terminal asks whether a file with rows is new, a copy or separately used. Its
-    rows are compared with the mesh's once it has caught up with another device, and never overwrite newer data.
+    rows are compared with the mesh's once it has caught up with another device, and where a value differs, the
+    mesh's wins. With `--existing edited`, a value that the mesh has never had counts as an edit.
     """
     if options.draft_profile:
         from meshnode.features.adoption.profiles.draft import draft_profile  # it needs no node, but loads the engine

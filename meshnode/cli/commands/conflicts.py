@@ -44,15 +44,16 @@ _NOTHING_WRITTEN = (
 async def run_conflicts(options: argparse.Namespace) -> None:
     """List and resolve conflicts: changes by two devices that could not be combined.
 
-    One side is shown on every device, and the other is kept until you decide. An adopted file also has a conflict for
-    each row that it hides to keep its constraints. Conflicts with one cause, or between the same transactions, are
-    listed under one ID, which can be shortened to eight digits. The time is that of the later write.
+    One side is shown, and the other is kept until you decide. With a whole file, each device keeps its own side. An
+    adopted file also has a conflict for each row that it hides to keep its constraints. Conflicts with one cause, or
+    between the same transactions, are listed under one ID, which can be shortened to eight digits. The time is that of
+    the later write.
 
     `conflicts show ID` marks the clashing column with * and differing text as {+this+}, and says what each choice does.
     `conflicts resolve ID --choose CHOICE` makes that choice for every conflict under the ID. `--prefer DEVICE` takes
     that device's side in the one conflict, and `--value JSON` writes a value of your own. With `--every` in place of
-    the ID, it decides all open conflicts. `conflicts acknowledge ID` changes no data, and dismisses the conflict on
-    this device.
+    the ID, it decides up to 1,000 open conflicts. `conflicts acknowledge ID` changes no data, and dismisses the
+    conflict on this device.
 
     In a table with an origin key, such as those of `meshnode.memory`, each device has its own version of a row.
     Versions that differ are a conflict on every device until you prefer one there:
@@ -89,7 +90,7 @@ def _show(options: argparse.Namespace) -> None:
 
 @subcommand(run_conflicts, "resolve")
 @argument("id", metavar="ID", nargs="?", help=_ID_HELP)
-@flag("--every", "decide every open conflict that the choice fits")
+@flag("--every", "decide the latest 1,000 open conflicts, where the choice fits")
 @argument("--table", metavar="NAME", default=argparse.SUPPRESS, help="with --every: only this table")
 @one_of(
     argument("--choose", metavar="NAME", help="a choice from `conflicts show`, or `current` to keep what is shown"),
@@ -98,7 +99,7 @@ def _show(options: argparse.Namespace) -> None:
     required=True,
 )
 async def _resolve(options: argparse.Namespace) -> int:
-    """Decide one conflict, or all that are open."""
+    """Decide one conflict, or up to 1,000 that are open."""
     if (options.id is None) != options.every:
         raise UsageError("give either a conflict's ID or --every")
     if options.every or options.choose is not None:
@@ -120,7 +121,7 @@ async def _resolve(options: argparse.Namespace) -> int:
 @subcommand(run_conflicts, "acknowledge")
 @argument("id", metavar="ID", help="the conflict id, or its first eight digits")
 def _acknowledge(options: argparse.Namespace) -> None:
-    """Dismiss a conflict and keep the current value. It is not reported again."""
+    """Dismiss a conflict on this device, and keep the current value. Other devices still list it."""
     receipt = connect.write(options, "conflicts acknowledge", lambda node: node.acknowledge_conflict(options.id))
     print_result(receipt, options.output, f"Conflict {receipt.id[:_SHORT]} is dismissed on this device.")
 

@@ -153,7 +153,8 @@ def run_revert(options: argparse.Namespace) -> int:
     Deleted rows come back, edits are undone, and rows created since are deleted. The command shows these changes and
     asks first. They are ordinary writes: they sync to the other devices, and can be reverted in turn.
 
-    A row is skipped if this device may lack its history, for example after `compact`; the exit code is then 1.
+    A row is skipped if this device may lack its history, for example after `compact`, or if `revert ID` would overwrite
+    a later change. The command gives the reason for each skipped row, and exits with 1.
     """
     scope = _scope(options)
     with status_line() as show:

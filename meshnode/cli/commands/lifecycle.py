@@ -180,7 +180,8 @@ def _stop_on_signals(stop: asyncio.Event) -> None:
 async def run_stop(options: argparse.Namespace) -> None:
     """Stop the running node, and wait until it has finished its writes.
 
-    The node first sends its last changes, for a few seconds at most. This command says what is left.
+    The node first sends its last changes, for up to 4 seconds, after up to 20 for copying large whole files. This
+    command says what is left.
 
     This succeeds if no node is running. A node inside an application is not stopped. An installed service starts again
     at the next login or boot; `meshnode service remove` prevents that.

@@ -117,8 +117,9 @@ def run_vouch(options: argparse.Namespace) -> None:
 def run_retire(options: argparse.Namespace) -> None:
     """Permanently revoke a device that was lost, stolen or given away.
 
-    Its connections are closed. Every device drops its writes dated after the cutoff and reverts any already applied;
-    earlier writes are kept. It can rejoin only as a new device, with an invite.
+    Its connections are closed. Each device that learns of this drops its writes dated after the cutoff and reverts any
+    already applied; earlier writes are kept. If an edit cannot be taken out of a merged value, a notice names the row.
+    The device can rejoin only as a new one, with an invite.
 
     A thief can backdate writes, so set `--at` to the time when you lost control of the device. Devices that only it
     admitted after the cutoff would lose their membership and all their writes: `vouch` first for those that should

@@ -68,7 +68,7 @@ async def run_forget(options: argparse.Namespace) -> None:
     """Erase a row from this device's database files and discard later changes for it.
 
     Other devices keep the row. --undo accepts its changes again and requests them from others. Backups, copies made by
-    applications and free disk space are not erased.
+    `adopt`, repair, restore or an application, the sync folder and free disk space are not erased.
 
     In a table with an origin key, leave out `meshnode_origin` to forget the versions of all origins.
     """

@@ -92,7 +92,7 @@ def _show_table(options: argparse.Namespace) -> None:
 @repeatable("--rename-column", "OLD=NEW", "rename a non-key column (repeatable)")
 @_MERGE
 async def _alter_table(options: argparse.Namespace) -> None:
-    """Add or rename columns, or set their merge rules, on every device."""
+    """Add or rename columns, or set their merge rules. By default, the other devices follow."""
     added, rules = _parse_column_types(options.add_column), _rules(options.merge)
     renamed = _pairs(options.rename_column, "rename", "OLD=NEW, such as title=heading")
     if not (added or renamed or rules):
