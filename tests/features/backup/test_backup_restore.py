@@ -317,6 +317,7 @@ def test_an_adopted_database_returns_to_its_place(app, new, file):
     assert sql(app, "SELECT id FROM t") == [("first",)]
     assert query(kept_home, "SELECT count(*) FROM t") == [(2,)]
     shutil.rmtree(app.parent)
+    app.parent.touch()  # so that the folder cannot be created
     with pytest.raises(UsageError, match="--database"):
         restore(file, other)
     elsewhere = new.with_name("elsewhere.db")
