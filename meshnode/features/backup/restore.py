@@ -6,7 +6,7 @@ import os
 import secrets
 import tempfile
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -84,6 +84,8 @@ def restore(
         _resume(staged, store, key, archive.manifest.created_ms)
         replaced = files_in_the_way(home, placement.moves.values())
         kept = [] if dry_run else swap_in(staged, home, placement.moves, force=force)
+        if not dry_run:
+            _create_whole_file_folders(home, key)
         return RestoreView(
             file=str(path),
             bytes=stream.tell(),
@@ -178,6 +180,8 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
         is_redirected = is_first and bool(chosen) and _real_path(home, chosen) != _real_path(home, file.path)
         is_included = copy.exists() or application_files.is_archived_as_versions(file)
         path = chosen if is_redirected else file.path
+        if copy.exists() and not is_first and not _can_create(_real_path(home, path).parent):
+            path = copy.relative_to(staged.path).as_posix()  # in the home, since no option names another place
         target = _checked_target(home, path, "--database FILE" if is_first else "", needs_folder=is_included)
         if target in taken:
             raise UsageError(f"two databases cannot both be restored as {target}: name another file with --database")
@@ -191,7 +195,7 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
             if force and (is_redirected or not isinstance(file, WholeFile)):  # a whole file has no mark
                 _require_own(staged, target, is_chosen=is_redirected)
             placement.moves[copy] = target
-        elif target.exists():
+        elif os.path.exists(target):
             placement.unchanged.append(str(target))
         with closing(store.writer()) as database, database.transaction() as tx:
             application_files.set_path(tx, file, path)
@@ -239,10 +243,25 @@ def _checked_target(home: Home, setting: str, flag: str, *, needs_folder: bool =
     """
     target, folder = _real_path(home, setting), home.path.resolve()
     alternative = f", or pass {flag}" if flag else ""
-    if target.is_dir() or target in (folder, *(folder / each.name for each in (*state_files(home), home.lock_path))):
+    if os.path.isdir(target) or target in (
+        folder,
+        *(folder / each.name for each in (*state_files(home), home.lock_path)),
+    ):
         raise UsageError(f"the database cannot be restored as {target}: free that name{alternative}")
-    # The restore itself creates the home, its parents and the folders inside it.
-    is_made = folder.is_relative_to(target.parent) or target.is_relative_to(folder)
-    if needs_folder and not (target.parent.is_dir() or is_made):
-        raise UsageError(f"the folder for the database {target} is missing: create it{alternative}")
+    if needs_folder and not (target.is_relative_to(folder) or _can_create(target.parent)):
+        raise UsageError(f"the folder for the database {target} cannot be created: plug in its drive{alternative}")
     return target
+
+
+def _create_whole_file_folders(home: Home, key: SiteKey) -> None:
+    """Create the folders of the files that the node recreates from their versions."""
+    for file in read_application_files(database_of(home, key)):
+        for path in file.paths(home.path) if isinstance(file, WholeFile) and file.companions else ():
+            with suppress(OSError):  # the restore is done, and `status` reports a file that cannot be written
+                path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+
+def _can_create(folder: Path) -> bool:
+    """Return whether a folder exists, or this user may create it."""
+    nearest = next((each for each in (folder, *folder.parents) if os.path.exists(each)), folder)
+    return os.path.isdir(nearest) and (nearest == folder or os.access(nearest, os.W_OK))

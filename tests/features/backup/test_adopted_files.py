@@ -43,6 +43,28 @@ def test_every_adopted_file_returns_with_local_tables_and_unsigned_writes(tmp_pa
     assert (conflicts(home), call(home, "check").code, app.stat().st_mode & 0o077) == ([], 0, 0)
 
 
+@pytest.mark.slow
+def test_a_missing_folder_is_created_or_else_a_further_file_goes_into_the_home(tmp_path, file):
+    home, app = adopted_home(tmp_path)
+    other = tmp_path / "drive" / "data" / "other.db"
+    other.parent.mkdir(parents=True)
+    execute(other, "CREATE TABLE items (label TEXT PRIMARY KEY); INSERT INTO items VALUES ('other')")
+    done(home, "adopt", str(other), "--schema", "other")
+    backup(file, home)
+    for folder in (home, app.parent, tmp_path / "drive"):
+        shutil.rmtree(folder)
+    (tmp_path / "drive").touch()  # not even root can create the folder now
+    with pytest.raises(UsageError, match=r"cannot be created.*--database"):
+        restore(file, home, database=other)
+    restore(file, home, dry_run=True)
+    assert not app.parent.exists()
+    first, second = restore(file, home).adopted
+    assert (first, labels(app)) == (str(app), ["first"])
+    assert second.startswith(str(home / "adopted"))
+    done(home, "put", "other.items", "label=new")
+    assert labels(second) == ["new", "other"]
+
+
 @pytest.mark.parametrize("fault", ["missing", "garbage", "damaged"])
 def test_an_unusable_file_is_reported_and_the_store_is_backed_up(tmp_path, file, fault):
     home, app = adopted_home(tmp_path)

@@ -179,7 +179,6 @@ async def test_a_restored_home_recreates_all_files(mesh, units, tmp_path):
     assert (await b.node.backup(tmp_path / "backup")).adopted == list(map(str, b.paths))
     await b.node.close()
     shutil.rmtree(b.node.home.path), shutil.rmtree(b.path.parent)
-    b.path.parent.mkdir()
     assert (await meshnode("restore", str(tmp_path / "backup"), home=b.node.home.path)).code == 0
     b.node = await mesh.restart(b.node)
     await b.reaches("up to date")
