@@ -13,6 +13,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from meshnode.api.interface import Operations
+from meshnode.api.views.backup import BackupView
 from meshnode.api.views.common import Status, TableView
 from meshnode.api.views.pairing import InvitedView, InviteView
 from meshnode.control.web.doctor_runner import DoctorRunner
@@ -122,6 +123,12 @@ class SharedReads:
             return self._throughput
 
 
+@dataclass(slots=True)
+class BackupState:
+    progress: tuple[str, int, int] | None = None  # while one is written: the step, its bytes done and their total
+    last: BackupView | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class Web:
     operations: Operations
@@ -131,6 +138,7 @@ class Web:
     now_ms: Callable[[], int]
     doctor: DoctorRunner
     invites: Invites = field(default_factory=Invites)
+    backup: BackupState = field(default_factory=BackupState)
 
 
 @dataclass(frozen=True, slots=True)

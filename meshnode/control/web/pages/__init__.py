@@ -7,6 +7,7 @@ from typing import Final
 from meshnode.control.web.page_context import Page
 from meshnode.control.web.pages import (
     activity,
+    backup,
     conflicts,
     connections,
     databases,
@@ -31,6 +32,7 @@ PAGES: Final[tuple[Page, ...]] = (
     activity.PAGE,
     revert.UNDO_PAGE,
     settings.PAGE,
+    backup.PAGE,
     connections.PAGE,
     doctor.PAGE,
     notices.PAGE,
