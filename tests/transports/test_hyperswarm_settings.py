@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import plistlib
 import sys
 from pathlib import Path
 
@@ -77,6 +78,30 @@ def test_the_package_is_found_on_node_path_and_then_in_the_data_folder(programs,
     assert installation.locate()[1] == installed
     named = package_in(tmp_path / "right", "4.17.2")
     assert installation.locate()[1] == named
+
+
+def node_js_in(folder):
+    folder.mkdir(parents=True)
+    (folder / "node").touch(0o700)
+    return str(folder / "node")
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="a scheduled task has the user's PATH")
+def test_a_service_finds_the_shells_node_js_or_else_nvms_newest(tmp_path, monkeypatch, capsys):
+    node, package = node_js_in(tmp_path / "brew"), package_in(tmp_path / "modules", "4.1.0")
+    in_nvm = [node_js_in(tmp_path / "nvm/versions/node" / version / "bin") for version in ("v8.17.0", "v22.1.0")]
+    change_settings(tmp_path / "config.toml", {"transports": ["hyperswarm"], "hyperswarm_bootstrap": PRIVATE})
+    monkeypatch.delenv("NODE", raising=False)
+    monkeypatch.setenv("PATH", str(tmp_path / "brew"))
+    monkeypatch.setenv("NODE_PATH", str(package.parent))
+    assert main(["--home", str(tmp_path), "service", "install", "--print", "--manager", "launchd"]) == 0
+    recorded = plistlib.loads(capsys.readouterr().out.encode())["EnvironmentVariables"]
+
+    for name, value in ({"PATH": "", "NODE_PATH": "", "NVM_DIR": str(tmp_path / "nvm")} | recorded).items():
+        monkeypatch.setenv(name, value)
+    assert installation.locate() == (node, package)
+    os.remove(node)
+    assert installation.locate() == (in_nvm[1], package)
 
 
 def test_the_checks_install_the_supported_version():

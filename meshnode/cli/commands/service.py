@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 
@@ -20,6 +21,8 @@ from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.home.key_file import is_protected, keyring_entry_name
 from meshnode.home.lock import busy_text, try_lock
+from meshnode.model.transports import TRANSPORT_HYPERSWARM
+from meshnode.net.hyperswarm.installation import service_environment
 from meshnode.util.private_files import read_private
 
 RUNS, NOT_RUNNING, NOT_INSTALLED = 0, 3, 4  # LSB init script exit codes
@@ -116,7 +119,12 @@ def manager_of(name: str) -> Manager:
 def _service(options: argparse.Namespace, manager: Manager) -> Service:
     home = connect.home_path(options).expanduser().absolute()
     program = program_command(sys.executable, manager.module)
-    return Service(program, str(home), usual=home == platform_home(), environment=inherited_environment(os.environ))
+    environment = inherited_environment(os.environ)
+    with suppress(MeshError):  # `status` and `doctor` report invalid settings and missing software
+        # A scheduled task cannot set variables, but it has the user's PATH.
+        if manager.name != "windows" and TRANSPORT_HYPERSWARM in Home(home).config.transports:
+            environment += service_environment()
+    return Service(program, str(home), usual=home == platform_home(), environment=environment)
 
 
 def _status(service: Service, manager: Manager) -> ServiceStatus:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 from contextlib import suppress
 from pathlib import Path
@@ -14,6 +15,7 @@ from meshnode.errors import TransportError
 from meshnode.model.problems import Problem, as_problem
 
 MAJOR_VERSION = 4
+_HOMEBREW = ("/opt/homebrew/bin/node", "/usr/local/bin/node", "/home/linuxbrew/.linuxbrew/bin/node")
 
 # The command that installs Node.js and npm, by package manager.
 _INSTALL_NODE = {
@@ -32,7 +34,7 @@ def locate() -> tuple[str, Path]:
     candidates = (Path(folder, "hyperswarm").absolute() for folder in folders if folder)
     package = next((each for each in candidates if _is_supported(each)), None)
     install_package = f'`npm install --prefix "{prefix}" hyperswarm@{MAJOR_VERSION}`'
-    node = shutil.which("node")
+    node = _find_node()
     if node is None:
         commands = (f"run `{command}`" for manager, command in _INSTALL_NODE.items() if shutil.which(manager))
         then = "" if package else f", then run {install_package}"
@@ -51,6 +53,22 @@ def missing_software() -> Problem | None:
     except TransportError as error:
         return as_problem(error)
     return None
+
+
+def service_environment() -> tuple[tuple[str, str], ...]:
+    """Return the variables with which a service finds what `locate` finds in this shell. Raises as `locate` does."""
+    node, package = locate()
+    # A version manager may link the folder for one shell only. A link to the program itself survives upgrades.
+    return ("NODE", str(Path(node).parent.resolve() / Path(node).name)), ("NODE_PATH", str(package.parent))
+
+
+def _find_node() -> str | None:
+    """Look in Homebrew and nvm too, because services and desktop applications do not get the shell's PATH."""
+    nvm = Path(os.environ.get("NVM_DIR") or os.path.expanduser("~/.nvm"))
+    versions = map(str, nvm.glob("versions/node/*/bin/node"))
+    newest_first = sorted(versions, key=lambda path: [int(number) for number in re.findall(r"\d+", path)], reverse=True)
+    candidates = (os.environ.get("NODE", "node"), "node", *newest_first, *_HOMEBREW)
+    return next(filter(None, map(shutil.which, candidates)), None)
 
 
 def _is_supported(package: Path) -> bool:
