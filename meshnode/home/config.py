@@ -13,6 +13,7 @@ import msgspec
 
 from meshnode.errors import ConfigError, MeshError, ProtocolError, UsageError
 from meshnode.limits import BOOTSTRAP_NODES, IROH_RELAYS, LABEL_BYTES, LIVE_CONNECTIONS, SSID_BYTES, TRUSTED_SSIDS
+from meshnode.model.formatting import is_printable_name
 from meshnode.model.policy import Policy
 from meshnode.model.problems import Remedy
 from meshnode.model.scope import Scope
@@ -236,6 +237,8 @@ def validate_config(config: Config, source: str) -> Config:
 def _errors(config: Config) -> Iterator[str]:
     if len(config.name.encode("utf-8", "replace")) > LABEL_BYTES:
         yield f"name is longer than {LABEL_BYTES} bytes"
+    if not is_printable_name(config.name):
+        yield "name contains an unprintable character"
     for setting in ("port", "metrics_port", "dashboard_port"):
         if not 0 <= getattr(config, setting) <= PORT_MAX:
             yield f"{setting} must be a number from 0 to {PORT_MAX}, not {getattr(config, setting)}"
@@ -308,7 +311,7 @@ def _pattern_error(pattern: str) -> str | None:
 
 def _texts(config: Config) -> tuple[tuple[str, list[str]], ...]:
     lists = ("peers", "allow_interfaces", "deny_interfaces", "scope", "attachments_on_demand")
-    return (("name", [config.name]), ("listen", [config.listen]), *((name, getattr(config, name)) for name in lists))
+    return (("listen", [config.listen]), *((name, getattr(config, name)) for name in lists))
 
 
 def _peer_errors(peers: list[str]) -> Iterator[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import json
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -14,6 +15,16 @@ _LAST_MS: Final = 253_402_300_799_999  # end of the year 9999
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 KEY_CHARACTERS: Final = 100  # keys and names are untrusted, so messages truncate them
 TIME_UNITS: Final = (("day", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1_000), ("ms", 1))
+_SEQUENCE_PARTS: Final = (
+    "\U0001f3f4[\U000e0030-\U000e007a]{3,6}\U000e007f"  # a region's flag, spelled in tag characters
+    "|[\U0001f000-\U0001faff]"  # emoji, including those that are newer than this Python
+    "|(?<=[^\x00-\x7f])[\u200c\u200d]"  # joiners, which Persian and Indic scripts need too
+)
+
+
+def is_printable_name(name: str) -> bool:
+    """Return whether a device name has no control or invisible characters, other than those of emoji sequences."""
+    return name.isprintable() or re.sub(_SEQUENCE_PARTS, "", name).isprintable()
 
 
 def value_text(value: Any) -> str:

@@ -21,6 +21,7 @@ from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, create_private, database_of, encrypted_file, is_encrypted
 from meshnode.home.directory import INCARNATION_BYTES, Home, choose_port
 from meshnode.limits import LABEL_BYTES
+from meshnode.model.formatting import is_printable_name
 from meshnode.model.site import SiteKey, mesh_tag, short_text, site_text
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment
@@ -119,7 +120,7 @@ def _initialize_home(
 
 def check_name(name: str) -> None:
     """Raise UsageError if a membership record cannot carry this device name."""
-    if not name or len(name.encode("utf-8", "replace")) > LABEL_BYTES or not name.isprintable():
+    if not name or len(name.encode("utf-8", "replace")) > LABEL_BYTES or not is_printable_name(name):
         raise UsageError(f"a device name must have 1 to {LABEL_BYTES} bytes and no control characters")
 
 
