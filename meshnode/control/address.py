@@ -6,6 +6,7 @@ import json
 import os
 import socket
 import sys
+import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -35,7 +36,11 @@ class DashboardView(View, frozen=True, kw_only=True):
 
 
 def login_page_path(home: Path) -> Path:
-    return home / "dashboard.html"  # a file of mode 0600, because other users could see a URL in the browser's argv
+    """Return the private file that passes the login URL to the browser, whose argv other users could see."""
+    user = Path(os.path.expanduser("~"))
+    if os.path.isdir(user / "snap"):  # a snap browser reads only the files in the user's folder that are not hidden
+        return user / f"meshnode-dashboard-{zlib.crc32(os.fsencode(home.resolve())):08x}.html"
+    return home / "dashboard.html"
 
 
 def unix_socket_usable(path: Path) -> bool:

@@ -63,6 +63,25 @@ async def test_browser_gets_the_url_in_a_private_file(home: Home, node: MemoryNo
     assert stat.S_IMODE(login_page_path(home.path).stat().st_mode) == 0o600
 
 
+@pytest.mark.needs("cat")
+async def test_a_snap_browser_gets_a_file_that_is_not_hidden(
+    home: Home, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    browser, seen = tmp_path / "browser", tmp_path / "seen"
+    browser.write_text(BROWSER.format(seen=seen))
+    browser.chmod(0o700)
+    (tmp_path / "snap").mkdir()
+    monkeypatch.setenv("HOME", str(tmp_path))
+    async with ControlServer(MemoryNode(), home):
+        shown = await meshnode("dashboard", home=home.path, env={"BROWSER": str(browser), "HOME": str(tmp_path)})
+        _, address, page = seen.read_text().split("\n", 2)
+        assert address.startswith(f"{tmp_path.as_uri()}/meshnode-dashboard-")
+        assert shown.out.strip() in page
+        file = tmp_path / address.rpartition("/")[2]
+        assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    assert not file.exists()
+
+
 async def test_url_is_printed_if_no_browser_opens(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("dashboard", home=home.path, env={"BROWSER": "/bin/false", "PATH": "", "DISPLAY": ""})
     assert shown.code == 0
