@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -17,6 +18,7 @@ _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?")
 _WINDOWS_DEVICE: Final = re.compile(r"(con|prn|aux|nul|com\d|lpt\d)(\..*)?")
 # Beside the default home, so that restoring or deleting that home does not affect applications.
 _FOLDER: Final = "meshnode-apps"
+STORE_PYTHON: Final = "PythonSoftwareFoundation.Python."  # begins the folder names of the Microsoft Store's package
 
 
 def default_home() -> Path:
@@ -27,9 +29,22 @@ def default_home() -> Path:
 
 def platform_home() -> Path:
     """Return the platform's default home, ignoring `MESHNODE_HOME`."""
+    return _data_path("meshnode")
+
+
+def _data_path(name: str) -> Path:
+    """Return the place of a home in the user's data directory, or in `~/.meshnode` with the Microsoft Store's Python.
+
+    Windows redirects that Python's new files in AppData to a folder that it deletes on uninstalling. An existing home
+    is found in either place, so that it survives a change of Python.
+    """
     import platformdirs  # imported late to keep startup fast
 
-    return platformdirs.user_data_path("meshnode", appauthor=False)
+    usual = platformdirs.user_data_path("meshnode", appauthor=False).parent / name
+    unredirected = Path(os.path.expanduser("~/.meshnode"), name)
+    if not os.path.exists(usual) and (STORE_PYTHON in sys.base_prefix or os.path.isdir(unredirected)):
+        return unredirected
+    return usual
 
 
 def app_home(app: str) -> Path:
@@ -45,7 +60,7 @@ def app_home(app: str) -> Path:
         )
     if _WINDOWS_DEVICE.fullmatch(app):
         raise UsageError(f"invalid app name {app!r}: Windows reserves it for a device")
-    return platform_home().with_name(_FOLDER) / app
+    return _data_path(f"{_FOLDER}/{app}")
 
 
 def is_app_home(path: Path) -> bool:

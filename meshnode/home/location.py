@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path, PurePath
 from typing import Final
 
+from meshnode.home.app_home import STORE_PYTHON
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.node")
@@ -34,11 +35,13 @@ def warn_if_unsafe(home: Path) -> None:
 
 
 def location_risk(home: Path) -> str:
-    """Return why a home's location can corrupt it, or an empty string."""
+    """Return why a home's location can corrupt or lose it, or an empty string."""
     path = home.resolve()
     if kind := network_file_system(path):
         return f"{home} is on a network file system ({kind}), where SQLite can corrupt the database"
     for folder in (path, *path.parents):
+        if folder.name == "LocalCache" and folder.parent.name.startswith(STORE_PYTHON):
+            return f"Windows deletes {path} if the Microsoft Store's Python is uninstalled; ~/.meshnode is safe"
         with suppress(OSError):
             if _SYNCED_NAMES.fullmatch(folder.name) or any((folder / name).exists() for name in _SYNC_MARKERS):
                 return f"{home} is in the synced folder {folder}, which can corrupt the database and copy the keys"
