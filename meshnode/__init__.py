@@ -97,6 +97,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.api.views.pairing import JoinView as JoinView
     from meshnode.api.views.pairing import NearbyView as NearbyView
     from meshnode.api.views.pairing import OpenInviteView as OpenInviteView
+    from meshnode.api.views.pairing import PairingState as PairingState
     from meshnode.api.views.reconcile import ComparedEvent as ComparedEvent
     from meshnode.api.views.reconcile import ComparedRowView as ComparedRowView
     from meshnode.api.views.reconcile import ComparedTableView as ComparedTableView
@@ -173,6 +174,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.node.database.database import Database as Database
     from meshnode.node.node import Node as Node
     from meshnode.node.open_options import Settings as Settings
+    from meshnode.node.pairing import Pairing as Pairing
     from meshnode.node.threaded import BlockingIterator as BlockingIterator
 
 __version__ = "0.4.0"
@@ -205,7 +207,9 @@ _MODULES = {
     ),
     "api.views.members": "LeaveView MemberView RecordView",
     "api.views.metrics": "MetricView Sample",
-    "api.views.pairing": "CandidateView InvitedView InviteView JoinStatus JoinView NearbyView OpenInviteView",
+    "api.views.pairing": (
+        "CandidateView InvitedView InviteView JoinStatus JoinView NearbyView OpenInviteView PairingState"
+    ),
     "api.views.reconcile": "ComparedEvent ComparedRowView ComparedTableView VerifyProgress VerifyReport",
     "api.views.replication": "AskedView FrontierView RequestView StagedView SyncRequest SyncStateView SyncStatus",
     "api.views.schema": "MismatchView RemovedTableView",
@@ -240,6 +244,7 @@ _MODULES = {
     "node.database.database": "Database",
     "node.node": "Node",
     "node.open_options": "Settings",
+    "node.pairing": "Pairing",
     "node.threaded": "BlockingIterator",
 }
 """The public names of each module."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Literal
 
 REPAIR_ADVICE = "run `meshnode check --repair`"
 
@@ -95,12 +96,18 @@ class InviteError(MeshError):
     """An invite is mistyped, damaged or expired."""
 
 
+PairingOutcome = Literal["cancelled", "timed out", "refused", "failed"]
+
+
 class PairingError(MeshError):
     """Pairing ended without the device becoming a member."""
 
-    def __init__(self, message: str = "", refusal: CloseCode | None = None) -> None:
+    def __init__(
+        self, message: str = "", refusal: CloseCode | None = None, *, outcome: PairingOutcome = "failed"
+    ) -> None:
         super().__init__(message)
         self.refusal = refusal  # the code with which the inviter refused
+        self.outcome: PairingOutcome = outcome if refusal is None else "refused"
 
 
 class UnansweredError(PairingError):

@@ -759,7 +759,8 @@ class Operations:
     ) -> JoinView:
         """Do what `join` does, through a nearby device that is open to pairing, given by name, id or `host:port`.
 
-        While this runs, show the user the digits from `join_status`, and pass the answer to `pair_answer`.
+        While this runs, show the user the digits from `join_status`, and pass the answer to `pair_answer`. The name
+        `*` stands for the only device that is open.
         """
 
     @operation("joining", reads=True)
@@ -803,10 +804,10 @@ class Operations:
         """
 
     @operation("pairing", raises=(MembershipError, IdentityError, ConfigError, TransportError))
-    async def nearby_open(self, ttl_ms: int = NEARBY_TTL_MS) -> NearbyView:
+    async def nearby_open(self, ttl_ms: int = NEARBY_TTL_MS, *, role: str | None = None) -> NearbyView:
         """Allow one nearby device to pair without an invite within `ttl_ms`. Cancels any pairing in progress.
 
-        Raises NotFoundError if the node is not running.
+        The device joins with `role` (default: "member"). Raises NotFoundError if the node is not running.
         """
 
     @operation("pairing", waits=True)

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
+from meshnode.errors import UsageError
+from meshnode.model.formatting import quoted
 from meshnode.model.membership import Member, Membership
-from meshnode.model.record import AUTHORITY, Retirement, Role, Vouch
+from meshnode.model.record import AUTHORITY, ROLES, Retirement, Role, Vouch
 from meshnode.model.site import short_text, site_id_of
 
 RecordBody: TypeAlias = Vouch | Role | Retirement
@@ -22,6 +24,11 @@ NO_MEMBER_HERE: Final = (
     "writes are ignored; run `meshnode vouch DEVICE` on an authority to readmit it"
 )
 READER_HERE: Final = "this device is a reader of the mesh: it receives changes but cannot write"
+
+
+def check_role(role: str) -> None:
+    if role not in ROLES:
+        raise UsageError(f"unknown role {quoted(role)}: choose one of {', '.join(sorted(ROLES))}")
 
 
 def cannot_issue_reason(membership: Membership, signer: bytes, body: RecordBody) -> str | None:

@@ -10,6 +10,7 @@ from typing import Self, TypeVar, Unpack
 
 from meshnode.api.views.common import ChangeView, NoticeView
 from meshnode.api.views.conflicts import ConflictView
+from meshnode.api.views.pairing import PairingState
 from meshnode.api.views.replication import SyncStatus
 from meshnode.errors import ClosedError
 from meshnode.home.directory import Home
@@ -19,6 +20,7 @@ from meshnode.node.callbacks import Deliver, ErrorCallback, Subscription
 from meshnode.node.database.blocking import BlockingDatabase
 from meshnode.node.node import Node
 from meshnode.node.open_options import Settings
+from meshnode.node.pairing import Pairing
 from meshnode.node.threaded import BlockingIterator, blocking, blocking_stream
 from meshnode.runtime.storage import Storage
 from meshnode.util.loop_thread import LoopThread
@@ -134,6 +136,11 @@ class BlockingNode(BlockingTables[Node]):
     ) -> Subscription[SyncStatus]:
         """Call `callback` with the state of sync, now and whenever it changes."""
         return self.subscribe(lambda node: node.follow_status(), callback, failed)
+
+    def pairing(self, callback: Callable[[PairingState], object]) -> Pairing:
+        """Return an object that pairs this device with another, and calls `callback` with each state."""
+        self.refuse_ended()
+        return Pairing(self._node, self._node._runtime, self._deliver, callback)
 
     def on_notices(
         self, callback: Callable[[NoticeView], object], *, kind: str | None = None, failed: ErrorCallback | None = None

@@ -64,16 +64,10 @@ class Subscription(Generic[T]):
     def __init__(
         self, deliver: Callable[[Call], object], callback: Callable[[T], object], failed: ErrorCallback | None
     ) -> None:
-        if not callable(callback):
-            raise UsageError(
-                f"the callback must be callable, not {quoted(str(callback))}; check the order of the arguments"
-            )
-        if inspect.iscoroutinefunction(callback):
-            raise UsageError("the callback must not be `async`, because nothing would await it; use `async for`")
         self.error: MeshError | None = None
         """The error that ended the subscription, such as a missing table, or None."""
         self._deliver = deliver
-        self._callback = callback
+        self._callback = checked(callback)
         self._failed = failed or _report_end
         self._cancelled = False
         self._task: asyncio.Task[Any] | None = None
@@ -128,6 +122,17 @@ class Subscription(Generic[T]):
                 return
             report_error(error, "an application callback")  # `deliver` has run it at once
         await done.wait()
+
+
+def checked(callback: Callable[[T], object]) -> Callable[[T], object]:
+    """Return an application's callback. Raises UsageError unless it is a plain callable."""
+    if not callable(callback):
+        raise UsageError(
+            f"the callback must be callable, not {quoted(str(callback))}; check the order of the arguments"
+        )
+    if inspect.iscoroutinefunction(callback):
+        raise UsageError("the callback must not be `async`, because nothing would await it; use `async for`")
+    return callback
 
 
 def make_dispatcher(deliver: Deliver) -> Callable[[Call], object]:

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
+from meshnode.api.views.pairing import PairingState
 from meshnode.api.views.replication import SyncStatus
 from meshnode.engine.core import ancestry_periods
 from meshnode.errors import CloseCode, ClosedError, UsageError
@@ -47,6 +48,7 @@ from meshnode.node.callbacks import ErrorCallback, Subscription, report_error, s
 from meshnode.node.control_socket import serve_control
 from meshnode.node.local import LocalNode, open_storage
 from meshnode.node.open_options import OpenOptions, Settings, use_database
+from meshnode.node.pairing import Pairing
 from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.site_lookup import store_own_name
 from meshnode.runtime.storage import wall_ms
@@ -221,6 +223,11 @@ class Node(LocalNode):
         """Call `callback` on the event loop with the state of sync, now and whenever it changes."""
         self.refuse_ended()
         return subscribe_on_loop(self.follow_status(), callback, failed)
+
+    def pairing(self, callback: Callable[[PairingState], object]) -> Pairing:
+        """Return an object that pairs this device with another, and calls `callback` on the loop with each state."""
+        self.refuse_ended()
+        return Pairing(self, self._runtime, lambda call: call(), callback)
 
     async def check(self, *, repair: bool = False, invite: str | None = None) -> CheckReport:
         """Check the database against its log, and report the differences. This reads the whole database.

@@ -364,7 +364,7 @@ class MemoryNode:
         self.becomes = [InvitedView(state="joined" if approve else "denied", who=who)]
         return who
 
-    async def nearby_open(self, ttl_ms: int = 120_000) -> NearbyView:
+    async def nearby_open(self, ttl_ms: int = 120_000, *, role: str | None = None) -> NearbyView:
         self.near = NearbyView(state="open", until_ms=ttl_ms, addresses=["192.0.2.1:4748"], announced="off")
         return self.near
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Literal, get_args
 
 import msgspec
 
+from meshnode.errors import MeshError, PairingOutcome
 from meshnode.model.formatting import quoted
 
+ANY_DEVICE = "*"  # for `pair`: the only device that is open to pairing
 _NAMES_LISTED = 8
 
 
@@ -66,6 +69,7 @@ class NearbyView(PairingView, frozen=True, kw_only=True):
     code: str = ""  # six digits that must match on both screens
     who: CandidateView | None = None  # the joining device
     reason: str = ""  # why pairing closed without a new member
+    outcome: PairingOutcome | None = None  # the kind of that reason
 
 
 class NearbyDeviceView(PairingView, frozen=True, kw_only=True):
@@ -100,6 +104,36 @@ class JoinStatus(PairingView, frozen=True, kw_only=True):
     message: str = ""  # why pairing is waiting
     code: str = ""  # six digits that must match on both screens
     name: str = ""  # the other device's self-reported name
+
+    @property
+    def progress_text(self) -> str:
+        """A line about the merge, or "" in a phase that has no size."""
+        return f"Merging ({self.phase}): {100 * self.done // self.total}%" if self.total else ""
+
+
+class PairingState(msgspec.Struct, frozen=True):
+    """A state of a `Pairing`. The last one is "paired", "cancelled", "timed out", "refused" or "failed"."""
+
+    step: Literal["idle", "waiting", "confirm", "merging", "replace", "paired"] | PairingOutcome
+    text: str  # in English, for the user; show it as plain text, since it may contain the other device's name
+    invite: str = ""  # the secret to pass to the other device, while waiting for it
+    digits: str = ""  # six digits that must match on both screens
+    device: str = ""  # the other device's self-reported name
+    addresses: list[str] = []  # for `join_nearby`, on a network without mDNS
+    error: MeshError | None = None  # what went wrong; its message may name commands
+
+    @property
+    def is_question(self) -> bool:
+        """Whether `text` is a question for `Pairing.answer`."""
+        return self.step in ("confirm", "replace")
+
+    @property
+    def is_final(self) -> bool:
+        """Whether the attempt has ended."""
+        return self.step in ("paired", *get_args(PairingOutcome))
+
+    def __repr__(self) -> str:
+        return f"PairingState({self.step!r}, {self.text!r})"  # keeps the invite out of logs
 
 
 def leaving_text(names: Sequence[str]) -> str:

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import sys
 
 from meshnode.api.interface import Operations
-from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
+from meshnode.api.views.pairing import CandidateView, InviteView, NearbyView, OpenInviteView
 from meshnode.cli import connect
 from meshnode.cli.arguments import Arguments, argument, flag, number
 from meshnode.cli.output import json_line, print_many, print_message, print_note, print_result, print_table, printable
 from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
+from meshnode.features.pairing.dialogue import follow_invite, follow_nearby, format_pairing_code, replaceable
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
 from meshnode.model.formatting import time_text
 from meshnode.model.record import MEMBER, ROLES
-from meshnode.util.tasks import racing
 
-_WAIT_S = 3600.0  # timeout of one long poll
 _FAILURES = {
     "denied": "request denied; the invite is no longer valid",
     "withdrawn": "the invite was withdrawn before any device joined",
@@ -119,46 +117,36 @@ async def _invite(options: argparse.Namespace, ttl_ms: int) -> None:
         if not (options.wait or options.confirm):
             return
         if (await operations.status()).running:
-            _print_joined(await _wait(operations, view, as_json=options.as_json), options.output)
+            result = await follow_invite(operations, view.id, lambda who: _approve(who, as_json=options.as_json))
+            if result.state != "joined" or result.who is None:
+                raise _pairing_error(result.who, _FAILURES[result.state])
+            await _welcome(operations, result.who, options)
         else:
             print_note("No node is running. Run `meshnode up` so that the device can join, then `meshnode status`.")
 
 
-async def _wait(operations: Operations, view: InviteView, *, as_json: bool) -> CandidateView:
-    """Wait until a device joins, asking for approval if the invite requires it."""
-    seen = "open"
-    while True:
-        # A long poll, which returns once the invite's state differs from `seen`.
-        result = await operations.invited(view.id, seen=seen, timeout_s=_WAIT_S)
-        is_new_request = result.state == "asks" and seen != "asks"  # a device awaits approval
-        if is_new_request and result.who is not None:
-            result = await _decide(operations, view, result.who, as_json=as_json)
-        seen = result.state
-        if seen == "joined" and result.who is not None:
-            return result.who
-        if seen in _FAILURES:
-            raise _pairing_error(result.who, _FAILURES[seen])
-
-
-def _print_joined(who: CandidateView, output: str | None) -> None:
-    print_result(who, output, f"{_label(who)} joined.")
+async def _welcome(operations: Operations, who: CandidateView, options: argparse.Namespace) -> None:
+    """Report the new member, and offer to retire what may be its earlier installation."""
+    print_result(who, options.output, f"{_label(who)} joined.")
+    for old in await replaceable(operations, who):
+        found = f"An earlier device, {old.short}, has the same name."
+        if options.as_json or not sys.stdin.isatty():
+            print_note(f"{found} If this one replaces it, run `meshnode retire {old.short}`.")
+        elif await ask_async(f"{found} Retire it permanently?"):
+            await operations.retire(old.site)
 
 
 def _pairing_error(who: CandidateView | None, text: str) -> PairingError:
     return PairingError(text if who is None else f"{_label(who)}: {text}")
 
 
-async def _decide(operations: Operations, view: InviteView, who: CandidateView, *, as_json: bool) -> InvitedView:
-    """Prompt for approval until the request is decided, here or by another command."""
+async def _approve(who: CandidateView, *, as_json: bool) -> bool | None:
+    """Prompt for approval. Return None if there is no input to read an answer from, or JSON is printed."""
     question = f"{_label(who)} has the invite and wants to join. Approve?"
-    # Completes when the invite leaves the state `asks`, in which a device awaits approval, or on timeout.
-    change = operations.invited(view.id, seen="asks", timeout_s=_WAIT_S)
-    async with racing(asyncio.sleep(0) if as_json else ask_async(question), change) as (answer, changed):
-        if answer.done() and answer.result() is None:  # there is no input to read an answer from, or JSON is printed
-            print_note(f"{question} Answer with `meshnode invite approve {who.short}`, or `deny`.")
-        elif not changed.done():
-            await operations.decide(who.site, approve=answer.result() or False)
-        return await changed
+    answer = None if as_json else await ask_async(question)
+    if answer is None:
+        print_note(f"{question} Answer with `meshnode invite approve {who.short}`, or `deny`.")
+    return answer
 
 
 def _label(who: CandidateView) -> str:
@@ -192,11 +180,6 @@ async def run_nearby(options: argparse.Namespace) -> None:
     await (_open(options, _ttl_ms(options)) if options.open else _list_devices(options))
 
 
-def format_pairing_code(code: str) -> str:
-    """Group six digits in threes for reading aloud."""
-    return f"{code[:3]} {code[3:]}"
-
-
 async def _list_devices(options: argparse.Namespace) -> None:
     from meshnode.features.pairing.nearby_guest import nearby_devices
 
@@ -218,9 +201,14 @@ async def _open(options: argparse.Namespace, ttl_ms: int) -> None:
                 print(json_line(opened), flush=True)
             else:
                 await _print_instructions(operations, opened, options.minutes)
-            _print_joined(await _wait_for_join(operations), options.output)
+            view = await follow_nearby(operations, _compare)
         finally:
             await operations.nearby_close()
+        if view.state != "joined" or view.who is None:
+            raise _pairing_error(
+                view.who, f"no device joined: {view.reason}; run `meshnode nearby --open` to try again"
+            )
+        await _welcome(operations, view.who, options)
 
 
 async def _print_instructions(operations: Operations, opened: NearbyView, minutes: float) -> None:
@@ -232,25 +220,6 @@ async def _print_instructions(operations: Operations, opened: NearbyView, minute
     print(f"On that device: `meshnode pair {status.short}`, or `meshnode pair {address}`", flush=True)
 
 
-async def _wait_for_join(operations: Operations) -> CandidateView:
-    """Wait until a device has joined, asking the user to compare digits when one connects (the state `asks`)."""
-    seen = "open"
-    while True:
-        view = await operations.nearby(seen=seen, timeout_s=_WAIT_S)  # a long poll, as in `_wait`
-        seen = view.state
-        if seen == "asks" and view.who is not None:
-            await _confirm_code(operations, view, view.who)
-        elif seen == "joined" and view.who is not None:
-            return view.who
-        elif seen == "closed":
-            raise _pairing_error(
-                view.who, f"no device joined: {view.reason}; run `meshnode nearby --open` to try again"
-            )
-
-
-async def _confirm_code(operations: Operations, view: NearbyView, who: CandidateView) -> None:
-    """Prompt until the user answers or the other device disconnects."""
-    question = f"{_label(who)} wants to join. Does it show the same digits, {format_pairing_code(view.code)}?"
-    async with racing(ask_async(question), operations.nearby(seen="asks", timeout_s=_WAIT_S)) as (answer, changed):
-        if not changed.done():  # the answer is None at the end of input, which counts as no
-            await operations.nearby_answer(view.code, yes=answer.result() or False)
+async def _compare(who: CandidateView, code: str) -> bool:
+    question = f"{_label(who)} wants to join. Does it show the same digits, {format_pairing_code(code)}?"
+    return await ask_async(question) or False  # the end of input counts as no

@@ -6,18 +6,17 @@ import argparse
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
 from meshnode.cli import connect
 from meshnode.cli.arguments import NAME, YES, Arguments, argument, flag, number, together
-from meshnode.cli.commands.invite import format_pairing_code
 from meshnode.cli.output import print_note, print_progress, print_result, printable
 from meshnode.cli.passphrase import PROTECTION
 from meshnode.cli.progress import status_line
 from meshnode.cli.prompts import ask, ask_async
-from meshnode.errors import NotFoundError, UsageError
+from meshnode.errors import UsageError
+from meshnode.features.pairing.dialogue import follow_join, format_pairing_code
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.features.pairing.nearby_protocol import CodeComparison
 from meshnode.home.config import with_settings
@@ -35,7 +34,6 @@ _MERGING = together(
     flag("--leave-members", "join even though this device's mesh has other devices"),
     flag("--leave-content", "merge even though this device lacks large values or attachments"),
 )
-_POLL_S = 0.1
 _START = "Next: run `meshnode up` to start the node."
 _DATABASES = "Once it has connected, `meshnode status` lists the databases that the others sync, and how to add them."
 
@@ -194,18 +192,12 @@ def _agrees_to_leave(options: argparse.Namespace) -> bool:
 
 async def _report(node: Operations) -> None:
     """Show the progress of a join, and ask about the digits of nearby pairing, until cancelled."""
-    before = JoinStatus()
-    with status_line() as show:
-        while True:
-            await asyncio.sleep(_POLL_S)
-            status = await node.join_status()
-            if status.message and status.message != before.message:
+    with status_line() as show_line:
+
+        def show(status: JoinStatus) -> None:
+            if status.message:
                 print_progress(status.message)
-            if status.code and status.code != before.code:
-                yes = await _ask_about_code(status.name, status.code)
-                with suppress(NotFoundError):  # the comparison has ended, and `pair` reports why
-                    await node.pair_answer(status.code, yes=yes)
-            # Only the steps of a merge have a size to report.
             if status.total:
-                show(f"Merging ({status.phase}): {100 * status.done // status.total}%")
-            before = status
+                show_line(status.progress_text)
+
+        await follow_join(node, show, _ask_about_code)

@@ -25,11 +25,10 @@ from meshnode.engine.members.membership import stored_records
 from meshnode.errors import MembershipError, UsageError
 from meshnode.home.passphrase import Passphrase
 from meshnode.home.recovery_key import read_recovery
-from meshnode.model.authorization import site_label
-from meshnode.model.formatting import quoted
+from meshnode.model.authorization import check_role, site_label
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.model.record import ROLES, Retirement, Role, Vouch, parse_record_untrusted, split_record_untrusted
+from meshnode.model.record import Retirement, Role, Vouch, parse_record_untrusted, split_record_untrusted
 from meshnode.model.site import SiteKey, short_text, site_id_of, site_text
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
@@ -61,8 +60,7 @@ def vouch(engine: Engine, subject: str, name: str, recovery: SiteKey | None) -> 
 
 
 def set_role(engine: Engine, subject: str, role: str, recovery: SiteKey | None) -> RecordView:
-    if role not in ROLES:
-        raise UsageError(f"unknown role {quoted(role)}: choose one of {', '.join(sorted(ROLES))}")
+    check_role(role)
     return _signed(
         engine,
         recovery,

@@ -221,7 +221,7 @@ def _error_for_close(error: LinkClosedError, on_asked: Callable[[], None]) -> Pa
             "the inviter has not approved this device yet: try again with the same invite", asked=True
         )
     if error.code is CloseCode.NOT_AUTHENTICATED and str(error) == DECLINED:
-        return PairingError(invite_protocol.DECLINED_MESSAGE)
+        return PairingError(invite_protocol.DECLINED_MESSAGE, outcome="refused")
     if error.code is not None and error.code in invite_protocol.REFUSED:
         return PairingError(invite_protocol.REFUSED[error.code], error.code)
     lost = f"the connection to the inviter was lost ({error}): try again with the same invite"

@@ -100,7 +100,10 @@ async def join_new_home(
 
 def check_not_expired(invite: Invite) -> None:
     if invite.expired(wall_ms()):
-        raise PairingError("this invite has expired: make a new one with `meshnode invite`, or set this device's clock")
+        raise PairingError(
+            "this invite has expired: make a new one with `meshnode invite`, or set this device's clock",
+            outcome="timed out",
+        )
 
 
 async def pair(
@@ -135,7 +138,7 @@ async def pair(
                     link = await search.reach()
                 return await _handshake(link, invite, key, name, announce_waiting), _addresses_to_keep(link, invite)
             except TimeoutError:
-                raise PairingError(last_error or search.unreachable()) from None
+                raise PairingError(last_error or search.unreachable(), outcome="timed out") from None
             except UnansweredError as error:
                 last_error = str(error)
                 if error.asked:  # wait for approval until the invite expires
@@ -144,7 +147,7 @@ async def pair(
             except PairingError as error:
                 # A denial invalidates the invite, so a refusal after waiting for approval probably means one.
                 if has_waited and error.refusal is CloseCode.NOT_AUTHENTICATED:
-                    raise PairingError(DECLINED_MESSAGE) from error
+                    raise PairingError(DECLINED_MESSAGE, outcome="refused") from error
                 raise
             await asyncio.sleep(AGAIN_S)
 

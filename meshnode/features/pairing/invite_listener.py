@@ -12,6 +12,7 @@ from meshnode.features.pairing.invite_handshake import UnknownInvites, run_invit
 from meshnode.features.pairing.invite_validation import InviterReply, PendingApproval
 from meshnode.features.pairing.proofs import NONCE_BYTES, PairingParties, Proof
 from meshnode.home.network_settings import NetworkSettings
+from meshnode.model.record import MEMBER
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
@@ -45,7 +46,8 @@ class InviteListener:
 class PairingJobs:
     """Implements `InviteStore` and `NearbyStore` on the node's storage."""
 
-    def __init__(self, storage: Storage) -> None:
+    def __init__(self, storage: Storage, nearby_role: str = MEMBER) -> None:
+        self._nearby_role = nearby_role
         self._storage = storage
 
     async def refusal(self, invite_id: bytes, public_key: bytes) -> CloseCode | None:
@@ -75,7 +77,7 @@ class PairingJobs:
             rejection = invite_validation.cannot_admit_reason(context, public_key)
             if rejection is not None:
                 return rejection
-            invite_validation.admit(context, tx, public_key, name, "nearby")
+            invite_validation.admit(context, tx, public_key, name, "nearby", self._nearby_role)
             return invite_validation.records_for(context, tx, public_key)
 
         return await self._storage.transact(vouch, JOINERS)

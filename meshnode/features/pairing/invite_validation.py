@@ -18,10 +18,9 @@ from meshnode.features.pairing import invite_store
 from meshnode.features.pairing.invite_format import SECRET_BYTES, Invite
 from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.features.pairing.proofs import Proof, inviter_mac
-from meshnode.model.authorization import RETIRED_HERE, authorities, site_label
-from meshnode.model.formatting import quoted
+from meshnode.model.authorization import RETIRED_HERE, authorities, check_role, site_label
 from meshnode.model.problems import Problem, Remedy
-from meshnode.model.record import AUTHORITY, MEMBER, READER, ROLES
+from meshnode.model.record import AUTHORITY, MEMBER, READER
 from meshnode.model.site import short_text, site_id_of
 from meshnode.store.sqlite.database import Tx
 
@@ -59,8 +58,7 @@ def create_invite(
     key = own_key(context)
     if ttl_ms <= 0:
         raise UsageError(f"invite TTL must be positive, got {ttl_ms} ms")
-    if role not in ROLES:
-        raise UsageError(f"unknown role {quoted(role)}: choose one of {', '.join(sorted(ROLES))}")
+    check_role(role)
     if not may_admit(context):
         raise MembershipError(no_authority_message(context))
     if is_ahead(context):

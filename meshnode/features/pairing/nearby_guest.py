@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from meshnode.api.views.pairing import JoinView, NearbyDeviceView
+from meshnode.api.views.pairing import ANY_DEVICE, JoinView, NearbyDeviceView
 from meshnode.errors import CloseCode, PairingError, TransportError, UsageError
 from meshnode.features.pairing.invite_join import DIAL_S, join_new_home
 from meshnode.features.pairing.nearby_handshake import BUSY, Confirm, endpoint_config, run_guest
@@ -82,6 +82,8 @@ class Nearby:
         deadline, accept_at = loop.time() + timeout_s, 0.0  # `accept_at` is 0 while nothing matches
         while True:
             change, matches = self._changed.listen(), self._matching(named)
+            if len(matches) > 1 and named == ANY_DEVICE:
+                raise UsageError("several nearby devices are open to pairing: name one, or use an invite")
             if len(matches) > 1:
                 ids = ", ".join(short_text(each.site) for each in matches)
                 raise UsageError(f"several nearby devices are named {quoted(named)}: use a short id instead ({ids})")
@@ -92,11 +94,13 @@ class Nearby:
                 return matches[0]
             accept_at = (accept_at or now + SETTLE_S) if matches else 0.0
             if not matches and (now >= deadline or self._disabled_reason):
-                raise PairingError(self._not_found_message(named))
+                raise PairingError(self._not_found_message(named), outcome="timed out")
             await ChangeNotifier.wait(change, max(0.0, (accept_at or deadline) - now))
 
     def _matching(self, named: str) -> list[DiscoveredSite]:
         """Return the devices with this id, or else this name, so that a chosen name cannot shadow another's id."""
+        if named == ANY_DEVICE:
+            return list(self._seen.values())
         ids = [each for each in self._seen.values() if named in (short_text(each.site), site_text(each.site))]
         return ids or [each for each in self._seen.values() if each.name.casefold() == named.casefold()]
 
@@ -180,7 +184,9 @@ async def _reach(endpoint: Endpoint, addresses: Sequence[Address], expected: byt
                 raise PairingError("the other device is busy pairing with another one: try again") from error
             failures.append(str(error))
     tried = "; ".join(failures) or "nothing"
-    raise PairingError(f"the other device cannot be reached (tried {tried}): is it still open to pairing?")
+    raise PairingError(
+        f"the other device cannot be reached (tried {tried}): is it still open to pairing?", outcome="timed out"
+    )
 
 
 def _view(sighting: DiscoveredSite) -> NearbyDeviceView:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from meshnode.errors import CloseCode, MeshError, PairingError, ProtocolError
+from meshnode.errors import CloseCode, MeshError, PairingError, PairingOutcome, ProtocolError
 from meshnode.features.pairing.frame_stream import FrameStream, LinkClosedError
 from meshnode.features.pairing.nearby_protocol import CodeComparison, Guest, Host
 from meshnode.limits import FRAME_BYTES, HANDSHAKE_S, HELLO_BYTES, NEARBY_CONFIRM_S
@@ -33,6 +33,7 @@ _GUEST_MESSAGES = {
     CLOSED: "the other device is no longer open to pairing: reopen it and try again",
     REFUSED: "the other device is not allowed to add this one: pair with an authority of the mesh",
 }
+_OUTCOMES: dict[str, PairingOutcome] = {DECLINED: "refused", REFUSED: "refused", TOO_LATE: "timed out"}
 
 Confirm = Callable[[CodeComparison], Awaitable[bool]]
 """Shows the code to the user and returns whether it matches. Cancelled if the other side disconnects."""
@@ -60,6 +61,7 @@ class HostResult:
     compared: bool  # a code was shown, so pairing must be reopened for another guest
     joined: bool = False
     reason: str = ""  # why the guest did not join
+    outcome: PairingOutcome = "failed"  # the kind of that reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +105,7 @@ def run_host(
                 deadline.reschedule(asyncio.get_running_loop().time() + NEARBY_CONFIRM_S)
                 if not await _both_agree(frames, host, ask(comparison)):
                     close_reason = DECLINED
-                    return HostResult(host.guest_name, compared=True, reason="declined here")
+                    return HostResult(host.guest_name, compared=True, reason="declined here", outcome="refused")
                 deadline.reschedule(None)  # a timeout could not undo a stored vouch
                 records = await store.grant_access(parties.guest.public_key, host.guest_name)
                 if isinstance(records, CloseCode):
@@ -117,10 +119,12 @@ def run_host(
             close_code, close_reason = error.code, str(error)
             return HostResult(host.guest_name, compared, reason=f"the guest broke the protocol: {error}")
         except LinkClosedError as error:
-            return HostResult(host.guest_name, compared, reason=_host_message(error))
+            return HostResult(host.guest_name, compared, reason=_host_message(error), outcome=_outcome(error))
         except TimeoutError:
             close_reason = TOO_LATE
-            return HostResult(host.guest_name, compared, reason="the digits were not confirmed in time")
+            return HostResult(
+                host.guest_name, compared, reason="the digits were not confirmed in time", outcome="timed out"
+            )
         except MeshError:
             close_code, close_reason = CloseCode.INTERNAL, "internal error"
             raise
@@ -174,17 +178,18 @@ async def run_guest(
             welcome = await _wait_for_welcome(frames, guest, ask(comparison), now_ms)
             if welcome is None:
                 close_reason = DECLINED
-                raise PairingError("pairing was declined here; this device did not join")
+                raise PairingError("pairing was declined here; this device did not join", outcome="refused")
             close_code, close_reason = CloseCode.DONE, ""
             return welcome, guest.host_name
     except ProtocolError as error:
         close_code, close_reason = error.code, str(error)
         raise PairingError(f"the other device broke the pairing protocol: {error}") from error
     except LinkClosedError as error:
-        raise PairingError(_guest_message(error)) from error
+        refusal = error.code if error.code is CloseCode.RETIRED else None
+        raise PairingError(_guest_message(error), refusal, outcome=_outcome(error)) from error
     except TimeoutError as error:
         close_reason = TOO_LATE
-        raise PairingError(_GUEST_MESSAGES[TOO_LATE]) from error
+        raise PairingError(_GUEST_MESSAGES[TOO_LATE], outcome="timed out") from error
     finally:
         link.close(close_code, close_reason)
 
@@ -210,6 +215,10 @@ async def _wait_for_welcome(
                 return step
     finally:
         await cancel_and_wait(user, incoming)
+
+
+def _outcome(error: LinkClosedError) -> PairingOutcome:
+    return _OUTCOMES.get(str(error), "failed")
 
 
 def _host_message(error: LinkClosedError) -> str:

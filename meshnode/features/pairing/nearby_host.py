@@ -15,8 +15,8 @@ from typing import Any
 import msgspec
 
 from meshnode.api.views.pairing import CandidateView, NearbyView
-from meshnode.errors import CloseCode, MeshError, NotFoundError
-from meshnode.features.pairing.invite_listener import PairingJobs
+from meshnode.errors import CloseCode, MeshError, NotFoundError, PairingOutcome
+from meshnode.features.pairing.invite_listener import JOINERS, PairingJobs
 from meshnode.features.pairing.nearby_handshake import (
     BUSY,
     HostContext,
@@ -28,7 +28,7 @@ from meshnode.features.pairing.nearby_protocol import CodeComparison
 from meshnode.features.replication.network import Network
 from meshnode.home.interfaces import reachable_addresses
 from meshnode.home.network_settings import NetworkSettings
-from meshnode.model.site import short_text, site_text
+from meshnode.model.site import parse_site, short_text, site_text
 from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.quic.endpoint import Endpoint
 from meshnode.net.transport.config import Admission
@@ -44,13 +44,15 @@ logger = logging.getLogger("meshnode.nearby")
 class PairingMode:
     """One period of being open to pairing. `view` is its state, and changing it wakes those who wait on the storage."""
 
-    def __init__(self, settings: NetworkSettings, founder: bytes, network: Network, storage: Storage) -> None:
+    def __init__(
+        self, settings: NetworkSettings, founder: bytes, network: Network, storage: Storage, role: str
+    ) -> None:
         self.view = NearbyView(state="closed")
         self._settings = settings
         self._founder = founder
         self._network = network
-        self._jobs = PairingJobs(storage)
-        self._changed = storage.changed.notify
+        self._jobs = PairingJobs(storage, role)
+        self._storage = storage
         self._endpoint: Endpoint | None = None
         self._handshakes: set[asyncio.Task[None]] = set()  # bounded by the endpoint's limit, plus the expiry task
         self._is_claimed = False  # a guest has claimed the comparison
@@ -89,12 +91,16 @@ class PairingMode:
     async def close(self, reason: str) -> None:
         """Stop accepting guests. Idempotent."""
         await self._cancel_handshakes()
-        agreed = self.view.state == "agreed"  # the local user has confirmed the code
-        await self._close_endpoint("closed", reason)
+        outcome: PairingOutcome | None = "cancelled"
+        # Once the local user has confirmed the code, the guest may have become a member before the cancellation.
+        if self.view.state == "agreed" and self.view.who is not None:
+            guest = parse_site(self.view.who.site)
+            await self._network.joined()
+            if await self._storage.transact(lambda context, _tx: guest in context.membership.by_site, JOINERS):
+                outcome, reason = None, ""
+        await self._close_endpoint(outcome, reason)
         if self._closing is not None:
             await self._closing
-        if agreed:
-            await self._network.joined()  # the guest may have become a member before the cancellation
 
     def _on_link(self, link: Link) -> None:
         if self._is_claimed or self.view.state != "open":
@@ -134,7 +140,7 @@ class PairingMode:
         if result.joined:
             await self._network.joined()  # accepts the new member, and sends its records to the other peers
         if result.compared:  # one comparison per opening, or an attacker could retry until the digits match
-            await self._close_endpoint("joined" if result.joined else "closed", result.reason)
+            await self._close_endpoint(None if result.joined else result.outcome, result.reason)
 
     async def _ask(self, link: Link, comparison: CodeComparison) -> bool:
         who = CandidateView(
@@ -152,13 +158,13 @@ class PairingMode:
 
     async def _close_expired(self) -> None:
         await self._cancel_handshakes()
-        await self._close_endpoint("closed", "no device connected in time")
+        await self._close_endpoint("timed out", "no device connected in time")
 
     async def _cancel_handshakes(self) -> None:
         """Cancel the handshakes. The expiry task is stored among them and calls this, so it must not cancel itself."""
         await cancel_and_wait(*(self._handshakes - {asyncio.current_task()}))
 
-    async def _close_endpoint(self, state: str, reason: str) -> None:
+    async def _close_endpoint(self, outcome: PairingOutcome | None, reason: str) -> None:
         """Stop announcing and listening, and publish the final state. Only the first call has an effect."""
         if self._expiry is not None:
             self._expiry.cancel()
@@ -166,10 +172,10 @@ class PairingMode:
         if endpoint is None:
             return
         self._network.announce_nearby(0)
-        self._update_view(state=state, reason=reason, code="")
+        self._update_view(state="closed" if outcome else "joined", outcome=outcome, reason=reason, code="")
         self._closing = asyncio.get_running_loop().create_task(endpoint.close())
         await shielded(self._closing)  # cancellation must not leak the socket
 
     def _update_view(self, **changes: Any) -> None:
         self.view = msgspec.structs.replace(self.view, **changes)
-        self._changed()
+        self._storage.changed.notify()

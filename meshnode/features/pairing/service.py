@@ -15,10 +15,12 @@ from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.features.replication.mesh import Mesh
 from meshnode.home.config import Config, require_enabled, require_pairing_transport
 from meshnode.limits import INVITE_TRIES, INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
+from meshnode.model.authorization import check_role
 from meshnode.model.formatting import quoted
 from meshnode.model.iroh_address import IrohAddress, iroh_id, open_iroh_record_untrusted
 from meshnode.model.membership import Membership
 from meshnode.model.problems import Problem, Remedy
+from meshnode.model.record import MEMBER
 from meshnode.model.site import short_text, site_id_of, site_text
 from meshnode.model.transports import PUBLIC_RELAYS, TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.runtime.runtime import NOT_RUNNING, Runtime
@@ -101,10 +103,11 @@ class PairingService:
         decide = partial(approval.decide, named=named, approve=approve)
         return await write(lambda engine: engine.context.transact(partial(decide, engine.context)))
 
-    async def nearby_open(self, ttl_ms: int = NEARBY_TTL_MS) -> NearbyView:
+    async def nearby_open(self, ttl_ms: int = NEARBY_TTL_MS, *, role: str | None = None) -> NearbyView:
         self._runtime.check_running()
         from meshnode.features.pairing.nearby_host import PairingMode  # loads QUIC
 
+        check_role(role := role or MEMBER)
         if not 0 < ttl_ms <= NEARBY_LONGEST_MS:
             raise UsageError(f"the pairing time must be positive and at most {NEARBY_LONGEST_MS // 60_000} minutes")
         if TRANSPORT_QUIC not in self._mesh.config.transports:
@@ -113,7 +116,7 @@ class PairingService:
         async with self._mesh.lock:
             await self.stop_nearby("pairing was opened again")
             network = self._mesh.require_network()
-            self._nearby = PairingMode(self._mesh.settings, founder, network, self._runtime.storage)
+            self._nearby = PairingMode(self._mesh.settings, founder, network, self._runtime.storage, role)
             await self._nearby.open(ttl_ms)
             return self._nearby.view
 

@@ -1,0 +1,80 @@
+"""The questions that pairing puts to a user, at a terminal or in an application.
+
+These functions use only a node's operations, so they also work through the control socket.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from meshnode.api.interface import Operations
+from meshnode.api.views.members import MemberView
+from meshnode.api.views.pairing import CandidateView, InvitedView, JoinStatus, NearbyView
+from meshnode.errors import NotFoundError
+from meshnode.util.tasks import racing
+
+_WAIT_S: Final = 3600.0  # timeout of one long poll
+_PROGRESS_S: Final = 0.1  # a merge runs on a thread, and its progress is sampled
+
+
+async def follow_invite(
+    node: Operations, invite_id: str, approve: Callable[[CandidateView], Awaitable[bool | None]]
+) -> InvitedView:
+    """Return an invite's final state. `approve` may return None to leave the decision to another program."""
+    view = InvitedView(state="open")
+    while view.state in ("open", "asks"):
+        change = node.invited(invite_id, seen=view.state, timeout_s=_WAIT_S)
+        if view.who is None:
+            view = await change
+            continue
+        async with racing(approve(view.who), change) as (answer, changed):
+            if not changed.done() and (approved := answer.result()) is not None:
+                await node.decide(view.who.site, approve=approved)
+            view = await changed
+    return view
+
+
+async def follow_nearby(node: Operations, compare: Callable[[CandidateView, str], Awaitable[bool]]) -> NearbyView:
+    """Return the final state of nearby pairing, which must be open. `compare` gets the guest and the digits."""
+    view = NearbyView(state="open")
+    while view.state not in ("joined", "closed"):
+        view = await node.nearby(seen=view.state, timeout_s=_WAIT_S)
+        if view.state == "asks" and view.who is not None:
+            change = node.nearby(seen="asks", timeout_s=_WAIT_S)
+            async with racing(compare(view.who, view.code), change) as (answer, changed):
+                if not changed.done():
+                    with suppress(NotFoundError):  # the guest has just left
+                        await node.nearby_answer(view.code, yes=answer.result())
+    return view
+
+
+async def follow_join(
+    node: Operations, show: Callable[[JoinStatus], None], compare: Callable[[str, str], Awaitable[bool]]
+) -> None:
+    """Show the progress of `join` or `pair` until cancelled. `compare` gets the host's name and the digits."""
+    before = JoinStatus()
+    while True:
+        await asyncio.sleep(_PROGRESS_S)
+        status = await node.join_status()
+        if status != before and status.code:
+            with suppress(NotFoundError):  # the comparison has ended, and `pair` reports why
+                await node.pair_answer(status.code, yes=await compare(status.name, status.code))
+        elif status != before:
+            show(status)
+        before = status
+
+
+async def replaceable(node: Operations, new: CandidateView) -> list[MemberView]:
+    """Return the members that may be earlier installations of a new device, and that this authority can retire."""
+    members = await node.members()  # by seniority, so those after this device are junior to it
+    own = next((index for index, each in enumerate(members) if each.own), len(members))
+    namesakes = [each for each in members[own + 1 :] if each.name == new.name and each.site != new.site]
+    return [each for each in namesakes if not (each.retired or each.linked)]
+
+
+def format_pairing_code(code: str) -> str:
+    """Group six digits in threes for reading aloud."""
+    return f"{code[:3]} {code[3:]}"
