@@ -41,8 +41,9 @@ from meshnode import (
     BlockingNode,
     CardSide,
     ConflictCard,
-    InviteView,
+    MemberView,
     MeshError,
+    PairingState,
     RevertReport,
     Settings,
     SettleReceipt,
@@ -142,6 +143,7 @@ class Window(QMainWindow):
         redo = tools.addAction("Redo", lambda: self.start(self.ledger.db.redo))
         redo.setShortcut(QKeySequence.StandardKey.Redo)
         tools.addAction("Pair…", lambda: Pairing(self).open())
+        tools.addAction("Devices…", lambda: self.start(self.node.members, lambda found: Devices(self, found).open()))
         self.lines.itemSelectionChanged.connect(self.enable_actions)
         self.enable_actions()
 
@@ -239,15 +241,13 @@ class Dialog(QDialog):
         self.setMinimumWidth(420)
         self.setAttribute(Qt.WidgetAttribute.WA_DeleteOnClose)
         self.main, self.form, self.message = main, QFormLayout(), label()
-        page = QVBoxLayout(self)
-        page.addLayout(self.form, 1)
-        page.addWidget(self.message)
+        self.page = QVBoxLayout(self)
+        self.page.addLayout(self.form, 1)
+        self.page.addWidget(self.message)
 
-    def start(
-        self, work: Callable[[], object], done: Callable[[Any], object] | None = None, progress: str = ""
-    ) -> None:
+    def start(self, work: Callable[[], object], done: Callable[[Any], object] | None = None) -> None:
         """Disable the form while `work` runs. Without `done`, success closes it."""
-        self.message.setText(progress)
+        self.message.clear()
         self.setEnabled(False)
         self.main.start(work, done or (lambda _: self.accept()), self.tell)
 
@@ -307,24 +307,55 @@ class ChangeAmount(Dialog):
 
 
 class Pairing(Dialog):
+    """Either side of pairing. Its calls return at once, so they need no worker thread."""
+
     def __init__(self, main: Window) -> None:
         super().__init__(main, "Pair")
+        self.pairing = pairing = main.node.pairing(self.show_state)
+        self.finished.connect(lambda: pairing.close())
         self.invite = QLineEdit(placeholderText="Invite")
-        self.form.addRow(label("Create an invite on one computer and paste it on the other. Both keep their entries."))
-        self.form.addRow(button("Create an invite", lambda: self.start(main.node.invite, self.show_invite)))
-        self.form.addRow(self.invite)
-        self.form.addRow(join := button("Join with this invite", self.join))
+        self.form.addRow(label("Invite from one computer and join from the other. Both keep their entries."))
+        # An authority can invite and remove computers in its turn.
+        self.form.addRow(
+            button("Invite a nearby computer", partial(pairing.invite_nearby, role="authority")),
+            button("Join a nearby computer", pairing.join_nearby),
+        )
+        self.form.addRow(
+            button("Create an invite", partial(pairing.invite, role="authority")),
+            join := button("Join with this invite", lambda: pairing.join(self.invite.text())),
+        )
         join.setDefault(True)
+        self.form.addRow(self.invite)
+        self.answers = button("Yes", partial(pairing.answer, True)), button("No", partial(pairing.answer, False))
+        for answer in self.answers:
+            self.page.addWidget(answer)
+        self.show_state(pairing.state)
 
-    def show_invite(self, created: InviteView) -> None:
-        self.tell("Paste this on the other computer. Keep it secret: anyone who has it can join.")
-        self.invite.setText(created.invite)
-        self.invite.selectAll()
-        self.invite.setFocus()
+    def show_state(self, state: PairingState) -> None:
+        self.tell(state.text)
+        for answer in self.answers:
+            answer.setVisible(state.is_question)
+        if state.invite:
+            self.invite.setText(state.invite)
+            self.invite.selectAll()
+            self.invite.setFocus()
+        if state.step == "paired":
+            self.main.tell(state.text)
+            self.accept()
 
-    def join(self) -> None:
-        join = partial(self.main.node.join, self.invite.text().strip(), timeout_s=20)
-        self.start(join, progress="Looking for the other computer…")
+
+class Devices(Dialog):
+    def __init__(self, main: Window, members: list[MemberView]) -> None:
+        super().__init__(main, "Devices")
+        self.form.addRow(label("A computer that is removed keeps its entries, and can be paired again."))
+        for each in members:
+            if not each.retired:
+                work = main.node.leave if each.own else partial(main.node.retire, each.site)
+                remove = button(
+                    "Unpair this computer" if each.own else f"Remove {each.name}", partial(self.start, work)
+                )
+                remove.setAutoDefault(False)
+                self.form.addRow(remove)
 
 
 class Conflict(Dialog):

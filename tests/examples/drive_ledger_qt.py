@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import platformdirs
-from ledger_qt import Dialog, Window
+from ledger_qt import Dialog, Pairing, Window
 from PySide6.QtCore import Qt
 from PySide6.QtGui import QAction
 from PySide6.QtTest import QTest
@@ -81,8 +81,16 @@ def submit(form, text="Save"):
     """Click a button and wait for its work. Return the message if the dialog stays open."""
     window = form.main
     (found,) = [each for each in form.findChildren(QPushButton) if each.text() == text]
+    earlier = form.pairing.state if isinstance(form, Pairing) else None
+
+    def awaits_user():
+        if earlier is None:
+            return form.isEnabled()
+        now = form.pairing.state
+        return now is not earlier and (now.is_final or now.is_question or now.invite)
+
     found.click()
-    until(lambda: not dialog(window) or form.isEnabled())
+    until(lambda: not dialog(window) or awaits_user())
     return dialog(window) and form.message.text()
 
 
@@ -144,7 +152,7 @@ def pair(desk, lap):
     assert "Keep it secret" in submit(inviting, "Create an invite")
     joining.invite.setText(inviting.invite.text())
     assert submit(joining, "Join with this invite") is None
-    inviting.close()
+    until(lambda: not dialog(desk))
     both_show(desk, lap, "-1,219.99", "19.99", "1,200.00")
     assert lines(desk) == [(MARKUP, "Bank", "Food", "19.99", ""), ("May", "Bank", "Rent", "1,200.00", "")]
 
