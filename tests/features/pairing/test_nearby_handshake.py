@@ -157,7 +157,7 @@ async def test_the_mesh_is_not_disclosed_before_both_confirm(host: Device, first
 async def test_the_host_declines(host: Device) -> None:
     at_guest = Person(None)
     visit, refused = await both(host, memory_links(FIRST, PHONE), Person(False), at_guest)
-    assert visit == HostResult("phone", True, reason="declined here")
+    assert visit == HostResult("phone", True, reason="declined here", outcome="refused")
     assert isinstance(refused, PairingError)
     assert str(refused) == "declined at the other device"
     assert at_guest.left
@@ -167,7 +167,7 @@ async def test_the_host_declines(host: Device) -> None:
 async def test_the_guest_declines(host: Device) -> None:
     at_host = Person(None)
     visit, refused = await both(host, memory_links(FIRST, PHONE), at_host, Person(False))
-    assert visit == HostResult("phone", True, reason="declined at the other device")
+    assert visit == HostResult("phone", True, reason="declined at the other device", outcome="refused")
     assert "declined here" in str(refused)
     assert at_host.left
     assert members(host) == {FIRST.site}
@@ -187,7 +187,7 @@ async def test_one_side_declines_after_the_other_confirms(host: Device) -> None:
 async def test_confirmation_times_out(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nearby_handshake, "NEARBY_CONFIRM_S", 0.05)
     visit, late = await both(host, memory_links(FIRST, PHONE), Person(None), Person(True))
-    assert visit == HostResult("phone", True, reason="the digits were not confirmed in time")
+    assert visit == HostResult("phone", True, reason="the digits were not confirmed in time", outcome="timed out")
     assert isinstance(late, PairingError)
     assert "not confirmed on both devices in time" in str(late)
     assert members(host) == {FIRST.site}
