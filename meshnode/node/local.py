@@ -150,7 +150,7 @@ def open_storage(home: Home, key: SiteKey | None, writes_paused: Callable[[], bo
     if key is not None:
         finish_merge(home, key)  # in case a move into another mesh was interrupted
     if key is not None and _is_in_adopted_file(database_of(home, key)):
-        from meshnode.features.adoption.store_move import move_store_out
+        from meshnode.features.adoption.embedding import move_store_out
 
         move_store_out(home)
     return Storage.open(database_of(home, key), key, writes_paused)

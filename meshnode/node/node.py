@@ -209,7 +209,7 @@ class Node(LocalNode):
         that this device passed, so that an older version of the application does not undo a newer one's.
         """
         self.refuse_ended()
-        from meshnode.features.adoption.declarations import arguments  # these load adoption
+        from meshnode.features.adoption.embedding import arguments  # these load adoption
         from meshnode.node.database import database, opening
 
         declared = arguments.parse(local, synced, merge)

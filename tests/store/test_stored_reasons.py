@@ -5,7 +5,7 @@ import sqlite3
 import msgspec
 import pytest
 
-from meshnode.features.adoption.sync.base_rows import Hidden
+from meshnode.features.adoption.state.base_rows import Hidden
 from meshnode.model.conflict import Detail, Version
 from meshnode.store.blobs.content import Problem
 from meshnode.store.tables import row_states, withholding

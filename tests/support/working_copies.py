@@ -10,11 +10,11 @@ from itertools import permutations
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.members.membership import add_records
-from meshnode.features.adoption import lifecycle
-from meshnode.features.adoption.file.access import Timing
-from meshnode.features.adoption.lifecycle import Request
+from meshnode.features.adoption.adopting import lifecycle
+from meshnode.features.adoption.adopting.lifecycle import Request
 from meshnode.features.adoption.profiles import catalog
-from meshnode.features.adoption.working_copy import WorkingCopy
+from meshnode.features.adoption.rounds.working_copy import WorkingCopy
+from meshnode.features.app_files.access import Timing
 from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.conflicts.plans import Pick, Plan, Scope

@@ -280,6 +280,16 @@ def of_row(tx: Queryable, row: RowId) -> list[Conflict]:
     return select(tx, f"table_no = ? AND key = ? AND {_OPEN}", *row)
 
 
+def of_file_row(tx: Tx, row: RowId) -> list[Conflict]:
+    """Return the conflicts that an adopted file has recorded for a row, closed ones too."""
+    return select(tx, "table_no = ? AND key = ? AND detail NOT NULL ORDER BY +id", *row)
+
+
+def hides_remainder(tx: Tx, row: RowId) -> bool:
+    """Return whether a file hides a row because it is only what an edit left of a deleted one."""
+    return any(each.is_incomplete_row for each in of_file_row(tx, row))
+
+
 def about_rows(tx: Queryable) -> list[Conflict]:
     """Return the listed, open conflicts that are about a whole row."""
     return select(tx, f"{_OPEN} AND column_name IS NULL")

@@ -1,10 +1,21 @@
 """Syncing an application's own database file, as a working copy of the store (docs/internals/working-copies.md).
 
-`service` has the operations, and `lifecycle` adopts and releases a file. Each file has a `follower`, which runs the
-rounds of its `working_copy`. A round prepares the file (`preparation`), captures its changes (`reading`), signs them,
-and checks out the store's. `file/` is the file's side of that, and `sync/` the store's. `migrations/` follows the
-application's schema, and `profiles/` reads what is known about the application. `declarations/` has what a program
-states about its own file.
+The modules beside this one are the interface for other packages:
+
+| Module          | For                                                           |
+|-----------------|---------------------------------------------------------------|
+| `service`       | Adopting, releasing and flushing files                        |
+| `status`        | Describing them, even while the node is stopped               |
+| `shown_changes` | Following what has reached a file                             |
+| `rows`          | Reading what the store knows about a file's rows              |
+| `resolution`    | Carrying out a decision on a conflict                         |
+| `rematching`    | Taking files into another mesh, or to another identity        |
+| `embedding`     | `node.database`, whose connections take part in the capture   |
+
+The subpackages are private, except for reading and drafting a profile. They form layers, in which a stage imports only
+earlier ones. `pyproject.toml` enforces both rules. `features.app_files` reads and writes the file itself.
+
+    file -> `capturing` or `first_contact` -> base -> `authoring` -> store -> `repairing` and `showing` -> file
 
 `model` defines token, rank, ancestry and changeset. The subpackages share these terms:
 

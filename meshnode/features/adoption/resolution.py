@@ -12,18 +12,28 @@ from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import MembershipError, UsageError
-from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.tables import Values, differing, same_value
-from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.migrations import unconverted
-from meshnode.features.adoption.sync import base_rows, limits, store_rows
-from meshnode.features.adoption.sync.authoring.signing import create_row
-from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden, Role
-from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.repairing import id_clashes, merged_rows, moves, renumbering, repairs
-from meshnode.features.adoption.sync.showing import cycles, unique_choices
-from meshnode.features.adoption.sync.showing.affected_rows import missing_parents
-from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.authoring import cycles, merged_rows
+from meshnode.features.adoption.authoring.signing import create_row
+from meshnode.features.adoption.repairing import moves, renumbering, repairs
+from meshnode.features.adoption.repairing.repairs import (
+    MissingValuesError,
+    last_valid_version,
+    require_migrated,
+    restore_row,
+)
+from meshnode.features.adoption.row_identity import id_clashes
+from meshnode.features.adoption.row_identity.key_changes import mark as mark_key_change
+from meshnode.features.adoption.row_identity.key_changes import trace as trace_key
+from meshnode.features.adoption.showing import unconverted, unique_choices
+from meshnode.features.adoption.showing.affected_rows import missing_parents
+from meshnode.features.adoption.showing.unique_choices import free_values
+from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
+from meshnode.features.adoption.state.base_rows import BaseRow, Hidden, Role
+from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.file_conflicts import Version
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import limits
+from meshnode.features.app_files.tables import Values, differing, same_value
 from meshnode.model.conflict import Kind, Status
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank
@@ -32,6 +42,26 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
+
+__all__ = [
+    "MissingValuesError",
+    "changes_for",
+    "close",
+    "fails_checks",
+    "free_values",
+    "keep_former_values",
+    "last_valid_version",
+    "mark_key_change",
+    "renumbered",
+    "require_column",
+    "require_migrated",
+    "restore_parents",
+    "restore_row",
+    "share_choice",
+    "sign_now",
+    "trace_key",
+    "write_version",
+]
 
 
 def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool) -> list[LocalChange]:
@@ -77,7 +107,7 @@ def _show_hidden_row(workspace: Workspace, table: BoundTable, conflict: Conflict
         changes = _make_valid(workspace, table, row, base, prefer_first=True)
         return [replace(each, view=View(stale=each.columns or {})) for each in changes]
     if kind == Hidden.INCOMPLETE:
-        return repairs.restore_row(workspace, table, row[1], base)
+        return restore_row(workspace, table, row[1], base)
     return restore_parents(workspace, row, base)
 
 
@@ -193,7 +223,7 @@ def write_version(
     if not stored.whole:
         if deleted_row is not None and (base is None or base.values.keys() <= stored.values.keys()):
             base = BaseRow(deleted_row)  # the file has not shown the row since
-        return repairs.restore_row(workspace, table, row[1], base, cells)
+        return restore_row(workspace, table, row[1], base, cells)
     # The file shows an `outdated` column's value only once it is written again, even if the store has it already.
     # Writing an `unconverted` one confirms it.
     names = {*differing(cells, stored.values, cells), *(base.outdated + base.unconverted if base else ())}
@@ -230,7 +260,7 @@ def _make_valid(
         return [table.change(base.values, repairs.valid_cells(table, base, stored.values))]
     if not prefer_first:
         return [table.change(base.values, None)]
-    if (earlier := repairs.last_valid_version(workspace, row, base)) is not None:
+    if (earlier := last_valid_version(workspace, row, base)) is not None:
         return write_version(workspace, row, earlier)
     raise UsageError(f"the row has no valid version ({base.problem}): correct it with `meshnode put`")
 
@@ -266,7 +296,7 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
             seen.add((parents.no, key))
             parent = base_rows.get(workspace.tx, (parents.no, key))
             if not stored.whole:
-                restored = repairs.restore_row(workspace, parents, key, parent)
+                restored = restore_row(workspace, parents, key, parent)
                 changes += restored
                 parent = BaseRow(dict(stored.values))
                 for change in restored:

@@ -19,13 +19,14 @@ from meshnode.api.views.common import AdoptedFileView, parse_class, parse_table,
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, set_class
 from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
-from meshnode.features.adoption import backups, lifecycle, preview, status, store_move
-from meshnode.features.adoption.file.row_checks import RowChecks
-from meshnode.features.adoption.follower import Follower, LoopHost, SharedState
-from meshnode.features.adoption.lifecycle import Request
+from meshnode.features.adoption import status
+from meshnode.features.adoption.adopting import backups, lifecycle, preview, store_move
+from meshnode.features.adoption.adopting.lifecycle import Request
 from meshnode.features.adoption.profiles import catalog
-from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.rounds.follower import Follower, LoopHost, SharedState
+from meshnode.features.adoption.state.session import Session
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files.row_checks import RowChecks
 from meshnode.home.database_file import DatabaseFile, adopted_database, database_of
 from meshnode.model.declarations import Declarations
 from meshnode.model.formatting import quoted

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -16,18 +16,18 @@ from meshnode.api.views.common import AdoptedFileView, SuspectView
 from meshnode.api.views.table_warnings import TableWarning
 from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import BusyError, MeshError
-from meshnode.features.adoption.file import access, app_file, ledgers, schema, setup
-from meshnode.features.adoption.file.undeclared import missing_parents
-from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
-from meshnode.features.adoption.migrations.versions import AppVersion, Order
-from meshnode.features.adoption.sync import base_rows
-from meshnode.features.adoption.sync.base_rows import Action, Unsigned
+from meshnode.features.adoption.state import base_rows
+from meshnode.features.adoption.state.base_rows import Action, Unsigned
+from meshnode.features.app_files import access, app_file, ledgers, schema, setup
+from meshnode.features.app_files.undeclared import missing_parents
+from meshnode.features.definitions.mesh_schema import MeshSchema
+from meshnode.features.definitions.versions import AppVersion, Order
 from meshnode.model.formatting import pluralize
 from meshnode.model.site import short_text
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, FileState, Finding, Queue, Wait
+from meshnode.store.tables.adopted_files import AdoptedFile, FileState, Queue, Wait
 from meshnode.store.tables.pending_rows import OF_FILE
 
 MAX_COUNTED: Final = 10_000
@@ -57,10 +57,6 @@ def file_views(tx: Tx, home: Path) -> list[AdoptedFileView]:
 
 def suspect_views(state: FileState) -> list[SuspectView]:
     return [SuspectView(column=column, likely=likely, evidence=evidence) for column, likely, evidence in state.suspects]
-
-
-def table_warnings(path: Path, findings: Iterable[Finding]) -> list[TableWarning]:
-    return [TableWarning(database=str(path), **each._asdict()) for each in findings]
 
 
 def schema_gaps(tx: Tx, home: Path) -> list[tuple[str, str]]:
@@ -161,7 +157,7 @@ def position_problem(db: sqlite3.Connection, file: AdoptedFile) -> str:
 
 def schema_problem(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> str:
     """Return why the store's record of the file's tables or version is out of date, or an empty string."""
-    from meshnode.features.adoption.sync.bindings import read_bindings  # loads the engine
+    from meshnode.features.adoption.state.bindings import read_bindings  # loads the engine
 
     bindings = {binding.name: binding for binding in read_bindings(tx, file.no).values()}
     catalog = app_file.read_catalog(db)
@@ -202,7 +198,7 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         suspects=suspect_views(file.state),
         waits_for=(file.state.wait or Wait.NONE).value,
         profile=file.options.profile.name,
-        warnings=table_warnings(home / file.path, file.state.findings),
+        warnings=[TableWarning(database=str(home / file.path), **each._asdict()) for each in file.state.findings],
     )
     return replace(view, state=file_state(view))
 

@@ -13,7 +13,7 @@ import msgspec
 
 from meshnode.api.views.backup import Progress, no_progress
 from meshnode.errors import BusyError, DamagedError, NotFoundError, StoreError
-from meshnode.features.adoption.file import app_file
+from meshnode.features.app_files import app_file
 from meshnode.features.backup import archive
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.findings import Findings

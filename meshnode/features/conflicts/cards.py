@@ -17,9 +17,7 @@ from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.adoption import resolution as file_resolution
-from meshnode.features.adoption.sync import base_rows
-from meshnode.features.adoption.sync.repairing import repairs
-from meshnode.features.adoption.sync.showing import unique_choices
+from meshnode.features.adoption.rows import base_of
 from meshnode.features.conflicts import moved_edits
 from meshnode.features.conflicts.causes import Group
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
@@ -355,7 +353,7 @@ class Card:
         loser, winner, children = f"{hidden.owner} {noun}", f"{shown.owner} {noun}", self._hidden_children()
         # If a profile renumbers such rows, preferring the hidden one does that, so it cannot be shown alone.
         by_rule = None if workspace is None else file_resolution.renumbered(workspace, lead.row)
-        cells = by_rule or (None if workspace is None else unique_choices.free_values(workspace, lead.row))
+        cells = by_rule or (None if workspace is None else file_resolution.free_values(workspace, lead.row))
         if cells:
             values = (
                 f"{name} {brief(value) or 'with a number added'}" for name, value in without_internal(cells).items()
@@ -435,8 +433,8 @@ class Card:
     def _has_valid_version(self) -> bool:
         """Return whether a row that its adopted file refuses has an earlier version that could be restored."""
         workspace, row = self._scope.workspace, self._lead.row
-        base = base_rows.get(self._causes.tx, row)
-        return bool(workspace and base and repairs.last_valid_version(workspace, row, base) is not None)
+        base = base_of(self._causes.tx, row)
+        return bool(workspace and base and file_resolution.last_valid_version(workspace, row, base) is not None)
 
     def _present_state(self) -> str:
         """Return the clause that says what stays as it is if the conflict is dismissed."""

@@ -17,11 +17,10 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
-from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
-from meshnode.features.adoption.migrations.versions import AppVersion
 from meshnode.features.conflicts import versions
 from meshnode.features.conflicts.value_display import brief
+from meshnode.features.definitions.mesh_schema import MeshSchema
+from meshnode.features.definitions.versions import AppVersion
 from meshnode.model.conflict import ID_BYTES, Kind, Side
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.membership import Membership
@@ -184,7 +183,7 @@ class Causes:
 
     def _hiding_conflict(self, row: RowId) -> Conflict | None:
         """Return the conflict that keeps a row out of its file, or None."""
-        for entry in (each for each in file_conflicts.of_row(self.tx, row) if each.active):
+        for entry in (each for each in conflict_store.of_file_row(self.tx, row) if each.active):
             # The file still shows the row if only a cell is held back, if it was merged into a duplicate, or if an
             # earlier valid version, the second side, stands in for it.
             shows_valid_version = entry.kind is Kind.INVALID and entry.sides[1].is_write

@@ -18,7 +18,6 @@ from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
-from meshnode.features.adoption import file_conflicts
 from meshnode.features.conflicts import grouping, versions
 from meshnode.features.conflicts.causes import Causes
 from meshnode.features.tables.change_feed import check_sequence_number
@@ -361,7 +360,7 @@ def _side_in_table(
     if column is None:  # an edit against a delete: the edit is shown if the row exists
         write, delete = (ours, theirs) if ours.is_write else (theirs, ours)
         # The row does not count if its adopted file hides it for having only the edited columns.
-        exists = state.exists and not file_conflicts.hides_remainder(tx, row)
+        exists = state.exists and not conflict_store.hides_remainder(tx, row)
         if exists and write.rank < delete.rank and not _has_cells(tx, sites, state, write):
             return "neither", None  # the key was inserted again
         # The write is shown if the row exists, and the delete if it does not.

@@ -15,11 +15,9 @@ from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.errors import UsageError
-from meshnode.features.adoption.file.tables import Values, same_value
-from meshnode.features.adoption.resolution import write_version
-from meshnode.features.adoption.sync import key_changes, store_rows
-from meshnode.features.adoption.sync.store_rows import StoreRow
-from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.resolution import mark_key_change, trace_key, write_version
+from meshnode.features.adoption.rows import StoreRow, Workspace, stored_row
+from meshnode.features.app_files.tables import Values, same_value
 from meshnode.features.conflicts.causes import Causes
 from meshnode.merge.heads import Kind as WriteKind
 from meshnode.merge.heads import RowHeads, Write
@@ -45,7 +43,7 @@ def find(workspace: Workspace, causes: Causes, entries: Sequence[Conflict]) -> M
     if (found := _last_move(workspace, row, heads)) is None:
         return None
     move, key = found
-    new = store_rows.load(tx, workspace.tables[row[0]], key)
+    new = stored_row(tx, workspace.tables[row[0]], key)
     # After a later delete, the new key may belong to another row.
     if new is None or not new.whole or causes.is_missing((row[0], key)) or (new.state.tombstone or b"") > move.rank:
         return None
@@ -63,10 +61,10 @@ def find_cell(workspace: Workspace, causes: Causes, entry: Conflict) -> RowId | 
     table, state = workspace.tables.get(entry.row[0]), row_states.get(workspace.tx, *entry.row)
     if entry.kind is not Kind.CELL or table is None or state is None or state.exists:
         return None
-    key = key_changes.trace(workspace, table, entry.row[1])
+    key = trace_key(workspace, table, entry.row[1])
     if not isinstance(key, bytes) or causes.is_missing((table.no, key)):
         return None
-    stored = store_rows.load(workspace.tx, table, key)
+    stored = stored_row(workspace.tx, table, key)
     if stored is None or not stored.whole or entry.column not in table.app.columns:
         return None
     value = stored.values.get(entry.column)
@@ -81,7 +79,7 @@ def write_cell(workspace: Workspace, entry: Conflict, cells: Values | None, move
     # The decision must travel in an event of the old key, so that key is deleted again. `mark` pairs the delete with
     # the write, so that other devices still see a key change.
     delete = workspace.tables[moved[0]].change(queries.key_of(entry.row[1]), None)
-    return key_changes.mark(workspace, moved, delete, write_version(workspace, moved, cells))
+    return mark_key_change(workspace, moved, delete, write_version(workspace, moved, cells))
 
 
 def _is_signed_edit(entry: Conflict) -> bool:
@@ -98,7 +96,7 @@ def _last_move(workspace: Workspace, row: RowId, heads: RowHeads) -> tuple[Write
         elif write.kind is WriteKind.DELETE:
             if write.site in later_writers:  # the deleter has inserted the old key again
                 break
-            key = key_changes.trace(workspace, workspace.tables[row[0]], row[1], write.rank)
+            key = trace_key(workspace, workspace.tables[row[0]], row[1], write.rank)
             if isinstance(key, bytes) and key != row[1]:
                 return write, key
     return None
@@ -136,7 +134,7 @@ class MovedRow:
         writes = write_version(self._workspace, self.row, self._load(ranks))
         writes = [replace(each, view=self._view(each, ranks)) for each in writes]
         # Order the delete and the writes so that other devices read them as a key change.
-        return key_changes.mark(self._workspace, self.row, self._table.change(self._old_key, None), writes)
+        return mark_key_change(self._workspace, self.row, self._table.change(self._old_key, None), writes)
 
     def _edited_cells(self, entries: Iterable[Conflict]) -> dict[str, Rank]:
         """Return the rank of these conflicts' latest edit in each column."""

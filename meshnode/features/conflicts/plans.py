@@ -21,14 +21,19 @@ from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
-from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption import resolution as file_resolution
-from meshnode.features.adoption.file.tables import Reference
-from meshnode.features.adoption.sync import base_rows, key_changes, store_rows
-from meshnode.features.adoption.sync.base_rows import BaseRow, Role
-from meshnode.features.adoption.sync.bindings import BoundTable, read_binding
-from meshnode.features.adoption.sync.repairing import repairs
-from meshnode.features.adoption.sync.workspace import Workspace, mesh_schema
+from meshnode.features.adoption.rows import (
+    BaseRow,
+    BoundTable,
+    Role,
+    Workspace,
+    base_of,
+    linked,
+    mesh_schema,
+    read_binding,
+    stored_row,
+)
+from meshnode.features.app_files.tables import Reference
 from meshnode.features.conflicts import moved_edits, resolution, ruled_cell, versions
 from meshnode.features.conflicts.causes import Causes
 from meshnode.model.ancestry import Ranges
@@ -164,7 +169,7 @@ class Plan:
         if workspace is None or row not in self.changes or self.changes[row][-1].columns is None:
             return []
         claims = workspace.tables[row[0]].checks.claims(self._planned_values(workspace, row))
-        holders = (each for claim in claims for each in base_rows.linked(self._tx, row[0], claim, Role.HOLDER))
+        holders = (each for claim in claims for each in linked(self._tx, row[0], claim, Role.HOLDER))
         return [each for each in dict.fromkeys(holders) if each != row]
 
     def delete_descendants(self) -> None:
@@ -318,7 +323,7 @@ class Plan:
         if workspace is not None and isinstance(choice, Side) and entry.kind in (Kind.CELL, Kind.DELETE):
             changes = self.changes.get(self._present(entry.row), ())
             ranks = {name: choice.rank for each in changes for name in each.columns or ()}
-            repairs.require_migrated(workspace, workspace.tables[entry.row[0]], ranks)
+            file_resolution.require_migrated(workspace, workspace.tables[entry.row[0]], ranks)
 
     def _check_column(self, pick: Pick) -> None:
         """Raise UsageError if the file has no place for a chosen value that is not the cell's current one."""
@@ -364,7 +369,7 @@ class Plan:
         table, state = workspace.tables.get(row[0]), row_states.get(self._tx, *row)
         if table is None or state is None or state.exists:
             return False
-        return not isinstance(key_changes.trace(workspace, table, row[1]), bytes)
+        return not isinstance(file_resolution.trace_key(workspace, table, row[1]), bytes)
 
     def _restore_child(self, workspace: Workspace, row: RowId) -> bool:
         """Plan to bring back a row. Return False if a parent that it needs stays deleted, or its values are gone."""
@@ -374,8 +379,8 @@ class Plan:
         if any(parent != row and parent not in self.changes and self._tombstone(parent) for parent in required_parents):
             return False
         try:
-            self._add(repairs.restore_row(workspace, workspace.tables[row[0]], row[1], None))
-        except repairs.MissingValuesError:
+            self._add(file_resolution.restore_row(workspace, workspace.tables[row[0]], row[1], None))
+        except file_resolution.MissingValuesError:
             return False
         return True
 
@@ -384,12 +389,12 @@ class Plan:
         state = row_states.get(self._tx, *row)
         if state is None or state.tombstone is None:
             return None
-        return state.tombstone if not state.exists or file_conflicts.hides_remainder(self._tx, row) else None
+        return state.tombstone if not state.exists or conflict_store.hides_remainder(self._tx, row) else None
 
     def _planned_values(self, workspace: Workspace, row: RowId) -> Values:
         """Return the values that a row will have once the plan is carried out."""
         table = workspace.tables[row[0]]
-        stored, base = store_rows.load(self._tx, table, row[1]), base_rows.get(self._tx, row)
+        stored, base = stored_row(self._tx, table, row[1]), base_of(self._tx, row)
         values = {
             **workspace.implied_defaults(table),
             **(base.mesh_row if base else {}),
@@ -434,9 +439,9 @@ def shown_descendants(
     """Return the shown rows that need these, directly or through others."""
     tx, found, todo = workspace.tx, dict.fromkeys(rows), list(rows)
     while todo:
-        parent = base_rows.get(tx, row := todo.pop())
+        parent = base_of(tx, row := todo.pop())
         for claim in parent.claims if parent is not None and not parent.hidden else ():
-            for child in base_rows.linked(tx, row[0], claim, Role.CHILD):
+            for child in linked(tx, row[0], claim, Role.CHILD):
                 if child not in found and _depends_on(workspace, child, row[0], claim, needs_parent):
                     found[child] = None
                     todo.append(child)
@@ -445,7 +450,7 @@ def shown_descendants(
 
 def _depends_on(workspace: Workspace, row: RowId, table_no: int, claim: bytes, needs_parent: _NeedsParent) -> bool:
     """Return whether a shown row needs its parent: the row of that table with the unique value `claim`."""
-    base, table = base_rows.get(workspace.tx, row), workspace.tables.get(row[0])
+    base, table = base_of(workspace.tx, row), workspace.tables.get(row[0])
     if base is None or base.hidden or table is None:
         return False
     return any(

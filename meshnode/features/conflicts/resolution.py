@@ -18,7 +18,7 @@ from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context, log_sums
 from meshnode.errors import UsageError
-from meshnode.features.adoption.sync.limits import payloads
+from meshnode.features.app_files.limits import payloads
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.merge.rows import RowState
 from meshnode.model.blobs import fits_reference

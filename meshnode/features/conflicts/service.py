@@ -18,9 +18,8 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, NotFoundError, UsageError
-from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.rows import Workspace
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.adoption.sync.workspace import Workspace
 from meshnode.features.conflicts import batch_card, grouping, ruled_cell, versions
 from meshnode.features.conflicts.cards import CURRENT, VALUE, Card, own_cells
 from meshnode.features.conflicts.causes import Batch, Causes, Group
@@ -31,6 +30,7 @@ from meshnode.features.conflicts.resolution import acknowledge
 from meshnode.features.whole_files import conflicts as whole_conflicts
 from meshnode.features.whole_files import decisions
 from meshnode.model.conflict import ID_BYTES, Kind, Side, Status, same_value
+from meshnode.model.conflict import VALUE as LOST_VALUE
 from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
@@ -275,7 +275,7 @@ def _side_of(tx: Tx, entry: Conflict, site: bytes) -> Side:
         both = f"{short_text(first.site)} and {short_text(second.site)}"
         raise UsageError(f"device {short_text(site)} has no value in this conflict: it is between {both}")
     # Between two values of an adopted file, either may have won. A hidden row is always the first side.
-    if first.site == second.site and entry.detail.kind == file_conflicts.VALUE:
+    if first.site == second.site and entry.detail.kind == LOST_VALUE:
         return second if _has_first_won(tx, entry) else first
     if first.site == second.site and entry.between_events and not entry.derived:
         return min(first, second, key=lambda side: side.rank)  # only a derived conflict has its loser first

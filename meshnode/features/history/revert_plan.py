@@ -31,9 +31,9 @@ from meshnode.api.views.common import Key, Values
 from meshnode.api.views.history import RevertedRow
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import BusyError
-from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
-from meshnode.features.adoption.migrations.versions import AppVersion, Order
-from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.rows import base_of
+from meshnode.features.definitions.mesh_schema import MeshSchema
+from meshnode.features.definitions.versions import AppVersion, Order
 from meshnode.features.history.completeness import awaits_close
 from meshnode.features.history.listings import cell_changes
 from meshnode.features.history.merged_cells import CellReverts, MergedCells
@@ -130,7 +130,7 @@ class RevertPlan:
     def _is_hidden(self, key_bytes: bytes) -> bool:
         """Return whether the store has a row that its adopted file leaves out, as when two rows have one id."""
         tx, table_no = self.history.tx, self.history.table.no
-        base = base_rows.get(tx, (table_no, key_bytes))
+        base = base_of(tx, (table_no, key_bytes))
         return table_no in pending_rows.adopted_tables(tx) and (base is None or bool(base.hidden))
 
     def _grouped_steps(self, states: Iterable[tuple[bytes, RowState]]) -> Iterator[list[RevertStep]]:

@@ -17,7 +17,7 @@ from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
-from meshnode.features.adoption.sync.limits import payloads
+from meshnode.features.app_files.limits import payloads
 from meshnode.features.history.revert_plan import CHANGED_SINCE, RevertStep
 from meshnode.features.history.revert_scope import FIRST_ROW, Orphans, RevertRequest, RevertScope, Tally
 from meshnode.features.history.transactions import in_span

@@ -6,13 +6,13 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from meshnode.api.views.common import Values
-from meshnode.features.adoption.migrations.mesh_schema import MeshSchema, MeshTable
+from meshnode.features.definitions.mesh_schema import MeshSchema, MeshTable
 from meshnode.features.history.table_history import PastRow, TableHistory
 from meshnode.model.conflict import same_value
 from meshnode.store.tables import pending_rows
 
 if TYPE_CHECKING:
-    from meshnode.features.adoption.sync.bindings import Binding
+    from meshnode.features.adoption.rows import Binding
 
 
 class UnwrittenCells:
@@ -83,7 +83,7 @@ class UnwrittenCells:
         tx, number = self._history.tx, self._history.table.no
         if number not in pending_rows.adopted_tables(tx):
             return None
-        from meshnode.features.adoption.sync.bindings import read_binding  # slow to load, and rarely needed
+        from meshnode.features.adoption.rows import read_binding  # slow to load, and rarely needed
 
         return read_binding(tx, number)
 

@@ -25,7 +25,6 @@ from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment, wall_ms
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta
-from meshnode.store.tables import adopted_files
 from meshnode.util.disk_sync import replace_file
 
 if TYPE_CHECKING:
@@ -89,7 +88,7 @@ def _read_meta(home: Home, name: str) -> bytes:
 
 def _switch_database(home: Home, invite: Invite, joined: Joined, addresses: tuple[str, ...]) -> None:
     """Make the database belong to the new key, and store the inviter's records and addresses."""
-    from meshnode.features.adoption.sync import bindings  # not needed by `finish_renewal`, which every start runs
+    from meshnode.features.adoption import rematching  # not needed by `finish_renewal`, which every start runs
 
     file = database_of(home)
     with closing(file.writer()) as database:
@@ -99,8 +98,4 @@ def _switch_database(home: Home, invite: Invite, joined: Joined, addresses: tupl
         with database.transaction() as tx:
             for address in addresses:
                 peers.save_address(tx, invite.site, address, wall_ms())
-            for adopted in adopted_files.read_all(tx):
-                # Each site takes new row ids from its own ranges. Any scan of an adopted file switches it to the new
-                # site's, so request one unless one is already due.
-                if not any(binding.scan for binding in bindings.read_bindings(tx, adopted.no).values()):
-                    bindings.set_scan(tx, adopted.no, bindings.Scan.COMPARE)
+            rematching.switch_id_blocks(tx)

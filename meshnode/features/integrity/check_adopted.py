@@ -11,12 +11,10 @@ from typing import Final
 from meshnode.engine.conflicts import conflict_store
 from meshnode.errors import BusyError, CodecError, DamagedError, MeshError, NotFoundError
 from meshnode.features.adoption import status
-from meshnode.features.adoption.file import app_file, schema
-from meshnode.features.adoption.file.newer_sqlite import NewerSqliteError
-from meshnode.features.adoption.file.tables import AppTable, differing
-from meshnode.features.adoption.sync import base_rows, limits
-from meshnode.features.adoption.sync.base_rows import BaseRow
-from meshnode.features.adoption.sync.bindings import read_bindings
+from meshnode.features.adoption.rows import BaseRow, base_page, read_bindings, unpack_base
+from meshnode.features.app_files import app_file, limits, schema
+from meshnode.features.app_files.newer_sqlite import NewerSqliteError
+from meshnode.features.app_files.tables import AppTable, differing
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.check_state import UNREADABLE
 from meshnode.features.integrity.findings import Findings
@@ -67,7 +65,7 @@ def stored_fault(tx: Tx) -> str:
         for (row,) in tx.execute(
             "SELECT row FROM meshnode_base UNION ALL SELECT row FROM meshnode_undo WHERE row NOT NULL"
         ):
-            base_rows.unpack(row)
+            unpack_base(row)
         conflict_store.select(tx, "detail NOT NULL")
     except UNREADABLE as error:
         return f"unreadable state of an adopted file: {error}"
@@ -104,7 +102,7 @@ def synced_tables(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> Iterator
 def shown_rows(tx: Tx, table_no: int) -> Iterator[BaseRow]:
     """Yield the base rows that the file should have."""
     after = b""
-    while page := base_rows.page(tx, table_no, after, _PAGE_ROWS):
+    while page := base_page(tx, table_no, after, _PAGE_ROWS):
         yield from (base for _, base in page if not base.hidden)
         after = page[-1][0]
 

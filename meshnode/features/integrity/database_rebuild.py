@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from meshnode.errors import BusyError, DamagedError, StoreError, reason_of
-from meshnode.features.adoption.file import app_file
+from meshnode.features.app_files import app_file
 from meshnode.features.integrity.check_adopted import file_damage, shown_rows, synced_tables
 from meshnode.features.integrity.page_reader import Pages
 from meshnode.features.integrity.salvage import Rebuilder, SalvageReport

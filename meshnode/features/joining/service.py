@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
 from meshnode.engine.apply import deferred_merges
 from meshnode.errors import BusyError, NotFoundError, UsageError
+from meshnode.features.adoption import rematching
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.joining import adopted, deleted_rows, left_behind
+from meshnode.features.joining import deleted_rows, left_behind
 from meshnode.features.joining.switch import JoinProgress, has_rows
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.features.replication.mesh import Mesh
@@ -172,8 +173,8 @@ class JoinService:
         for path, problem in file_problems.items():
             raise UsageError(f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file")
         # Tables whose ids SQLite assigns are read from their file again, so it must hold all their values.
-        rematched = await asyncio.to_thread(adopted.tables_with_ids, self._adoption.sessions)
-        await storage.transact(lambda context, tx: adopted.check_files_complete(context, tx, rematched))
+        rematched = await asyncio.to_thread(rematching.tables_with_ids, self._adoption.sessions)
+        await storage.transact(lambda context, tx: rematching.check_files_complete(context, tx, rematched))
         # A row that was edited after a concurrent delete needs its other values from the log.
         await storage.transact(deleted_rows.check_restorable)
 
@@ -184,7 +185,7 @@ class JoinService:
         runtime, backups = self._runtime, list[str]()
 
         def move() -> DatabaseFile:
-            rematched = adopted.tables_with_ids(self._adoption.sessions)
+            rematched = rematching.tables_with_ids(self._adoption.sessions)
             backups.append(
                 merge_home(runtime.home, key, mesh, rematched, self._progress, leave_content=confirmed.leave_content)
             )

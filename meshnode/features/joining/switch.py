@@ -16,8 +16,9 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.schema.publishing import publish
 from meshnode.errors import MembershipError
+from meshnode.features.adoption import rematching
 from meshnode.features.backup.backup import backup
-from meshnode.features.joining import adopted, deleted_rows, home_files, left_behind, resign
+from meshnode.features.joining import deleted_rows, home_files, left_behind, resign
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.model.hlc import ZERO
@@ -69,7 +70,7 @@ def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collectio
     `rematched` are the numbers of the adopted tables whose rows come from their file again.
     """
     brings_rows = has_rows(tx)
-    adopted.start_over(context, tx, rematched)
+    rematching.start_over(context, tx, rematched)
     left_behind.remove_foreign_rows(context, tx)  # rows that only another device may sign
     _keep_conflict_values(context, tx)
     deleted_rows.restore_incomplete(context, tx)

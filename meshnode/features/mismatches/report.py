@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from meshnode.api.views.common import TableDetails, parse_table
 from meshnode.api.views.schema import MismatchView
 from meshnode.errors import CorruptStateError, NotFoundError
-from meshnode.features.adoption.migrations.mesh_schema import MeshSchema, is_behind
 from meshnode.features.definitions.follow import definition_of
+from meshnode.features.definitions.mesh_schema import MeshSchema, is_behind
 from meshnode.features.mismatches.comparison import HERE, UPGRADE, MismatchBuilder, compare, describe, name_of
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot

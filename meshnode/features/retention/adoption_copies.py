@@ -1,10 +1,11 @@
-"""Finds a forgotten row in the copies that adoption made of applications' files."""
+"""The copies that adoption makes of applications' files: where they go, and which have a forgotten row."""
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
@@ -41,3 +42,12 @@ def _may_hold(copy: Path, table: str, key: Values) -> bool:
             return connection.execute(select, list(key.values())).fetchone() is not None
     except sqlite3.Error as error:
         return "no such table" not in str(error)
+
+
+def unused_path(path: Path, home: Path, now_ms: int) -> Path:
+    """Return the path for a new copy of a file."""
+    stamp = datetime.fromtimestamp(now_ms / 1000, UTC).strftime("%Y%m%d-%H%M%S-%f")[:-3]
+    copy = home / BACKUPS / f"{path.stem}-{stamp}{path.suffix}"
+    while copy.exists():  # another backup has the same name and time
+        copy = copy.with_stem(copy.stem + "+")
+    return copy

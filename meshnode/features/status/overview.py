@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshnode.api.views.common import ConflictCounts, PeerView, Status, TableView
-from meshnode.features.adoption.available import available_databases
 from meshnode.features.blobs.wanted import blobs_view
 from meshnode.features.clock.service import clock_warning
 from meshnode.features.conflicts.conflict_queries import count_open
@@ -19,6 +18,7 @@ from meshnode.features.replication.peer_status import (
     lagging_groups,
     peer_views,
 )
+from meshnode.features.status.available import available_databases
 from meshnode.features.status.database_states import with_devices
 from meshnode.features.status.files import file_views
 from meshnode.features.status.summary import peers_with_states

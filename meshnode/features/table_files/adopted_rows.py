@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from meshnode.api.views.common import RowView, Values
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.rows import base_of
 from meshnode.features.history.table_history import TableHistory
 from meshnode.features.history.unwritten import UnwrittenCells
 from meshnode.model.conflict import same_value
@@ -69,7 +69,7 @@ class AdoptedRows:
         stored = history.rows.get(row.key)
         if stored is None or without_internal(stored.columns) != row.columns:
             return {}  # a past version, or another row with its id
-        base = base_rows.get(history.tx, (history.table.no, stored.key_bytes))
+        base = base_of(history.tx, (history.table.no, stored.key_bytes))
         if base is None:
             return {}
         values = base.mesh_row

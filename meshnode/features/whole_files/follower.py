@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, MeshError, StoreError, reason_of
-from meshnode.features.adoption.file import access
+from meshnode.features.app_files import access
 from meshnode.features.retention.maintenance import collect_blobs
 from meshnode.features.whole_files import (
     decisions,

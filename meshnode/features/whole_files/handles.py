@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from meshnode.errors import BusyError
-from meshnode.features.adoption.file import access, app_file
+from meshnode.features.app_files import access, app_file
 from meshnode.features.whole_files import pages
 from meshnode.util import file_use
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from meshnode.errors import StoreError
-from meshnode.features.adoption.file import app_file, newer_sqlite
+from meshnode.features.app_files import app_file, newer_sqlite
 from meshnode.features.whole_files import pages
 from meshnode.features.whole_files.state import Defect, Reading
 from meshnode.features.whole_files.versions import COUNTED_ROWS, MAX_TABLES, PLAIN_BYTES, Content

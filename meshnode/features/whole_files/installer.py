@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, CodecError, StoreError
-from meshnode.features.adoption.file import access
+from meshnode.features.app_files import access
 from meshnode.features.whole_files import retention, state, status, version_table
 from meshnode.features.whole_files.handles import ChangedError, is_open
 from meshnode.features.whole_files.replacement import Replacement, keep_copy, remove_database

@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import Final
 
 from meshnode.errors import CodecError, MeshError, StoreError
-from meshnode.features.adoption import backups
-from meshnode.features.adoption.file import access, app_file
+from meshnode.features.app_files import access, app_file
+from meshnode.features.retention.adoption_copies import unused_path
 from meshnode.features.whole_files import inspection, pages, snapshots
 from meshnode.features.whole_files.handles import ChangedError, Handle, open_all
 from meshnode.features.whole_files.pages import Progress
@@ -234,7 +234,7 @@ def _lock_exclusively(handle: Handle) -> None:
 
 def keep_copy(home: Path, now_ms: int, progress: Progress, path: Path) -> Path | None:
     """Copy a closed file to `before-adopt`, and return the copy's path. Return None if there is nothing to keep."""
-    path, copy = path.resolve(), backups.unused_path(path, home, now_ms)
+    path, copy = path.resolve(), unused_path(path, home, now_ms)
     parts = {each: Path(f"{copy}{each}") for each in SUFFIXES if file_size(Path(f"{path}{each}"))}
     if not parts:
         return None

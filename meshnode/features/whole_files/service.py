@@ -23,8 +23,8 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.schema import registry
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import BusyError, MeshError, NotFoundError, RegistrationError, StoreError, UsageError
-from meshnode.features.adoption.file.nearby_files import sync_tool_warnings
 from meshnode.features.adoption.service import AdoptionService
+from meshnode.features.app_files.nearby_files import sync_tool_warnings
 from meshnode.features.retention.maintenance import log_deferred
 from meshnode.features.whole_files import handles, pages, snapshots, state, status, version_table, writing
 from meshnode.features.whole_files.follower import Follower

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from meshnode.errors import BusyError, UsageError
-from meshnode.features.adoption.file import access, app_file
+from meshnode.features.app_files import access, app_file
 from meshnode.features.whole_files import pages
 from meshnode.features.whole_files.handles import ChangedError, Handle, open_all
 from meshnode.features.whole_files.inspection import as_plain_file, examine, is_damage

@@ -2,5 +2,5 @@
 
 `database.py` has the handle for `Node`, and `blocking.py` that for `BlockingNode`. Both hand out the connections of
 `connection.py`, and reach adoption through `own_file.py`. `meshnode.features.adoption` defines capture and note, and
-its `file/commits.py` a commit's boundary.
+its `app_files/commits.py` a commit's boundary.
 """

@@ -20,8 +20,8 @@ from typing import Any, ClassVar, Final, Self
 from weakref import WeakSet
 
 from meshnode.errors import MeshError
-from meshnode.features.adoption.file import sql_text
-from meshnode.features.adoption.file.commits import Recorder
+from meshnode.features.app_files import sql_text
+from meshnode.features.app_files.commits import Recorder
 from meshnode.model.collations import define_collations
 from meshnode.node.database.drops import run_drop
 from meshnode.node.database.own_file import OwnFile

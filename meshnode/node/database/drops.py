@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from typing import Final, TypeVar
 
-from meshnode.features.adoption.file import sql_text
+from meshnode.features.app_files import sql_text
 from meshnode.store.tables.definition import quote
 
 T = TypeVar("T")

@@ -13,9 +13,9 @@ from contextlib import closing
 from typing import Any, Final
 
 from meshnode.errors import BusyError, NotFoundError, UsageError
-from meshnode.features.adoption.file.app_file import Key
-from meshnode.features.adoption.file.commits import StaleCells
-from meshnode.features.adoption.file.tables import AppTable, Values
+from meshnode.features.app_files.app_file import Key
+from meshnode.features.app_files.commits import StaleCells
+from meshnode.features.app_files.tables import AppTable, Values
 from meshnode.features.tables.base_edits import EarlierSaves
 from meshnode.merge.rules import CONFLICT, merge_values
 from meshnode.model.collations import fold_case

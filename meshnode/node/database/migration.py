@@ -11,13 +11,9 @@ from typing import Final, TypeVar
 
 from meshnode.api.views.table_warnings import SyncWarning, TableWarning
 from meshnode.errors import MeshError, UsageError
-from meshnode.features.adoption import status
-from meshnode.features.adoption.declarations import findings
-from meshnode.features.adoption.file import app_file
-from meshnode.features.adoption.file.migration_record import MigrationRecord
-from meshnode.features.adoption.follower import Follower
-from meshnode.features.adoption.migrations import blocks
-from meshnode.features.adoption.migrations.blocks import Dangling
+from meshnode.features.adoption.embedding import Follower, blocks, findings
+from meshnode.features.app_files import app_file
+from meshnode.features.app_files.migration_record import MigrationRecord
 from meshnode.model.collations import define_collations
 from meshnode.model.schema_records import MAX_REVISION
 from meshnode.node.database.own_file import OwnFile
@@ -44,7 +40,7 @@ class MigrationBlock:
         self._version = version
         self._begun: MigrationRecord | None = None
         self._completed = False
-        self._dangling: list[Dangling] = []
+        self._dangling: list[blocks.Dangling] = []
         self._misspelled: list[TableWarning] = []
 
     async def begin(self) -> None:
@@ -99,11 +95,11 @@ class MigrationBlock:
         finally:
             file.shared.block = None
         await follower.sign_writes()
-        self._misspelled = status.table_warnings(file.path, await _in_file(follower, findings.misspellings))
+        self._misspelled = findings.table_warnings(file.path, await _in_file(follower, findings.misspellings))
         for each in self._dangling:
             await self._record_notice(each)
 
-    async def _record_notice(self, dangling: Dangling) -> None:
+    async def _record_notice(self, dangling: blocks.Dangling) -> None:
         await self._file.storage.transact(
             lambda context, tx: context.record_notice(tx, DANGLING, None, dangling.text, table=dangling.table)
         )

@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from meshnode.errors import MeshError
-from meshnode.features.adoption.file import app_file, schema
-from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import bindings
+from meshnode.features.adoption.embedding import Session, has_events, mesh_name
+from meshnode.features.app_files import app_file, schema
 from meshnode.model.tokens import token_name
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.storage import Storage
@@ -47,7 +46,7 @@ class NewTables:
         if new := present - self._known:
             with closing(storage.open_reader()) as reader, reader.snapshot() as tx:
                 unfilled = new - _filled_tables(tx, session)
-                must_wait = any(_has_events(tx, *bindings.mesh_name(session.options, name)) for name in unfilled)
+                must_wait = any(_has_events(tx, *mesh_name(session.options, name)) for name in unfilled)
         if must_wait:
             with suppress(TimeoutError, CancelledError, RuntimeError):  # the node is busy, or has just been closed
                 asyncio.run_coroutine_threadsafe(self._settle(), self._loop).result(FLUSH_S)
@@ -68,4 +67,4 @@ def _filled_tables(tx: Tx, session: Session) -> set[str]:
 def _has_events(tx: Tx, schema_name: str, table: str) -> bool:
     sql = "SELECT no FROM meshnode_tables WHERE schema = ? AND name IN (?, ?)"
     numbers = tx.execute(sql, (schema_name, table, token_name(table))).fetchall()
-    return any(bindings.has_events(tx, no) for (no,) in numbers)
+    return any(has_events(tx, no) for (no,) in numbers)

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.errors import NotFoundError
-from meshnode.features.adoption.declarations import arguments
+from meshnode.features.adoption.embedding import arguments
 from meshnode.features.adoption.profiles import catalog
 from meshnode.home.database_file import create_private
 from meshnode.model.declarations import Declarations

@@ -11,12 +11,10 @@ from pathlib import Path
 from typing import NamedTuple
 from weakref import WeakSet
 
-from meshnode.features.adoption.declarations.sections import with_sections
-from meshnode.features.adoption.file import app_file, commits, id_blocks, ledgers, schema, setup
-from meshnode.features.adoption.file.tables import AppTable
-from meshnode.features.adoption.follower import Follower
+from meshnode.features.adoption.embedding import Follower, Session, with_sections
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.adoption.session import Session
+from meshnode.features.app_files import app_file, commits, id_blocks, ledgers, schema, setup
+from meshnode.features.app_files.tables import AppTable
 from meshnode.home.database_file import DatabaseFile
 from meshnode.model.profiles import Ids, Profile
 from meshnode.node.database.new_tables import NewTables

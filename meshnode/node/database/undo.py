@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from meshnode.api.views.history import RevertReport
 from meshnode.errors import BusyError, NotFoundError, UsageError
-from meshnode.features.adoption.follower import Follower
+from meshnode.features.adoption.embedding import Follower
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.services import Services
 from meshnode.store.tables.adopted_files import Wait

@@ -18,6 +18,12 @@ OF_FILE: Final = "table_no IN (SELECT table_no FROM meshnode_file_tables WHERE f
 ALONE: Final = b""
 """The changeset of a row that may be checked out by itself."""
 
+FIRST: Final = b"first"
+"""The changeset of the rows that must leave the file before any others enter it."""
+
+BATCH_ROWS: Final = 2048
+"""The rows of one checkout. The application cannot write meanwhile, so only a changeset may make it longer."""
+
 
 def by_table(rows: Iterable[RowId]) -> dict[int, list[bytes]]:
     keys: dict[int, list[bytes]] = {}

@@ -4,7 +4,7 @@ import pytest
 
 from meshnode.control.web.display.messages import format_message, format_remedy
 from meshnode.control.web.rendering import named_home
-from meshnode.features.adoption import questions
+from meshnode.features.adoption.state import questions
 from meshnode.model.problems import Remedy, as_problem
 
 

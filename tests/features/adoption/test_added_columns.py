@@ -3,7 +3,7 @@
 import pytest
 from support.working_copies import adopted, sync
 
-from meshnode.features.adoption.file import app_file
+from meshnode.features.app_files import app_file
 
 ROWS = "SELECT v, w FROM t ORDER BY id"
 

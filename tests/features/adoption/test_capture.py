@@ -9,7 +9,8 @@ from support.records import site_key
 from support.working_copies import adopted, agreed, devices, sync
 
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.features.adoption import status, working_copy
+from meshnode.features.adoption import status
+from meshnode.features.adoption.rounds import working_copy
 from meshnode.features.retention.erasure import forget
 from meshnode.store.tables import skipped_versions
 
@@ -112,7 +113,7 @@ def test_a_replaced_row_is_deleted_although_its_successor_has_changed_again(othe
 
 
 def test_existing_rows_are_signed_once_despite_a_restart(tmp_path, monkeypatch):
-    monkeypatch.setattr("meshnode.features.adoption.sync.authoring.signing.PAGE_ROWS", 100)
+    monkeypatch.setattr("meshnode.features.adoption.authoring.signing.PAGE_ROWS", 100)
     (device,) = devices(tmp_path, 1)
     device.do(f"CREATE TABLE t (id INTEGER PRIMARY KEY, a); {numbers(700)} INSERT INTO t SELECT i, i * 2 FROM n")
     with monkeypatch.context() as patch:

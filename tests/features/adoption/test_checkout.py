@@ -8,9 +8,9 @@ from support.working_copies import Killed, adopted, agreed, devices, sync
 from meshnode.engine.apply.changesets import GIVE_UP_MS
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
-from meshnode.features.adoption.sync.showing import batches
-from meshnode.features.adoption.sync.showing.edits import EditPages
-from meshnode.features.adoption.working_copy import WAIT_TEXTS
+from meshnode.features.adoption.rounds.working_copy import WAIT_TEXTS
+from meshnode.features.adoption.showing import batches
+from meshnode.features.adoption.showing.edits import EditPages
 from meshnode.model.changeset import ChangesetClock, mark_of, without_mark
 from meshnode.model.hlc import Hlc, observe, tick
 from meshnode.store.delivery import peer_watermarks

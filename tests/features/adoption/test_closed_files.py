@@ -15,9 +15,9 @@ from support.working_copies import adopted, agreed, devices, sync
 from meshnode import Node
 from meshnode.errors import BusyError
 from meshnode.features.adoption import status
-from meshnode.features.adoption.file import access, app_file
-from meshnode.features.adoption.file.access import EXCLUSIVE_S, IN_USE, Timing
-from meshnode.features.adoption.follower import LoopHost
+from meshnode.features.adoption.rounds.follower import LoopHost
+from meshnode.features.app_files import access, app_file
+from meshnode.features.app_files.access import EXCLUSIVE_S, IN_USE, Timing
 from meshnode.store.tables.adopted_files import Wait
 
 SCHEMA = "CREATE TABLE card (id INTEGER PRIMARY KEY, front TEXT)"
@@ -154,7 +154,7 @@ def test_a_long_transaction_leaves_an_application_live(tmp_path, journal_mode):
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(LoopHost, "timing", Timing(quiet_s=0.05, lease_s=0))
-    monkeypatch.setattr("meshnode.features.adoption.follower.CAPTURE_RETRY_S", 0.05)
+    monkeypatch.setattr("meshnode.features.adoption.rounds.follower.CAPTURE_RETRY_S", 0.05)
     (tmp_path / "app.toml").write_text(WHEN_CLOSED)
     with closing(sqlite3.connect(tmp_path / "app.db")) as db:
         db.execute("CREATE TABLE card (front TEXT PRIMARY KEY, back)")

@@ -13,7 +13,7 @@ from support.working_copies import agreed, devices, sync
 
 from meshnode import Node, open_database
 from meshnode.errors import MeshError
-from meshnode.features.adoption.file import index_order
+from meshnode.features.app_files import index_order
 from meshnode.store.tables.adopted_files import Existing
 
 PROFILE = 'collations = { unicase = "casefold" }'

@@ -5,8 +5,8 @@ from itertools import permutations
 import pytest
 from support.working_copies import adopted, agreed, devices, migrate, open_conflicts, sync
 
+from meshnode.features.adoption.capturing.capture import Capture
 from meshnode.features.adoption.migrations.migration import Migration
-from meshnode.features.adoption.sync.capturing.capture import Capture
 
 pytestmark = pytest.mark.slow
 

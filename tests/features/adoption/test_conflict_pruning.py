@@ -2,7 +2,7 @@
 
 from support.working_copies import adopted
 
-from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.state import file_conflicts
 from meshnode.model.conflict import Status
 from meshnode.store.sqlite import meta
 from meshnode.store.tables import queries

@@ -4,7 +4,7 @@ import pytest
 from support.seeded import GENERATOR
 from support.working_copies import agreed, sync, used_separately, with_profile
 
-from meshnode.features.adoption.file.undeclared import LONG, KeyFinder
+from meshnode.features.app_files.undeclared import LONG, KeyFinder
 
 pytestmark = pytest.mark.slow
 

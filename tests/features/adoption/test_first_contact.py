@@ -3,7 +3,7 @@
 import pytest
 from support.working_copies import adopted, agreed, devices, sync
 
-from meshnode.features.adoption.sync.authoring import signing
+from meshnode.features.adoption.authoring import signing
 from meshnode.features.retention import eviction
 from meshnode.store.tables.adopted_files import Existing
 

@@ -8,8 +8,8 @@ from support.damage import execute
 from support.folder import LOOPBACK
 
 from meshnode import Node
-from meshnode.features.adoption import follower
-from meshnode.features.adoption.working_copy import WorkingCopy
+from meshnode.features.adoption.rounds import follower
+from meshnode.features.adoption.rounds.working_copy import WorkingCopy
 
 pytestmark = pytest.mark.slow
 

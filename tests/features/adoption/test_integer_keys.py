@@ -6,7 +6,7 @@ from support.records import site_key
 from support.working_copies import adopted, agreed, devices, listed, sync
 
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.features.adoption.file.id_blocks import slot_of
+from meshnode.features.app_files.id_blocks import slot_of
 from meshnode.model.scope import Scope
 
 DECLARED = """CREATE TABLE album (id INTEGER PRIMARY KEY, title);

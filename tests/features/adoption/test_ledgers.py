@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 from support.working_copies import adopted, agreed, devices, sync
 
-from meshnode.features.adoption import lifecycle
-from meshnode.features.adoption.file import ledgers
+from meshnode.features.adoption.adopting import lifecycle
+from meshnode.features.app_files import ledgers
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.adopted_files import FileOptions
 

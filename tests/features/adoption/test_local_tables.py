@@ -4,7 +4,7 @@ import pytest
 from support.working_copies import adopted, devices, sync
 
 from meshnode.features.adoption.migrations import announce
-from meshnode.features.adoption.sync import key_changes
+from meshnode.features.adoption.row_identity import key_changes
 from meshnode.features.retention import eviction
 
 pytestmark = pytest.mark.slow

@@ -7,9 +7,9 @@ from itertools import count
 import pytest
 from support.working_copies import Killed, adopted, agreed, devices, sync
 
-from meshnode.features.adoption.sync import bindings
-from meshnode.features.adoption.sync.first_contact import replacing
-from meshnode.features.adoption.sync.showing import batches
+from meshnode.features.adoption.first_contact import replacing
+from meshnode.features.adoption.showing import batches
+from meshnode.features.adoption.state import bindings
 from meshnode.store.tables import adopted_files
 
 pytestmark = pytest.mark.slow

@@ -18,7 +18,7 @@ from support.verbs import call, done
 
 from meshnode import Home, Node, join
 from meshnode.errors import RegistrationError, StoreError
-from meshnode.features.adoption.follower import LoopHost
+from meshnode.features.adoption.rounds.follower import LoopHost
 
 pytestmark = pytest.mark.needs("sqlite3")
 
@@ -346,13 +346,13 @@ def test_a_non_utf8_schema_gives_a_clear_error(sql: bytes, told: str, tmp_path: 
 
 STOPS = {
     "adopt": (
-        "backups.back_up",
-        "sync.bindings.bind",
-        "file.setup.install",
-        "sync.bindings.finish_scans",
-        "sync.authoring.signing.sign",
+        "adoption.adopting.backups.back_up",
+        "adoption.state.bindings.bind",
+        "app_files.setup.install",
+        "adoption.state.bindings.finish_scans",
+        "adoption.authoring.signing.sign",
     ),
-    "release": ("sync.bindings.unbind", "file.setup.uninstall", "file.setup.restore_journal_mode"),
+    "release": ("adoption.state.bindings.unbind", "app_files.setup.uninstall", "app_files.setup.restore_journal_mode"),
 }
 
 
@@ -395,8 +395,8 @@ async def test_adoption_reports_progress_and_lets_the_application_write(
     app, seen = tmp_path / "app.db", []
     numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
     shell(app, f"{SCHEMA} INSERT INTO notes {numbers} SELECT i, 'old', 0 FROM n")
-    monkeypatch.setattr("meshnode.features.adoption.reading.PAGE_ROWS", 100)
-    monkeypatch.setattr("meshnode.features.adoption.sync.authoring.signing.PAGE_ROWS", 100)
+    monkeypatch.setattr("meshnode.features.adoption.rounds.reading.PAGE_ROWS", 100)
+    monkeypatch.setattr("meshnode.features.adoption.authoring.signing.PAGE_ROWS", 100)
     loop, report = asyncio.get_running_loop(), LoopHost.progress
     async with Node(tmp_path / "n", config=loopback()) as node:
 
@@ -438,7 +438,7 @@ def stopped(monkeypatch: pytest.MonkeyPatch, name: str, *arguments: Any) -> None
         raise StoreError("killed")
 
     with monkeypatch.context() as patch:
-        patch.setattr(f"meshnode.features.adoption.{name}", die)
+        patch.setattr(f"meshnode.features.{name}", die)
         assert call(*arguments).code == 1
 
 

@@ -6,7 +6,7 @@ from support.working_copies import adopted, agreed, devices, listed, open_confli
 from meshnode.engine.apply.changesets import GIVE_UP_MS
 from meshnode.engine.core import ancestry_periods
 from meshnode.errors import UsageError
-from meshnode.features.adoption.sync.repairing import id_clashes
+from meshnode.features.adoption.row_identity import id_clashes
 from meshnode.features.retention import eviction
 
 pytestmark = pytest.mark.slow

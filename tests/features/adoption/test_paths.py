@@ -11,7 +11,7 @@ from support.command import meshnode
 from support.working_copies import Killed, agreed, devices, sync
 
 from meshnode.errors import MeshError
-from meshnode.features.adoption.file.paths import Root
+from meshnode.features.app_files.paths import Root
 from meshnode.store.tables.adopted_files import Existing
 
 pytestmark = pytest.mark.slow

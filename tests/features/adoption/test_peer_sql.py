@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from meshnode.features.adoption.file import app_file, peer_sql
+from meshnode.features.app_files import app_file, peer_sql
 from meshnode.model.schema_records import SchemaObject
 
 TABLE = SchemaObject("field_1", "CREATE TABLE field_1 (id INTEGER PRIMARY KEY AUTOINCREMENT, value UNIQUE)")

@@ -3,7 +3,7 @@
 import pytest
 from support.working_copies import adopted, agreed, devices, sync
 
-from meshnode.features.adoption import lifecycle, preview
+from meshnode.features.adoption.adopting import lifecycle, preview
 from meshnode.features.adoption.profiles import catalog
 from meshnode.store.tables.adopted_files import Existing
 

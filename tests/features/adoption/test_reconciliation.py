@@ -3,7 +3,7 @@
 import pytest
 from support.working_copies import Killed, adopted, agreed, devices, sync
 
-from meshnode.features.adoption.sync.authoring import signing
+from meshnode.features.adoption.authoring import signing
 from meshnode.features.conflicts.conflict_queries import listed_sides, shown_side
 from meshnode.store.tables import adopted_files
 

@@ -11,8 +11,8 @@ from support.working_copies import agreed, devices, open_conflicts, sync, used_s
 
 from meshnode import Node
 from meshnode.errors import UsageError
-from meshnode.features.adoption.sync.authoring import signing
-from meshnode.features.adoption.sync.showing import batches, visibility
+from meshnode.features.adoption.authoring import signing
+from meshnode.features.adoption.showing import batches, visibility
 from meshnode.store.log import event_log
 
 pytestmark = pytest.mark.slow

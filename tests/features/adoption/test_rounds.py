@@ -11,10 +11,10 @@ from support.working_copies import Killed, adopted, agreed
 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.adoption.sync import base_rows
-from meshnode.features.adoption.sync.authoring import signing
-from meshnode.features.adoption.sync.showing import checkout
-from meshnode.features.adoption.working_copy import Step, WorkingCopy
+from meshnode.features.adoption.authoring import signing
+from meshnode.features.adoption.rounds.working_copy import Step, WorkingCopy
+from meshnode.features.adoption.showing import checkout
+from meshnode.features.adoption.state import base_rows
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 from meshnode.node.node import Node

@@ -4,7 +4,7 @@ import pytest
 from support.working_copies import adopted, agreed, devices
 
 from meshnode.errors import RegistrationError, StoreError
-from meshnode.features.adoption import lifecycle
+from meshnode.features.adoption.adopting import lifecycle
 
 pytestmark = pytest.mark.slow
 

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 from support.working_copies import agreed, contested, listed, migrate, sync, with_profile
 
-from meshnode.features.adoption.sync import base_rows
-from meshnode.features.adoption.sync.authoring.cells import Source, decide
+from meshnode.features.adoption.authoring.cells import Source, decide
+from meshnode.features.adoption.state import base_rows
 
 SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, x, y)"
 ROWS = "SELECT * FROM t ORDER BY id"

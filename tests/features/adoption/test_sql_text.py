@@ -7,7 +7,7 @@ import pytest
 from support.seeded import GENERATOR
 from support.working_copies import adopted, agreed
 
-from meshnode.features.adoption.file import schema, sql_text
+from meshnode.features.app_files import schema, sql_text
 from meshnode.model.collations import fold_case
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.definition import quote

@@ -10,7 +10,7 @@ import pytest
 from support.working_copies import adopted, agreed, devices, sync
 
 from meshnode.errors import StoreError
-from meshnode.features.adoption import lifecycle
+from meshnode.features.adoption.adopting import lifecycle
 from meshnode.features.integrity.check_adopted import file_damage
 
 TABLE = "CREATE TABLE t (id INTEGER PRIMARY KEY, v)"

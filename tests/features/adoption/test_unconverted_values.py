@@ -3,7 +3,7 @@
 import pytest
 from support.working_copies import agreed, listed, migrate, sync, with_profile
 
-from meshnode.features.adoption.migrations import unconverted
+from meshnode.features.adoption.showing import unconverted
 from meshnode.features.conflicts.cards import Card
 from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.plans import Scope

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from support.working_copies import adopted, agreed, devices, sync, used_separately
 
-from meshnode.features.adoption.file.undeclared import Suspects
+from meshnode.features.app_files.undeclared import Suspects
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.adopted_files import Existing
 

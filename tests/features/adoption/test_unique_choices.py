@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 from support.working_copies import adopted, agreed, migrate, open_conflicts, sync
 
-from meshnode.features.adoption.sync.showing import checkout
+from meshnode.features.adoption.showing import checkout
 
 pytestmark = pytest.mark.slow
 

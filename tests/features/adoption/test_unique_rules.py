@@ -6,7 +6,7 @@ from support.working_copies import adopted, agreed, listed, open_conflicts, sync
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
-from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.state import base_rows
 from meshnode.features.retention import eviction
 
 pytestmark = pytest.mark.slow

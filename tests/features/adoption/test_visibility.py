@@ -11,10 +11,10 @@ from support import reference_visibility
 from support.reference_visibility import Table
 from support.working_copies import adopted, agreed, sync
 
-from meshnode.features.adoption.sync import base_rows, references
-from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
-from meshnode.features.adoption.sync.showing import visibility
-from meshnode.features.adoption.sync.showing.affected_rows import AffectedRows, Change
+from meshnode.features.adoption.showing import visibility
+from meshnode.features.adoption.showing.affected_rows import AffectedRows, Change
+from meshnode.features.adoption.state import base_rows, references
+from meshnode.features.adoption.state.base_rows import BaseRow, Hidden
 
 pytestmark = pytest.mark.slow
 

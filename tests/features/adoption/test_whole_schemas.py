@@ -6,7 +6,7 @@ from support.working_copies import adopted, agreed, devices, sync
 
 from meshnode.errors import RegistrationError
 from meshnode.features.adoption import status
-from meshnode.features.adoption.file import schema
+from meshnode.features.app_files import schema
 from meshnode.model.profiles import Profile
 from meshnode.store.tables import adopted_files
 

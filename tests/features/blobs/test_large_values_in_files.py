@@ -5,10 +5,10 @@ from support.blobs import data, stall, supply
 from support.working_copies import adopted, agreed, devices, open_conflicts, sync
 
 from meshnode.errors import UsageError
-from meshnode.features.adoption.migrations.created_tables import TableWaits
-from meshnode.features.adoption.sync import store_rows
-from meshnode.features.adoption.sync.showing.batches import next_batch
-from meshnode.features.adoption.working_copy import WAIT_TEXTS
+from meshnode.features.adoption.rounds.working_copy import WAIT_TEXTS
+from meshnode.features.adoption.showing.batches import next_batch
+from meshnode.features.adoption.showing.created_tables import TableWaits
+from meshnode.features.adoption.state import store_rows
 from meshnode.store.tables.adopted_files import Existing, Wait
 
 pytestmark = pytest.mark.slow

@@ -11,8 +11,8 @@ from support.working_copies import agreed, listed, migrate, sync, with_profile
 from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
 from meshnode.engine.apply.local_writes import write_captured
 from meshnode.engine.conflicts import conflict_store
-from meshnode.features.adoption import file_conflicts
 from meshnode.features.adoption.migrations import follow_up
+from meshnode.features.adoption.state import file_conflicts
 from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.conflicts.service import _find_conflict
 from meshnode.model.conflict import Status, Version

@@ -12,7 +12,7 @@ import pytest
 from support.whole_files import BALLAST, SCHEMA, crash, execute, notes, query
 
 from meshnode.errors import BusyError, CodecError
-from meshnode.features.adoption.file.access import InUseError
+from meshnode.features.app_files.access import InUseError
 from meshnode.features.whole_files import inspection, replacement, snapshots
 from meshnode.features.whole_files.replacement import Replacement
 from meshnode.features.whole_files.state import Defect

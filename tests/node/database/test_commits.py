@@ -9,8 +9,8 @@ import pytest
 from support.own_database import ENTRIES, LEGS, held_back, insert, memos, sql
 
 from meshnode import NotFoundError, UsageError
-from meshnode.features.adoption import working_copy
-from meshnode.features.adoption.file import commits
+from meshnode.features.adoption.rounds import working_copy
+from meshnode.features.app_files import commits
 
 pytestmark = pytest.mark.slow
 

@@ -6,8 +6,8 @@ from contextlib import closing, nullcontext
 import pytest
 from support.own_database import signed
 
-from meshnode.features.adoption.sync.starters import lists
-from meshnode.features.adoption.sync.starters.originals import Original, digest
+from meshnode.features.adoption.row_identity import starter_lists
+from meshnode.features.adoption.row_identity.originals import Original, digest
 
 pytestmark = pytest.mark.slow
 
@@ -265,7 +265,7 @@ def test_a_row_that_is_seeded_if_missing_returns_as_in_a_plain_file(devices):
 @pytest.mark.full
 def test_rows_that_no_device_lists_are_found_in_the_log(devices, monkeypatch):
     with monkeypatch.context() as patch:  # such rows are signed as by release 0.3.0
-        patch.setattr("meshnode.features.adoption.sync.starters.capturing.LISTED_CELLS", 0)
+        patch.setattr("meshnode.features.adoption.starters.capturing.LISTED_CELLS", 0)
         desk = devices.desk.migrate(folders(), declared=False)
         signed(desk.db)
     desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")
@@ -313,13 +313,13 @@ def test_an_edit_in_a_block_that_only_changes_rows_does_not_yield(devices):
 def test_an_invalid_or_oversized_list_counts_as_empty():
     oversized = b"\x91\x91\x93\xc6\x01\0\0\0" + bytes(2**24) + b"\0\x80"
     for data in b"text", zlib.compress(b"\x91\x01"), zlib.compress(oversized):
-        assert lists.unpack(data) == lists.StarterList()
+        assert starter_lists.unpack(data) == starter_lists.StarterList()
 
 
 def test_a_long_list_is_cut_to_fit_in_a_record():
     originals = [Original(digest(n), n, {"name": digest(-n)}) for n in range(12_000)]
-    kept = lists.unpack(lists.pack(lists.StarterList(originals))).originals
-    assert lists.LISTED_CELLS // 2 < len(kept) < len(originals)
+    kept = starter_lists.unpack(starter_lists.pack(starter_lists.StarterList(originals))).originals
+    assert starter_lists.LISTED_CELLS // 2 < len(kept) < len(originals)
     assert kept == originals[: len(kept)]
 
 

@@ -11,18 +11,18 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply import changesets
 from meshnode.engine.conflicts import conflict_store
-from meshnode.features.adoption import file_conflicts, resolution
-from meshnode.features.adoption.file import checkout_schema, writer
-from meshnode.features.adoption.file.row_checks import RowChecks
-from meshnode.features.adoption.file.tables import Rule
+from meshnode.features.adoption import resolution
+from meshnode.features.adoption.authoring import signing
 from meshnode.features.adoption.migrations import blocks
+from meshnode.features.adoption.rounds.working_copy import WorkingCopy
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.adoption.sync import base_rows, references
-from meshnode.features.adoption.sync.authoring import signing
-from meshnode.features.adoption.sync.authoring.views import FileView
-from meshnode.features.adoption.sync.base_rows import Action, Unsigned
-from meshnode.features.adoption.sync.showing import checkout
-from meshnode.features.adoption.working_copy import WorkingCopy
+from meshnode.features.adoption.showing import checkout
+from meshnode.features.adoption.state import base_rows, file_conflicts, references
+from meshnode.features.adoption.state.base_rows import Action, Unsigned
+from meshnode.features.adoption.state.views import FileView
+from meshnode.features.app_files import checkout_schema, writer
+from meshnode.features.app_files.row_checks import RowChecks
+from meshnode.features.app_files.tables import Rule
 from meshnode.features.conflicts import resolution as cell_resolution
 from meshnode.merge import rules
 from meshnode.merge.heads import RowHeads

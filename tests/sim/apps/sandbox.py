@@ -19,7 +19,7 @@ from support.mesh_context import START_MS
 from support.schema_template import migrate_from_template
 
 from meshnode.engine.core.environment import Environment
-from meshnode.features.adoption.file.access import Timing
+from meshnode.features.app_files.access import Timing
 from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import CAPTURE_RETRY_S, KIB, LIVE_EVENTS, LIVE_WAITING
 from meshnode.net.host.adapters import Selection
@@ -111,8 +111,10 @@ class Sandbox:
             "meshnode.features.discovery.peer_discovery.NetlinkMonitor": lambda _on_change: SimpleNamespace(
                 listening=True, close=lambda: None
             ),
-            "meshnode.features.adoption.follower.DatabaseWatch": partial(_Watch, self.watches),
-            "meshnode.features.adoption.follower.LoopHost.timing": Timing(lease_s=0),  # a lease waits in real time
+            "meshnode.features.adoption.rounds.follower.DatabaseWatch": partial(_Watch, self.watches),
+            "meshnode.features.adoption.rounds.follower.LoopHost.timing": Timing(
+                lease_s=0
+            ),  # a lease waits in real time
             "meshnode.store.sqlite.migrations.migrate": migrate_from_template,
         }
 
@@ -125,7 +127,7 @@ class Sandbox:
         """Return lower values for the limits that a short run would never reach."""
         return {
             "meshnode.model.event._PAYLOAD_BYTES": PAYLOAD_BYTES,
-            "meshnode.features.adoption.sync.limits._ROOM": PAYLOAD_BYTES - KIB,
+            "meshnode.features.app_files.limits._ROOM": PAYLOAD_BYTES - KIB,
             "meshnode.features.tables.base_edits.INLINE_MERGE_CHARACTERS": PAYLOAD_BYTES,
             "meshnode.sync.send_window.SendWindow.events": self._plan.batch_events,
             "meshnode.engine.delivery.catch_up.CATCH_UP_BACKLOG": self._plan.catch_up_backlog,

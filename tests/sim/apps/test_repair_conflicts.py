@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from meshnode.engine.delivery import inbox
-from meshnode.features.adoption import working_copy
+from meshnode.features.adoption.rounds import working_copy
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table

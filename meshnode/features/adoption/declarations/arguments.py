@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.schema.merge_rules import parse_rules
 from meshnode.errors import UsageError
-from meshnode.features.adoption.file import schema
+from meshnode.features.app_files import schema
 from meshnode.limits import NAME_BYTES
 from meshnode.model.declarations import Declarations
 from meshnode.model.formatting import quoted

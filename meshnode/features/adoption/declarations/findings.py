@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
+from pathlib import Path
 from typing import Final
 
+from meshnode.api.views.table_warnings import TableWarning
 from meshnode.engine.schema.merge_rules import misfit
-from meshnode.features.adoption.file import foreign_keys, ledgers, repeated_keys, schema
-from meshnode.features.adoption.file.tables import AppTable
-from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync.bindings import SAME_NAME
-from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.state.bindings import SAME_NAME
+from meshnode.features.adoption.state.session import Session
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import foreign_keys, ledgers, repeated_keys, schema
+from meshnode.features.app_files.tables import AppTable
 from meshnode.model.collations import fold_case
 from meshnode.model.declarations import Declarations, covers
 from meshnode.model.profiles import ANY
@@ -119,3 +121,7 @@ def _in_synced_table(
     for key in foreign_keys.declared(db, name):
         if fold_case(key.parent) in map(fold_case, local) and table.local.keys().isdisjoint(key.columns):
             yield Finding("local-parent", name, detail=key.parent)
+
+
+def table_warnings(path: Path, findings: Iterable[Finding]) -> list[TableWarning]:
+    return [TableWarning(database=str(path), **each._asdict()) for each in findings]

@@ -6,7 +6,7 @@ import sqlite3
 
 from msgspec.structs import replace
 
-from meshnode.features.adoption.file import schema
+from meshnode.features.app_files import schema
 from meshnode.model.declarations import Declarations, covers
 from meshnode.model.profiles import Profile, TableProfile, literal
 from meshnode.model.schema_records import MergeRule

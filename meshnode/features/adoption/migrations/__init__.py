@@ -5,7 +5,7 @@ that was written at a later version must stay out of a file until that file is m
 And a migration's results must not pass for a user's edits, or they would overwrite real ones.
 
 So each device publishes its file's versions and what its migrations did to each column (`migration`, `announce`).
-`provenance` judges events by those records.
+`state.provenance` judges events by those records.
 
 | Term      | Meaning                                                                                        |
 |-----------|------------------------------------------------------------------------------------------------|

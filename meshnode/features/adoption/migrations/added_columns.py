@@ -7,11 +7,11 @@ from typing import Final
 
 from msgspec.msgpack import encode
 
-from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows, limits
-from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.state import base_rows, file_conflicts
+from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.session import Session
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import limits
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.definition import quote
 

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema import merge_rules
 from meshnode.engine.schema.publishing import publish
-from meshnode.features.adoption.migrations.versions import version_of
 from meshnode.features.adoption.profiles.selection import published_form
-from meshnode.features.adoption.sync import limits
-from meshnode.features.adoption.sync.bindings import Binding, BoundTable, read_bindings, store_type
-from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.state.bindings import Binding, BoundTable, read_bindings, store_type
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import limits
+from meshnode.features.definitions.versions import version_of
 from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import (
     ColumnDefinition,

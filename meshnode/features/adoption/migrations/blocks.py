@@ -23,11 +23,11 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from meshnode.features.adoption.declarations.sections import with_sections
-from meshnode.features.adoption.file import app_file, ledgers, migration_record, schema, setup
-from meshnode.features.adoption.file.migration_record import MigrationRecord, OpenBlock, Phase, Shape
-from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.migrations import starter_images
-from meshnode.features.adoption.migrations.versions import AppVersion
+from meshnode.features.app_files import app_file, ledgers, migration_record, schema, setup
+from meshnode.features.app_files.migration_record import MigrationRecord, OpenBlock, Phase, Shape
+from meshnode.features.app_files.tables import AppTable
+from meshnode.features.definitions.versions import AppVersion
 from meshnode.model.formatting import pluralize
 from meshnode.store.tables.adopted_files import FileOptions
 

@@ -11,24 +11,22 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
-from meshnode.features.adoption import file_conflicts
-from meshnode.features.adoption.file.tables import Values
-from meshnode.features.adoption.file_conflicts import Version
-from meshnode.features.adoption.migrations.results import Results
-from meshnode.features.adoption.migrations.versions import Order
-from meshnode.features.adoption.sync import store_rows
-from meshnode.features.adoption.sync.authoring.cells import Source, decide
-from meshnode.features.adoption.sync.authoring.views import FileView
-from meshnode.features.adoption.sync.base_rows import BaseRow
-from meshnode.features.adoption.sync.showing import unique_choices
-from meshnode.features.adoption.sync.store_rows import StoreRow
-from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.authoring.cells import Source, decide
+from meshnode.features.adoption.authoring.migration_results import Results, has_latest_input
+from meshnode.features.adoption.showing import unique_choices
+from meshnode.features.adoption.state import file_conflicts, store_rows
+from meshnode.features.adoption.state.base_rows import BaseRow
+from meshnode.features.adoption.state.file_conflicts import Version
+from meshnode.features.adoption.state.store_rows import StoreRow
+from meshnode.features.adoption.state.views import FileView
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files.tables import Values
+from meshnode.features.definitions.versions import Order
 from meshnode.model.conflict import Side, Status
 from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
-from meshnode.store.tables.pending_rows import RowId
 
 _PAGE: Final = 1024
 _REASON: Final = "one of the values came from a migration"
@@ -154,15 +152,3 @@ def _has_other_writes(workspace: Workspace, conflict: Conflict, stored: StoreRow
     expendable = workspace.latest_columns(table).union(cells)  # the merge rule `latest` never conflicts
     is_edited = any(name in stored.state.columns and name not in expendable for name in table.app.columns)
     return is_edited or whole_rows.was_reinserted(workspace.tx, table.no, conflict.key_bytes, stored.state)
-
-
-def has_latest_input(workspace: Workspace, row: RowId, stored: StoreRow, column: str, site: bytes) -> bool:
-    """Guess whether `site` made the last edit from which a cell's migrated value follows.
-
-    A device that has edited a price from 5 to 6 converts it to 600 cents, and one that has missed the edit to 500.
-    """
-    table = workspace.tables[row[0]]
-    later = whole_rows.history(workspace.tx, *row)[1:]  # no migration can have missed the insert
-    writes = (each for each in later if column in (each.columns or ()))
-    edits = [each for each in writes if not workspace.provenance(table).came_with_migration(each.rank)]
-    return edits[-1].site == site if edits else store_rows.has_edited_dropped(workspace.tx, table, stored, site)

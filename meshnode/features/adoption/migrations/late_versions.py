@@ -11,14 +11,14 @@ from itertools import pairwise
 from typing import Final
 
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.features.adoption.file.tables import same_value
-from meshnode.features.adoption.file_conflicts import Version
 from meshnode.features.adoption.migrations.migration import RECENT_MS
-from meshnode.features.adoption.migrations.versions import Period
-from meshnode.features.adoption.sync import store_rows
-from meshnode.features.adoption.sync.authoring.views import FileView
-from meshnode.features.adoption.sync.bindings import BoundTable
-from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.state import store_rows
+from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.file_conflicts import Version
+from meshnode.features.adoption.state.views import FileView
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files.tables import same_value
+from meshnode.features.definitions.versions import Period
 from meshnode.model.blobs import LargeValue
 from meshnode.model.changeset import mark_of_rank
 from meshnode.model.conflict import SITE_OF_RANK

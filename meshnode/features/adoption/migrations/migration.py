@@ -19,16 +19,17 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from meshnode.features.adoption.file import app_file, ledgers, schema
-from meshnode.features.adoption.file.tables import AppTable, same_value
-from meshnode.features.adoption.migrations import announce, removed, renames, unconverted
-from meshnode.features.adoption.migrations.versions import AppVersion
+from meshnode.features.adoption.migrations import announce, removed, renames
 from meshnode.features.adoption.profiles.selection import declare_merge_rules
-from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows, bindings, limits
-from meshnode.features.adoption.sync.base_rows import Action, Unsigned
-from meshnode.features.adoption.sync.bindings import BoundTable, Scan
-from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.adoption.showing import unconverted
+from meshnode.features.adoption.state import base_rows, bindings
+from meshnode.features.adoption.state.base_rows import Action, Unsigned
+from meshnode.features.adoption.state.bindings import BoundTable, Scan
+from meshnode.features.adoption.state.session import Session
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import app_file, ledgers, limits, schema
+from meshnode.features.app_files.tables import AppTable, same_value
+from meshnode.features.definitions.versions import AppVersion
 from meshnode.limits import NAME_BYTES
 from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import VersionChange

@@ -11,12 +11,12 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from meshnode.features.adoption.file import app_file
-from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
-from meshnode.features.adoption.sync.bindings import Scan
-from meshnode.features.adoption.sync.starters.lists import StarterRows
-from meshnode.features.adoption.sync.starters.originals import digest, plain_forms
+from meshnode.features.adoption.row_identity.originals import digest, plain_forms
+from meshnode.features.adoption.row_identity.starter_lists import StarterRows
+from meshnode.features.adoption.state.base_rows import BaseRow, Hidden
+from meshnode.features.adoption.state.bindings import Scan
+from meshnode.features.adoption.state.session import Session
+from meshnode.features.app_files import app_file
 
 _PAGE_ROWS: Final = 256
 

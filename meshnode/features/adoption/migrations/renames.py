@@ -4,7 +4,7 @@ A false rename shows one column's values in another, while a missed one only del
 migrated too. So a rename needs one of three kinds of evidence, and anything else is unrelated:
 
 - The user has stated it.
-- ALTER TABLE has left its trace in the node's triggers (`file/setup.py`).
+- ALTER TABLE has left its trace in the node's triggers (`app_files/setup.py`).
 - A sample of rows has values that could hardly agree by chance. That covers migrations which copy the data.
 
 Agreement is weighed in bits, as the negative logarithm of its chance. A value that fills most of a column weighs
@@ -22,13 +22,13 @@ from typing import Any, Final, TypeAlias
 from msgspec.structs import replace
 
 from meshnode.errors import UsageError
-from meshnode.features.adoption.file import app_file
-from meshnode.features.adoption.file.row_checks import RowChecks
-from meshnode.features.adoption.file.tables import AppTable, Values, same_value
-from meshnode.features.adoption.migrations.mesh_schema import MeshSchema
-from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import base_rows
-from meshnode.features.adoption.sync.bindings import Binding, BoundTable
+from meshnode.features.adoption.state import base_rows
+from meshnode.features.adoption.state.bindings import Binding, BoundTable
+from meshnode.features.adoption.state.session import Session
+from meshnode.features.app_files import app_file
+from meshnode.features.app_files.row_checks import RowChecks
+from meshnode.features.app_files.tables import AppTable, Values, same_value
+from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.model.formatting import quoted
 from meshnode.model.tokens import is_internal, plain_name, without_internal
 from meshnode.store.tables.adopted_files import FileOptions

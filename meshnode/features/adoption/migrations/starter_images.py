@@ -12,10 +12,10 @@ from typing import Final, TypeAlias
 
 from msgspec import msgpack
 
-from meshnode.features.adoption.file import app_file
-from meshnode.features.adoption.file.app_file import FileRow, Key
-from meshnode.features.adoption.file.migration_record import MigrationRecord
-from meshnode.features.adoption.file.tables import AppTable, Values
+from meshnode.features.app_files import app_file
+from meshnode.features.app_files.app_file import FileRow, Key
+from meshnode.features.app_files.migration_record import MigrationRecord
+from meshnode.features.app_files.tables import AppTable, Values
 from meshnode.limits import MIB
 
 _IMAGE_BYTES: Final = MIB  # for each table; a row without an image counts as the user's once it is edited

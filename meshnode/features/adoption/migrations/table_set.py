@@ -15,16 +15,16 @@ from msgspec.structs import replace
 
 from meshnode.engine.delivery.policy import set_class
 from meshnode.features.adoption.declarations.sections import with_sections
-from meshnode.features.adoption.file import ledgers, schema, setup
-from meshnode.features.adoption.file.setup import Catalog
-from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.migrations.renames import has_rows_of, sample_rows
-from meshnode.features.adoption.session import Session
-from meshnode.features.adoption.sync import bindings
-from meshnode.features.adoption.sync.bindings import Binding, Scan
-from meshnode.features.adoption.sync.workspace import Workspace
-from meshnode.features.adoption.table_choice import ledger_warnings, stated_reason, with_descendants
+from meshnode.features.adoption.migrations.table_choice import ledger_warnings, stated_reason, with_descendants
+from meshnode.features.adoption.state import bindings
+from meshnode.features.adoption.state.bindings import Binding, Scan
+from meshnode.features.adoption.state.session import Session
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import ledgers, schema, setup
+from meshnode.features.app_files.setup import Catalog
+from meshnode.features.app_files.tables import AppTable
 from meshnode.model.collations import fold_case
 from meshnode.model.event import is_reserved
 from meshnode.model.policy import TableClass

@@ -16,9 +16,9 @@ from msgspec import Struct, convert
 from msgspec.structs import replace
 
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.adoption.file import ledgers, schema
 from meshnode.features.adoption.profiles import fit
 from meshnode.features.adoption.profiles.mistakes import KeyPath, ProfileError, checked, suggestion
+from meshnode.features.app_files import ledgers, schema
 from meshnode.limits import KIB, PROFILE_BYTES
 from meshnode.model.formatting import quoted
 from meshnode.model.profiles import Profile, match

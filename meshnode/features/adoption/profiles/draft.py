@@ -15,11 +15,11 @@ from itertools import combinations
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
-from meshnode.features.adoption.file import app_file, foreign_keys, ledgers, nearby_files, schema
-from meshnode.features.adoption.file.naming import split_words
-from meshnode.features.adoption.file.tables import AppTable
-from meshnode.features.adoption.file.undeclared import Suspect, Suspects
 from meshnode.features.adoption.profiles import catalog
+from meshnode.features.app_files import app_file, foreign_keys, ledgers, nearby_files, schema
+from meshnode.features.app_files.naming import split_words
+from meshnode.features.app_files.tables import AppTable
+from meshnode.features.app_files.undeclared import Suspect, Suspects
 from meshnode.model.formatting import pluralize
 from meshnode.model.profiles import Profile, literal
 from meshnode.store.tables.definition import quote

@@ -12,9 +12,9 @@ from contextlib import closing
 from difflib import get_close_matches
 
 from meshnode.engine.schema import merge_rules
-from meshnode.features.adoption.file import app_file, schema
-from meshnode.features.adoption.file.tables import AppTable
 from meshnode.features.adoption.profiles.mistakes import KeyPath, ProfileError, suggestion
+from meshnode.features.app_files import app_file, schema
+from meshnode.features.app_files.tables import AppTable
 from meshnode.model.collations import fold_case
 from meshnode.model.formatting import quoted
 from meshnode.model.profiles import ANY, Ids, OnClash, Profile, Recognition, TableProfile, match, parents_of

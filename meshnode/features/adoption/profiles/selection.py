@@ -28,14 +28,14 @@ from meshnode.engine.core.ancestry_periods import old_members
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema import merge_rules
 from meshnode.errors import UsageError
-from meshnode.features.adoption.file import schema
 from meshnode.features.adoption.profiles import catalog, fit
 from meshnode.features.adoption.profiles.mistakes import ProfileError, checked, suggestion
-from meshnode.features.adoption.questions import QuestionError
-from meshnode.features.adoption.session import Host
-from meshnode.features.adoption.sync import base_rows, bindings
-from meshnode.features.adoption.sync.bindings import Binding, Scan
-from meshnode.features.adoption.sync.workspace import Workspace, mesh_schema
+from meshnode.features.adoption.state import base_rows, bindings
+from meshnode.features.adoption.state.bindings import Binding, Scan
+from meshnode.features.adoption.state.questions import QuestionError
+from meshnode.features.adoption.state.session import Host
+from meshnode.features.adoption.state.workspace import Workspace, mesh_schema
+from meshnode.features.app_files import schema
 from meshnode.model.formatting import quoted
 from meshnode.model.hlc import Hlc
 from meshnode.model.profiles import ChosenProfile, Ids, Profile

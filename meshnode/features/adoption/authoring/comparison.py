@@ -1,0 +1,333 @@
+"""Compare a captured change with the store's version of its row, by the table in `cells`.
+
+The store may have received events for a row since the file last saw it. The captured change is signed after those, so
+the engine cannot tell that they are concurrent. The base can, because it has the clock of each write that the file
+shows. Every other write is unseen.
+
+The row's history is read only to find that a value is generated, or to guess a winner. After compaction there may
+therefore be another conflict or another winner, but no value is lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from functools import cached_property
+from typing import Any
+
+from meshnode.engine.apply.local_writes import is_writer
+from meshnode.engine.core.ancestry_periods import derives_conflict_with
+from meshnode.features.adoption.authoring.cells import Outcome, Source, decide
+from meshnode.features.adoption.authoring.migration_results import Results, has_latest_input
+from meshnode.features.adoption.row_identity import key_changes
+from meshnode.features.adoption.state import base_rows, store_rows
+from meshnode.features.adoption.state.base_rows import Action, BaseRow, Role, Unsigned
+from meshnode.features.adoption.state.file_conflicts import Version
+from meshnode.features.adoption.state.initial_values import is_initial
+from meshnode.features.adoption.state.store_rows import StoreRow, written_ms
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files.tables import Values, differing, same_value
+from meshnode.features.definitions.versions import Order
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
+from meshnode.model.hlc import CLOCK_BYTES, Rank
+from meshnode.model.schema_records import VersionChange
+from meshnode.model.tokens import is_internal, without_internal
+from meshnode.store.log import event_log
+from meshnode.store.tables import row_states, whole_rows
+from meshnode.store.tables.pending_rows import RowId
+
+
+class Comparison:
+    """The decisions about one row, which the application changed at `at_ms`.
+
+    Each of `conflicts` has a column (None for the whole row), the file's value (None for a delete) and the store's.
+    """
+
+    def __init__(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, at_ms: int) -> None:
+        self.conflicts: list[tuple[str | None, Any, Version]] = []
+        self._workspace, self._row, self._base, self._stored, self._at_ms = workspace, row, base, stored, at_ms
+        self._table, self._binding = workspace.tables[row[0]], workspace.bindings[row[0]]
+        self._provenance = workspace.provenance(self._table)
+        self._results = Results(workspace, row)
+        self._site = workspace.context.site
+        self.clocks = store_rows.shown_clocks(workspace.tx, self._table, base, stored)
+        self._replaced: set[str] = set()  # the columns whose unseen write needs no conflict
+
+    @property
+    def shows_deleted_row(self) -> bool:
+        """Whether the file shows only writes from before the row's last delete."""
+        tombstone = self._stored.state.tombstone
+        return tombstone is not None and all(clock < tombstone for clock in self.clocks.values())
+
+    def unseen(self, names: Iterable[str]) -> dict[str, Rank]:
+        """Return the store's writes in these columns that a write by the file must not include."""
+        writes = ((name, self._rank(name)) for name in names if name not in self._replaced and not is_internal(name))
+        return {name: rank for name, rank in writes if rank and not self._is_expendable(name)}
+
+    def missed_by_delete(self) -> dict[str, Version]:
+        """Return the unseen values that deleting the row would lose, including those in columns that the file lacks."""
+        stored = self._stored
+        names = self._table.app.columns.keys() & stored.values.keys() - self._workspace.latest_columns(self._table)
+        missed = {name: Version(rank, stored.values[name]) for name, rank in self.unseen(sorted(names)).items()}
+        missed |= {name: each for name, each in self._in_other_columns() if self._is_missed(name, each)}
+        return {name: each for name, each in missed.items() if not self._shows_input(each.rank)}
+
+    # --- Cells
+
+    def must_wait(self, name: str) -> bool:
+        """Return whether the store's value is from a version that the file must have before the two can be compared."""
+        rank = self._stored.state.columns.get(name)
+        return rank is not None and self._provenance.order(rank).is_ahead
+
+    def cell_wins(self, unsigned: Unsigned, name: str, value: Any) -> bool:
+        """Return whether to sign the file's value for a cell."""
+        ours, theirs, rank = self._our_source(unsigned, name, value), self._their_source(name), self._rank(name)
+        if rank is None:
+            # An insert omits its nulls, so a value that was only found may have lost to one, or been cleared since.
+            is_null = name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name))
+            can_lose = name not in self._workspace.latest_columns(self._table)  # that rule would keep no conflict
+            if not (ours is Source.FOUND and can_lose and (is_null or self._stored.state.tombstone)):
+                return True
+            rank, theirs = self._stored.state.tombstone or self._stored.newest([]), Source.EDITED
+        if ours is Source.MIGRATED and theirs is Source.SHOWN and self._was_wrong_input(name, rank):
+            theirs = Source.EDITED
+        if theirs is Source.MIGRATED and ours in (Source.MIGRATED, Source.GENERATED):
+            if self._own_block and (outcome := self._decide_generated(name, value, rank)):
+                return self._apply(outcome, {name: value}, rank)
+            is_guessed_filler = self._provenance.seems_filler(name, rank, self._stored.values[name])
+            has_input = has_latest_input(self._workspace, self._row, self._stored, name, self._site)
+            if has_input and not (is_guessed_filler or self._repeats_migration(name, value)):
+                ours = Source.MIGRATED  # it may only look like a filler, and be computed from an edit
+            is_newer = has_input or is_guessed_filler or (not unsigned.watched and self._had_same_input(name, rank))
+            is_newer = is_newer or (self._shows_input(rank) and self._was_used_since(rank))
+        else:  # a renamed column's value is as old as the write that it copies
+            copied = self._stored.state.columns.get(self._copied_from(unsigned, name, value) or "")
+            is_newer = rank < copied if copied else written_ms(rank) <= self._at_ms
+        return self._apply(decide(ours, theirs, is_newer=is_newer), {name: value}, rank)
+
+    def group_wins(self, unsigned: Unsigned, cells: Values) -> bool:
+        """Return whether to sign some cells that form one value, or one cell with a default in the profile."""
+        stored, first = self._stored, next(iter(cells))
+        ours = Source.FOUND if unsigned.action is Action.FOUND else Source.EDITED
+        unseen = self.unseen(name for name in cells if name in stored.values)
+        theirs = Source.EDITED if unseen else Source.SHOWN
+        if unsigned.action is not Action.UPDATE:  # both devices have inserted the row
+            ours = Source.GENERATED if is_initial(self._table, cells, first) else ours
+            is_unset = is_initial(self._table, stored.values, first) and self._is_unedited(cells)
+            theirs = Source.GENERATED if is_unset else Source.EDITED
+        is_newer = written_ms(stored.newest(unseen or cells)) <= self._at_ms
+        defaults = self._workspace.implied_defaults(self._table)
+        changed = {name: cells[name] for name in differing(cells, {**defaults, **stored.values}, cells)}
+        return self._apply(decide(ours, theirs, is_newer=is_newer), changed)
+
+    def _apply(self, outcome: Outcome, cells: Values, rank: Rank | None = None) -> bool:
+        for name, value in cells.items() if outcome.is_conflict else ():
+            self.record(name, value, rank)
+        if outcome is Outcome.REPLACES:
+            self._replaced.update(cells)
+        return outcome.is_signed
+
+    def record(self, name: str, value: Any, rank: Rank | None = None) -> None:
+        """Record a conflict between the file's value and the store's, which by default is the cell's latest write."""
+        theirs = self._stored.values.get(name, self._workspace.implied_defaults(self._table).get(name))
+        self.conflicts.append((name, value, Version(rank or self._stored.newest([name]), theirs)))
+
+    def _rank(self, name: str) -> Rank | None:
+        """Return a cell's latest write. That is a delete if it has cleared a value that the file still shows."""
+        state, source = self._stored.state, self._binding.renamed.get(name, name)
+        had_value = any(self._base.values.get(each) is not None for each in (name, source))
+        return state.columns.get(name, state.tombstone if had_value and source not in state.columns else None)
+
+    def _is_shown(self, name: str, rank: Rank | None) -> bool:
+        return rank is None or self.clocks.get(name) == rank[:CLOCK_BYTES]
+
+    def _is_expendable(self, name: str) -> bool:
+        return self._their_source(name) in (Source.SHOWN, Source.GENERATED)
+
+    def _their_source(self, name: str) -> Source:
+        rank, provenance = self._rank(name), self._provenance
+        if rank is None or self._is_shown(name, rank):
+            return Source.SHOWN
+        if name not in self._stored.values:
+            return Source.EDITED  # by a delete
+        value, shown = self._stored.values[name], self._base.values
+        if name not in shown and name in self._binding.once_dropped and provenance.order(rank) is Order.OLDER:
+            return Source.SHOWN  # it belongs to a dropped column that had this name
+        is_migrated = provenance.came_with_migration(rank)
+        # Neither a migration nor this node's own repair has chosen a value that the file shows already.
+        is_repeat = name in shown and same_value(value, shown[name])
+        if (is_repeat and (is_migrated or rank[SITE_OF_RANK] == self._site)) or provenance.is_filler(name, rank, value):
+            return Source.GENERATED
+        former = self._binding.renamed.get(name)
+        if is_migrated and former and self._is_shown(former, self._stored.state.columns.get(former)):
+            # The write that it copies has been replaced by the one that the file showed, or is in conflict with that.
+            return Source.GENERATED if self._writes_of(former, value) else Source.EDITED
+        return Source.MIGRATED if is_migrated else Source.EDITED
+
+    def _our_source(self, unsigned: Unsigned, name: str, value: Any) -> Source:
+        if name not in unsigned.unproven:
+            return Source.EDITED
+        if unsigned.action is Action.FOUND:
+            return Source.FOUND
+        if self._repeats_migration(name, value):
+            return Source.GENERATED
+        if former := self._copied_from(unsigned, name, value):
+            # If the write that it copies has been replaced, that author will copy its own, unless it has migrated.
+            rank = self._stored.state.columns.get(former)
+            is_needed = rank and (self._is_shown(former, rank) or self._provenance.order(rank) is not Order.OLDER)
+            return Source.EDITED if is_needed else Source.GENERATED
+        is_unset = value is None and name not in self._table.checks.defaults and name not in self._binding.renamed
+        is_filler = name not in self._base.values and (is_unset or self._provenance.fills(name, value))
+        return Source.GENERATED if is_filler else Source.MIGRATED
+
+    def _copied_from(self, unsigned: Unsigned, name: str, value: Any) -> str | None:
+        """Return a column's former name if a migration has only moved the file's value from there."""
+        former, shown = self._binding.renamed.get(name), self._base.values
+        is_moved = former and unsigned.action is Action.UPDATE and name in unsigned.unproven and name not in shown
+        return former if is_moved and same_value(value, shown.get(former or "")) else None
+
+    def _repeats_migration(self, name: str, value: Any) -> bool:
+        """Return whether another device's migration has given a cell this value too."""
+        writes = (each for each in self._writes_of(name, value) if each.site != self._site)
+        return any(self._provenance.came_with_migration(each.rank) for each in writes)
+
+    def _had_same_input(self, name: str, rank: Rank) -> bool:
+        """Return whether the migration at `rank` had the file's input. Its result then differs from what was typed."""
+        inputs = [each.rank for each in self._history if each.rank < rank and name in (each.columns or ())]
+        return bool(inputs) and self._is_shown(name, inputs[-1])
+
+    def _was_wrong_input(self, name: str, rank: Rank) -> bool:
+        """Return whether the file's migration has converted a value that was converted already, or not far enough."""
+        is_converted = self._provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
+        if is_converted and self._own_block:
+            # A block need not change the version, so only another migration's update counts as converted.
+            is_update = any(each.rank < rank for each in self._history)
+            is_converted = is_update and self._provenance.came_with_migration(rank)
+        # A reader has converted it before, without an event.
+        is_behind = self._provenance.is_outdated(name, rank, already=True) and is_writer(self._workspace.context)
+        return name in self._base.values and (is_converted or is_behind)
+
+    def _is_unedited(self, names: Collection[str]) -> bool:
+        """Return whether the log shows that some columns have had only the store's values."""
+        writes, values = [each.columns or {} for each in self._history], self._stored.values
+        # The first write is the insert, in which an absent column is null. Later ones have only the changed columns.
+        later = (differing(each, values, [name for name in names if name in each]) for each in writes[1:])
+        return bool(writes) and not differing(writes[0], values, names) and not any(later)
+
+    def _writes_of(self, name: str, value: Any) -> list[Event]:
+        return [each for each in self._history if same_value((each.columns or {}).get(name, ...), value)]
+
+    @cached_property
+    def _history(self) -> list[Event]:
+        return whole_rows.history(self._workspace.tx, *self._row)
+
+    # --- Declared migrations
+
+    @property
+    def _own_block(self) -> VersionChange | None:
+        """The declared migration whose writes are being signed, if any."""
+        own = self._workspace.mesh.versions.latest(self._site, self._workspace.file_no)
+        return own.change if own is not None and own.change.declared else None
+
+    def _shows_input(self, rank: Rank) -> bool:
+        """Return whether a write is a declared migration's, and the file has shown the row's edits before it."""
+        return self._results.has_seen_input(rank, lambda name, edit: self.clocks.get(name, b"") >= edit[:CLOCK_BYTES])
+
+    def _decide_generated(self, name: str, value: Any, rank: Rank) -> Outcome | None:
+        """Choose between two migrations' random ids or times. Return None if they may be something else."""
+        results = self._results
+        both = (value, self._workspace.now_ms), (self._stored.values[name], results.migrated_ms(rank))
+        if all(results.is_arbitrary(name, *each) for each in both):
+            return Outcome.YIELDS
+        if all(results.seems_generated(name, *each) for each in both) and self._shows_input(rank):
+            return Outcome.REPLACES  # ours may follow from an edit that theirs has missed, but not the reverse
+        return None
+
+    def _was_used_since(self, rank: Rank) -> bool:
+        """Return whether this device wrote anything between another's migration and its own."""
+        tx, block = self._workspace.tx, self._own_block
+        site_no = self._workspace.context.sites.number(tx, self._site)
+        last = block and event_log.position_up_to(tx, site_no, block.after)
+        event = event_log.read_row(tx, last) if last else None
+        return event is not None and event.rank > rank
+
+    # --- Columns that the file lacks
+
+    def _in_other_columns(self) -> Iterable[tuple[str, Version]]:
+        """Return the latest write to each column that the file has dropped or never had, and its author still has."""
+        columns, tombstone = self._provenance.columns_beyond(self._table.app.columns), self._stored.state.tombstone
+        events = (each for each in self._history if each.rank > (tombstone or b"")) if columns else ()
+        latest = {name: Version(each.rank, value) for each in events for name, value in (each.columns or {}).items()}
+        return [(name, each) for name, each in latest.items() if (each.site, name) in columns]
+
+    def _is_missed(self, name: str, write: Version) -> bool:
+        """Return whether a write to a column that the file lacks is unseen, and may have a user's value."""
+        provenance, rank = self._provenance, write.rank
+        is_migrated = provenance.came_with_migration(rank)
+        is_renamed = name in self._workspace.former_names(self._table).values()
+        if self._is_shown(name, rank) or provenance.is_filler(name, rank, write.value):
+            return False
+        if (is_migrated or is_renamed) and any(same_value(write.value, each) for each in self._base.values.values()):
+            return False  # the file shows it under the column's other name
+        is_inserted = written_ms(rank) <= written_ms(min(self._history[0].rank, self._stored.newest([])))
+        is_dropped = not is_renamed and (name in self._binding.once_dropped or provenance.order(rank) is Order.OLDER)
+        is_initial_value = provenance.is_default(name, write.value) and (is_inserted or is_migrated)
+        return not (is_initial_value or (is_inserted and is_dropped))
+
+    # --- Whole rows
+
+    def delete_wins(self) -> bool:
+        """Return whether the file's delete beats the edits that it has not seen, and record their conflict."""
+        stored, missed = self._stored, self.missed_by_delete()
+        if not missed:
+            return True
+        tombstone = stored.state.tombstone
+        # The row has also been deleted in the store, no earlier than in the file.
+        is_repeated = tombstone is not None and written_ms(tombstone) >= self._at_ms
+        if tombstone and is_repeated and stored.whole and self._is_derivable(tombstone):
+            return False  # the store has a later delete and a new row, so signing in time would have changed nothing
+        ranks = [each.rank for each in missed.values()]
+        values = without_internal(stored.values) | {name: each.value for name, each in missed.items()}
+        self.conflicts.append((None, None, Version(max(ranks), values)))
+        # Sign it even over later edits, so that every device lists the conflict. Had it been signed in time, no file
+        # would show the row either.
+        if not is_repeated and all(map(self._is_derivable, ranks)):
+            return True
+        # Otherwise it loses only to a later edit by a user, and only if there is a whole row to keep.
+        edits = (rank for rank in ranks if not self._provenance.came_with_migration(rank))
+        return not stored.whole or all(written_ms(rank) <= self._at_ms for rank in edits)
+
+    def _is_derivable(self, rank: Rank) -> bool:
+        """Return whether other devices would find a conflict between this write and one that is signed now."""
+        return derives_conflict_with(self._workspace.context, self._workspace.tx, rank)
+
+    def row_wins(self, unsigned: Unsigned, row: Values) -> bool:
+        """Return whether the file's row beats the store's delete, and record the conflicts between them."""
+        action, tombstone = unsigned.action, self._stored.state.tombstone or self._stored.latest
+        # A row that a migration inserted stays deleted, if the deleter had run that migration too.
+        is_seed = action is Action.INSERT and bool(unsigned.unproven)
+        is_deleted_seed = is_seed and self._provenance.order(tombstone) in (Order.SAME, Order.NEWER)
+        if action not in (Action.UPDATE, Action.FOUND) and not is_deleted_seed:
+            # An insert wins. It clears any edits that outlived the delete, so those become conflicts.
+            leftovers = [name for name in self._table.app.columns if self._stored.values.get(name) is not None]
+            for name in differing(self._stored.values, row, leftovers):
+                self.record(name, row.get(name))
+            return True
+        is_edit = action is Action.UPDATE and not self._workspace.latest_columns(self._table) >= {*unsigned.written}
+        sources = (
+            self._our_source(unsigned, name, row[name]) for name in unsigned.unproven if row.get(name) is not None
+        )
+        # An edit that a migration converts has a conflict of its own, unless it was made to another row.
+        is_result = action is Action.UPDATE and self._own_block and not self._own_block.moves
+        if is_edit or action is Action.FOUND or (Source.MIGRATED in sources and not is_result):
+            self.conflicts.append((None, row, Version(tombstone, None)))
+        # Only a later edit brings the row back, and not without its children, or beside the same row under a new key.
+        if not is_edit or written_ms(tombstone) > self._at_ms or self._has_deleted_children():
+            return False
+        return not isinstance(key_changes.trace(self._workspace, self._table, self._row[1]), bytes)
+
+    def _has_deleted_children(self) -> bool:
+        tx = self._workspace.tx
+        children = list(base_rows.linked_to_any(tx, self._row[0], self._base.claims, Role.CHILD, Role.CHILD))
+        states = (row_states.get(tx, *child) for child in children if child != self._row)
+        return any(state is not None and not state.exists for state in states)

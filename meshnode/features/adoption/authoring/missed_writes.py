@@ -1,0 +1,154 @@
+"""Take an edit or a delete along to the new key of a row that was renumbered before it arrived.
+
+Renumbering copies a row and deletes its old key. A write that the copy missed is concurrent with that delete (profile
+§27), and its author repeats it on the copy. Without ancestry, an edit stays a conflict about the old key.
+
+After any other key change it is not certain that the row is still the same, so a missed delete becomes a conflict.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import permutations
+
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
+from meshnode.engine.conflicts import conflict_store
+from meshnode.features.adoption.row_identity import key_changes
+from meshnode.features.adoption.row_identity.key_changes import Fate
+from meshnode.features.adoption.state import file_conflicts, store_rows
+from meshnode.features.adoption.state.base_rows import Hidden
+from meshnode.features.adoption.state.file_conflicts import Version
+from meshnode.features.adoption.state.store_rows import StoreRow
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import limits
+from meshnode.features.app_files.tables import MERGED, Values, differing, same_value
+from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
+from meshnode.model.blobs import LargeValue
+from meshnode.model.hlc import Rank
+from meshnode.model.tokens import without_internal
+from meshnode.store.tables import whole_rows
+from meshnode.store.tables.pending_rows import RowId
+
+
+def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
+    """Return the changes that repeat this device's missed writes to a row that is gone, by row.
+
+    A missed delete that cannot be repeated is recorded as a conflict.
+    """
+    context, tx, table = workspace.context, workspace.tx, workspace.tables[row[0]]
+    old = store_rows.load(tx, table, row[1])
+    if old is None or old.whole or (heads := workspace.heads(row, old.state)) is None:
+        return {}
+    new_keys = {each: key_changes.renumbered(workspace, table, row[1], each.rank) for each in heads.heads(None)}
+    # Only a move with ancestry (`claims`) shows which writes it has missed.
+    key = next((key for each, key in new_keys.items() if key and each.site != context.site and each.claims), None)
+    new = None if key is None else store_rows.load(tx, table, key)
+    if key is None or new is None or not new.whole:
+        _list_missed_deletes(workspace, row, heads.heads(None))
+        return {}
+    move = _Move(workspace, row, heads, old, new)
+    delete = next((each for each in new_keys if each.site == context.site and not new_keys[each]), None)
+    changes = move.repeat_edits() if delete is None else move.repeat_delete(delete)
+    # The empty entry makes the caller decide again how the file shows the row under the new key.
+    return {row: changes, (table.no, key): []} if changes else {}
+
+
+def _list_missed_deletes(workspace: Workspace, row: RowId, deletes: list[Write]) -> None:
+    """Record a conflict if a row's concurrent deletes are a plain one by this device, and another's key change."""
+    if len(deletes) < 2:
+        return
+    site, table = workspace.context.site, workspace.tables[row[0]]
+    merges = (each.detail for each in conflict_store.of_file_row(workspace.tx, row))
+    stand_ins = (each.rival for each in merges if each.kind == Hidden.DUPLICATE and each.rival)
+    if any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in stand_ins):
+        return  # changing a row's key also deletes its hidden duplicates
+    for own, other in permutations(deletes, 2):
+        if own.site == site != other.site and key_changes.trace(workspace, table, row[1], own.rank) is Fate.DELETED:
+            list_missed_delete(workspace, row, Version(own.rank, None), other.rank)
+
+
+def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: Rank) -> None:
+    """Record a conflict with this device's delete of a row, if the unseen delete `theirs` has moved it to a new key."""
+    table = workspace.tables[row[0]]
+    key = key_changes.trace(workspace, table, row[1], theirs)
+    if isinstance(key, bytes) and (new := store_rows.load(workspace.tx, table, key)) and new.whole:
+        moved = Version(theirs, without_internal(new.values))
+        file_conflicts.keep_value(workspace.tx, (table.no, key), None, ours, moved, workspace.now_ms)
+
+
+class _Move:
+    """Another device's renumbering of a row. `heads` are those of its old key."""
+
+    def __init__(self, workspace: Workspace, row: RowId, heads: RowHeads, old: StoreRow, new: StoreRow) -> None:
+        self._workspace = workspace
+        self._row = row
+        self._heads = heads
+        self._old = old
+        self._new = new
+        self._table, self._site = workspace.tables[row[0]], workspace.context.site
+        self._payloads = {each.rank: each.columns or {} for each in whole_rows.history(workspace.tx, *row)}
+
+    def repeat_edits(self) -> list[LocalChange]:
+        """Return this device's missed edits as writes to the new key, or none if a value is unavailable."""
+        table, new = self._table, self._new
+        edits = {name: each for name in self._heads.columns if name != KEY_ONLY for each in self._own_edits(name)}
+        repeated = [*edits.values(), *self._own_edits(KEY_ONLY)]  # the latter wrote only internal cells
+        are_available = all(name in table.app.columns and each.is_logged for name, each in edits.items())
+        if not repeated or not are_available:
+            return []
+        cells: Values = {name: self._payloads[each.rank][name] for name, each in edits.items()}
+        if LargeValue in map(type, cells.values()):  # its content is not on this device
+            return []
+        # Overwriting a value that the edit had not seen must still be a conflict.
+        unseen = [name for name in differing(cells, new.values, cells) if not self._has_seen(edits[name], name)]
+        cells.update(self._internal_cells(edits, repeated))
+        key, view = table.encode_key(new.values), View(stale=dict.fromkeys(unseen))
+        writes = [replace(table.change(new.values, part), view=view) for part in limits.payloads(cells, len(key))]
+        # Sign it as a key change, or other devices would take the new delete of the old key for a real one.
+        return key_changes.mark(self._workspace, (table.no, key), self._delete_again(repeated), writes)
+
+    def _internal_cells(self, edits: dict[str, Write], repeated: list[Write]) -> Values:
+        """Return the bookkeeping cells of the repeated writes: parents' tokens, merge marks and rule exemptions."""
+        cells = {}
+        for reference in self._table.app.references:
+            for name in edits.keys() & reference.columns:
+                cells[reference.cell] = self._payloads[edits[name].rank].get(reference.cell)
+        for name in (MERGED, *(rule.cell for rule in self._table.app.undeclared)):
+            for write in repeated:
+                if name in self._payloads.get(write.rank, {}):
+                    cells[name] = self._payloads[write.rank][name]
+        return cells
+
+    def repeat_delete(self, delete: Write) -> list[LocalChange]:
+        """Return the changes that delete the new key too. Values that the first delete missed become conflicts."""
+        unseen = [name for name in self._table.app.columns if not self._has_seen(delete, name)]
+        change = replace(self._table.change(self._new.values, None), view=View(stale=dict.fromkeys(unseen)))
+        return [self._delete_again([]), change]
+
+    def _own_edits(self, name: str) -> list[Write]:
+        """Return this device's edits of a column of the old key that no later write has knowingly replaced."""
+        own = (each for each in self._heads.heads(name) if each.site == self._site)
+        return [each for each in own if each.kind is Kind.UPSERT and name in each.cells]
+
+    def _has_seen(self, write: Write, name: str) -> bool:
+        """Return whether a write to the old key had seen the value that the new key has in a column, if it has any."""
+        included, values = write.included(name), self._new.values
+        seen = (cells[name] for rank, cells in self._payloads.items() if name in cells and rank in included)
+        return name not in values or any(same_value(values[name], each) for each in seen)
+
+    def _delete_again(self, repeated: Iterable[Write]) -> LocalChange:
+        """Return another delete of the old key, which replaces the `repeated` edits so that none is repeated twice.
+
+        It ends their conflicts with the move. It declares all other edits unseen, so that their authors still repeat
+        them.
+        """
+        ranks = {each.rank for each in repeated}
+        found = conflict_store.derived(self._workspace.tx, *self._row)
+        settled = frozenset(
+            each.id for each in found if each.column is None and {each.ours.rank, each.theirs.rank} & ranks
+        )
+        others = (name for name, rank in self._old.state.columns.items() if rank not in ranks)
+        view = View(stale=dict.fromkeys(others, DELETED), settles=settled)
+        return replace(self._table.change(self._old.values, None), view=view)

@@ -1,0 +1,51 @@
+"""Tell a new row from a rewritten one when a file has lost its base.
+
+A note says that the application inserted row 7, and the store has an older row 7. The insert may have
+rewritten that row, as REPLACE does. But the file may also have deleted or never shown it, and references to it must
+then not lead to the new row. So if the values are unrelated both rows stay, and a conflict offers to delete the older.
+"""
+
+from __future__ import annotations
+
+from meshnode.features.adoption.first_contact import missed_deletes
+from meshnode.features.adoption.row_identity import key_changes
+from meshnode.features.adoption.row_identity.likeness import Likeness, may_identify
+from meshnode.features.adoption.state import store_rows
+from meshnode.features.adoption.state.base_rows import BaseRow
+from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files.app_file import Note
+from meshnode.features.app_files.tables import Values
+from meshnode.store.log import event_log
+from meshnode.store.tables import token_keys
+
+
+def may_be_new(workspace: Workspace, table: BoundTable, key: Values, note: Note) -> bool:
+    """Return whether a noted insert may have created a new row, rather than rewritten the store's row `key`."""
+    born_ms = token_keys.born_ms(key[table.key_names[-1]])  # when the store's row was inserted
+    if note.inserted_ms is None or note.inserted_ms == born_ms:
+        return False  # there was no insert, or it created the store's row
+    if note.deleted_ms is not None and note.deleted_ms <= note.inserted_ms:
+        return True  # the application deleted the id first
+    events = [event for _, event in event_log.of_row(workspace.tx, table.no, table.encode_key(key))]
+    if events and events[-1].columns is None:
+        return True  # the store's row is deleted
+    # The id was not free if the file had the row. It did if the row predates adoption (`born_ms` is 0), or if an
+    # earlier note or an event shows that this device wrote it.
+    was_written = note.first_ms != note.inserted_ms or any(each.site == workspace.context.site for each in events)
+    return born_ms > 0 and not was_written
+
+
+def keep_if_unlike(workspace: Workspace, table: BoundTable, key: Values, inserted: Values, note: Note) -> bool:
+    """Return whether the values show an inserted row to be unrelated to `key`, and if so record the conflict."""
+    stored = store_rows.load(workspace.tx, table, table.encode_key(key))
+    stored = key_changes.load_renumbered(workspace, table, stored) or stored
+    # Without a distinctive value, such as a text, nothing shows that the rows are unrelated.
+    if stored is None or not any(may_identify(table, name, inserted[name]) for name in table.app.columns):
+        return False
+    likeness = Likeness(workspace.tx, table, [(table.encode_key(stored.values), BaseRow(stored.values))])
+    if likeness.is_same_row(stored.values, inserted):
+        return False
+    if stored.whole:  # there is no delete to offer if it is deleted already
+        missed_deletes.add_conflict(workspace, table, stored, note.written_ms)
+    return True

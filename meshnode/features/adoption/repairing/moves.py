@@ -1,0 +1,201 @@
+"""Give rows other keys or parents, and make the rows that refer to them follow.
+
+An event cannot change a key, so a move is a delete of the old key and a whole write of the new one, which `key_changes`
+links. Each child gets the new reference. If that is part of the child's own key, the child moves too, and so on.
+
+A move happens with all that follows from it, or not at all. It is refused if a copy could lose a value, as when a row
+has an unsigned change or cells for a newer version of the application.
+
+`wanted` has the new key or foreign key values of each row to move.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping
+
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.errors import UsageError
+from meshnode.features.adoption.authoring.signing import create_row
+from meshnode.features.adoption.row_identity import key_changes
+from meshnode.features.adoption.state import base_rows, references, store_rows
+from meshnode.features.adoption.state.base_rows import Hidden, Role
+from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.store_rows import StoreRow
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import limits
+from meshnode.features.app_files.tables import Reference, Values, differing
+from meshnode.model.conflict import Status
+from meshnode.store.tables.pending_rows import RowId
+
+
+def pointing_to(workspace: Workspace, table: BoundTable, reference: Reference, parent: Values) -> Values:
+    """Return the cells that make a row of `table` refer to a parent."""
+    cells = dict(zip(reference.columns, map(parent.get, reference.parent_columns), strict=True))
+    column = workspace.parent_table(reference).token if reference.target.is_key else None
+    token = None if column is None else parent[column]
+    cells[reference.cell] = references.encode(reference, cells, token)
+    if table.token is not None and reference is table.owner:  # a one-to-one child has that token in its own key
+        cells[table.token] = token or 0
+    return cells
+
+
+def move(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[RowId, list[LocalChange]]:
+    """Return the changes that write these cells, for every row and new key that they touch. Raises UsageError."""
+    mover = _Mover(workspace, wanted)
+    changes = mover.changes()
+    if mover.problems:
+        raise UsageError(min(mover.problems.values()))
+    return changes
+
+
+def move_if_safe(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[RowId, list[LocalChange]]:
+    """Return the changes for those moves that are possible and leave no conflict behind at the old key."""
+    refused: set[RowId] = set()
+    while True:
+        mover = _Mover(workspace, {row: cells for row, cells in wanted.items() if row not in refused})
+        changes = mover.changes()
+        # A conflict at a child's old key fails the wanted move that caused the child to move. The rest are retried.
+        failed = {*mover.problems, *(mover.causes[row] for row in old_keys(changes) if _has_conflict(workspace, row))}
+        if not failed:
+            return changes
+        refused |= failed
+
+
+def old_keys(changes: Mapping[RowId, list[LocalChange]]) -> list[RowId]:
+    return [row for row, each in changes.items() if any(change.columns is None for change in each)]
+
+
+class _Mover:
+    def __init__(self, workspace: Workspace, wanted: Mapping[RowId, Values]) -> None:
+        self.causes = {row: row for row in wanted}  # for each row that changes, a wanted move that needs it to
+        self.problems: dict[RowId, str] = {}  # by wanted move
+        self._workspace = workspace
+        self._cells = {row: dict(cells) for row, cells in wanted.items()}
+        self._stored: dict[RowId, StoreRow | None] = {}
+
+    def changes(self) -> dict[RowId, list[LocalChange]]:
+        """Return the writes by row, and add the moves that are impossible to `problems`."""
+        self._add_children()
+        changes: dict[RowId, list[LocalChange]] = {}
+        for row, cells in self._cells.items():
+            table, stored = self._workspace.tables[row[0]], self._load(row)
+            if stored is None or not cells:
+                continue
+            values = {**stored.values, **cells}
+            moved = (row[0], table.encode_key(values))
+            if moved == row:  # the key stays, so an update is enough
+                changes[row] = [table.change(values, cells_of(table, cells))]
+            elif moved in changes or moved in self._cells:
+                self._refuse(row, "another row has the new one")
+            else:
+                delete = table.change(stored.values, None)
+                conflicts = _open_conflicts(self._workspace, row)
+                if repeats := frozenset(each.id for each in conflicts if _is_repeat(self._workspace, each)):
+                    delete = replace(delete, view=View(settles=repeats))
+                writes = self._write_whole(row, stored, moved, values)
+                changes[row] = key_changes.mark(self._workspace, moved, delete, writes)
+                changes[moved] = []  # reserves the new key, and tells the caller that it changes too
+        return changes
+
+    def _add_children(self) -> None:
+        """Add the cells of the children, and of theirs if a child's key includes its parent's."""
+        workspace, todo = self._workspace, deque(self._cells)
+        followed: Counter[RowId] = Counter()
+        while todo:
+            row = todo.popleft()
+            if (stored := self._load(row)) is None:
+                continue
+            values = {**stored.values, **self._cells[row]}
+            for child, reference in _children(workspace, row, stored.values, values):
+                table = workspace.tables[child[0]]
+                cells = pointing_to(workspace, table, reference, values)
+                planned = self._cells.setdefault(child, {})
+                self.causes.setdefault(child, self.causes[row])
+                if not cells.items() <= planned.items():
+                    planned.update(cells)
+                    followed[child] += 1
+                    if followed[child] > len(table.cells):  # two references keep overwriting a column that they share
+                        self._refuse(child, "its references disagree")
+                    else:
+                        todo.append(child)
+
+    def _load(self, row: RowId) -> StoreRow | None:
+        """Return the store's version of a row. If it is not ready to move, record the problem and return None."""
+        if row not in self._stored:
+            tx = self._workspace.tx
+            stored = store_rows.load(tx, self._workspace.tables[row[0]], row[1])
+            base = base_rows.get(tx, row)
+            if stored is None or not stored.whole or base is None or base.unsigned is not None:
+                self._refuse(row, "it has a change that is not synced yet")
+                stored = None
+            self._stored[row] = stored
+        return self._stored[row]
+
+    def _write_whole(self, row: RowId, stored: StoreRow, moved: RowId, values: Values) -> list[LocalChange]:
+        """Return the writes that copy a row to the key `moved`, where it gets `values`."""
+        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        base = base_rows.get(workspace.tx, row)
+        present = store_rows.load(workspace.tx, table, moved[1])
+        if workspace.provenance(table).waiting_cells(stored.state) != []:  # None means that the whole row waits
+            self._refuse(row, "it has values for a newer version of the application")
+        elif base is not None and any(map(limits.value_problem, base.kept.values())):
+            self._refuse(row, "it has a value that cannot sync")
+        elif present is None or not present.state.exists:
+            # The copy also needs the values that the row has only under its columns' former names.
+            carried = store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed)
+            return create_row(workspace, table, present, values, cells_of(table, {**values, **carried}))
+        elif differing(present.values, values, table.app.columns):
+            self._refuse(row, "another row has the new one")
+        return []
+
+    def _refuse(self, row: RowId, reason: str) -> None:
+        table = self._workspace.tables[row[0]].app.name
+        self.problems[self.causes[row]] = f"a key in table {table!r} cannot be changed, because {reason}"
+
+
+def _has_conflict(workspace: Workspace, row: RowId) -> bool:
+    """Return whether the user has yet to decide about one of a row's values, or has decided to leave it hidden."""
+    if not all(_is_repeat(workspace, each) for each in _open_conflicts(workspace, row)):
+        return True
+    # A duplicate leaves nothing to decide: an equal or merged row stands for it.
+    found = (each for each in conflict_store.of_file_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
+    # An open conflict that hides the row does not count, because the move is what ends it.
+    return any((each.status is Status.OPEN) != bool(each.active) for each in found)
+
+
+def _open_conflicts(workspace: Workspace, row: RowId) -> list[Conflict]:
+    return [each for each in conflict_store.watched(workspace.tx, *row) if each.is_open]
+
+
+def _is_repeat(workspace: Workspace, conflict: Conflict) -> bool:
+    """Return whether a hidden duplicate's conflict is listed under its stand-in, so that a move may end it."""
+    listed = conflict_store.get(workspace.tx, conflict.joined) if conflict.joined else None
+    return listed is not None and listed.row != conflict.row
+
+
+def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Iterator[tuple[RowId, Reference]]:
+    """Yield each row that refers to `row` by values that differ between `old` and `new`, with its foreign key."""
+    table = workspace.tables[row[0]]
+    for child_table in workspace.tables.values():
+        for reference in (each for each in child_table.app.references if each.parent == table.app.name):
+            names = table.key_names if reference.target.is_key else reference.parent_columns
+            claim = reference.target.claim([old.get(name) for name in reference.parent_columns])
+            if claim is None or not differing(old, new, names):
+                continue
+            token = old[table.token] if table.token is not None and reference.target.is_key else None
+            for child in base_rows.linked(workspace.tx, table.no, claim, Role.CHILD):
+                base = base_rows.get(workspace.tx, child) if child[0] == child_table.no else None
+                # The index also lists rows that refer here by another foreign key, or only in the file.
+                if base is None or reference.target.claim(reference.parent_values(base.mesh_row)) != claim:
+                    continue
+                if references.decode(reference, base.mesh_row) == token:  # and not another row with the same id
+                    yield child, reference
+
+
+def cells_of(table: BoundTable, values: Values) -> Values:
+    return {name: values[name] for name in table.cells if name in values}

@@ -1,0 +1,322 @@
+"""Run the rounds of one adopted file from the event loop, whenever the file or the store changes.
+
+Each round opens the file, and SQLite then parses its whole schema, which costs about as much as signing a write. So the
+follower wakes only for changes that concern its file, and polls only while a commit may still be invisible.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+import warnings
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from meshnode.api.views.table_warnings import SyncWarning
+from meshnode.engine.core.context import Context
+from meshnode.errors import ClosedError
+from meshnode.features.adoption.declarations.findings import table_warnings
+from meshnode.features.adoption.rounds.working_copy import NOTES_KEPT, Step, WorkingCopy
+from meshnode.features.app_files.access import Timing
+from meshnode.limits import CAPTURE_RETRY_S
+from meshnode.runtime.files import FLUSH_S
+from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.storage import CLOSED_MESSAGE
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.adopted_files import Wait
+from meshnode.util.file_watch import DatabaseWatch
+from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import shielded
+
+T = TypeVar("T")
+
+LOG = logging.getLogger("meshnode.node")
+
+# A commit becomes visible some time after the WAL is written, possibly after an fsync, so a write is followed by polls.
+_POLLS_S: Final = (0.005, 0.02, 0.08, 0.3, 1.0)
+_QUICK_POLLS: Final = 3  # these are left out once the only write has been found
+_QUIET_POLLS: Final = 2  # after this many, earlier writes are unlikely to be still on their way
+_IDLE_S: Final = 60.0
+_SETTLED_S: Final = 5.0  # a store without a write for this long has gone idle
+_MAX_REST_S: Final = 0.1
+_CLOCK_TICK_S: Final = 0.02  # a timer may fire this early on Windows
+
+
+class LoopHost:
+    """Lets the thread of an adopted file call a node that runs on an event loop."""
+
+    timing = Timing()
+
+    def __init__(self, runtime: Runtime, caught_up: Callable[[bool], Awaitable[bool]]) -> None:
+        self.home = runtime.home.path
+        self.phase, self.done, self.total = "", 0, 0
+        self._runtime = runtime
+        self._caught_up = caught_up
+        self._loop = asyncio.get_running_loop()
+        self._cancelled = False
+        self._own_changes = 0
+
+    def store_version(self) -> tuple[int, ...]:
+        """Return a value that changes when others change the store in one of the usual ways that concern a file."""
+        context = self._runtime.storage.engine.context
+        changes = context.file_changes - self._own_changes
+        return changes, context.generation, context.policy_generation, context.schema_records_added
+
+    async def run(self, work: Callable[[], T]) -> T:
+        """Run blocking work on a thread. If the caller is cancelled, the work fails at its next call into the store."""
+        self._cancelled = False
+        running = self._loop.run_in_executor(None, work)
+        try:
+            return await shielded(running)
+        except asyncio.CancelledError:
+            self._cancelled = True
+            await asyncio.wait({running})
+            raise
+
+    def transact(self, job: Callable[[Context, Tx], T]) -> T:
+        """Run a job in the store. Count its changes as this file's own, or each round would wake another."""
+
+        def run(context: Context, tx: Tx) -> tuple[T, bool]:
+            was_touched = tx.files_touched
+            return job(context, tx), tx.files_touched and not was_touched
+
+        async def transact() -> T:
+            storage = self._runtime.storage
+            position = storage.engine.context.next_position
+            result, touched = await storage.transact(run)
+            self._own_changes += touched
+            if storage.engine.context.next_position != position:
+                self._runtime.peers.log_grew()  # offer the newly signed events to the peers
+            return result
+
+        return self._call(transact)
+
+    def caught_up(self, *, everyone: bool = False) -> bool:
+        """Return whether the store has all that one peer has or, with `everyone`, all that every member has."""
+
+        async def caught_up() -> bool:
+            return await self._caught_up(everyone)
+
+        return self._call(caught_up)
+
+    def progress(self, phase: str, done: int, total: int | None) -> None:
+        """Add `done` units of work to the count, or with a `total` start a new count."""
+        self.phase = phase
+        if total is None:
+            self.done += done
+        else:
+            self.done, self.total = done, total
+
+    def pause(self, seconds: float) -> None:
+        self._call(lambda: asyncio.sleep(seconds))
+
+    def _call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a coroutine on the event loop, and block the file's thread until it ends. Raises ClosedError."""
+        if self._cancelled or self._loop.is_closed():
+            raise ClosedError(CLOSED_MESSAGE)
+        return asyncio.run_coroutine_threadsafe(work(), self._loop).result()
+
+
+class SharedState:
+    """What a file's followers share with the application's handles to it. Adopting it again replaces the follower."""
+
+    def __init__(self) -> None:
+        self.written = Counter[str]()  # by table, how many captures and checkouts have changed it
+        self.block: object | None = None  # identifies the migration block that is running
+        self.undoing = asyncio.Lock()
+        self.warned: set[tuple[str, str, str]] | None = None  # None until the file's own program has opened it
+
+
+class Follower:
+    """One adopted file of an open node."""
+
+    def __init__(self, runtime: Runtime, file_no: int, path: Path, host: LoopHost, shared: SharedState) -> None:
+        self.path = path
+        self.host = host
+        self.copy = WorkingCopy(file_no, path, host)
+        self.lock = asyncio.Lock()  # held while the file's thread runs
+        self._runtime = runtime
+        self._shared = shared
+        self.last_step = Step()
+        self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
+        self._closed = False
+
+    async def step(self, *, thorough: bool = True) -> Step:
+        """Run one round, and log a new problem.
+
+        Unless it is `thorough`, the round skips the store's side if `store_version` is what it was when a round last
+        left no work. That version misses some rare changes.
+        """
+        async with self.lock:
+            version = self.host.store_version()
+            synced_version = self._synced_version
+            self._synced_version = None
+            work = partial(self.copy.step, store_unchanged=version == synced_version and not thorough)
+            if self._shared.block is not None:
+                step = Step.waiting(Wait.MIGRATION)
+            else:
+                step = Step() if self._closed else await self.host.run(work)
+            self._synced_version = version if step == Step() else None  # an empty result: no work or problem is left
+            if self.copy.written:
+                self._shared.written.update(self.copy.written)
+                self.copy.written.clear()
+                self._runtime.storage.changed.notify()
+        if step.problem and step.problem != self.last_step.problem and not step.is_routine:
+            log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
+        self.last_step = step
+        if self._shared.warned is not None and self.copy.session.state.findings:
+            asyncio.get_running_loop().call_soon(self.warn)  # a filter may make it raise, which must not stop sync
+        return step
+
+    def warn(self) -> None:
+        """Issue a Python warning for each new finding about the file's tables, now and after every round."""
+        self._shared.warned = self._shared.warned or set()
+        for each in table_warnings(self.path, self.copy.session.state.findings):
+            if (subject := (each.code, each.table, each.column)) not in self._shared.warned:
+                self._shared.warned.add(subject)
+                warnings.warn(each.text, SyncWarning, stacklevel=1)
+
+    async def settle(self, deadline: float, *, thorough: bool = True) -> Step:
+        """Run rounds until there is nothing left to do, or until a time of `time.monotonic`.
+
+        This waits once for a file that has just been closed to be quiet, but not for an open one.
+        """
+        step = await self._run_rounds(deadline, thorough=thorough)
+        if step.wait is Wait.CLOSE and (left := self._quiet_in_s()) and time.monotonic() + left < deadline:
+            await asyncio.sleep(left)
+            return await self._run_rounds(deadline, thorough=thorough)
+        return step
+
+    async def sign_writes(self) -> None:
+        """Run rounds until the file's writes are signed or must wait. A long checkout goes on in the background."""
+        deadline = time.monotonic() + FLUSH_S
+        while (await self.settle(deadline)).more and not self.copy.has_signed_writes:
+            pass
+
+    async def run_between_rounds(self, work: Callable[[], T]) -> T:
+        """Run blocking work on the file's thread. The next round is thorough."""
+        async with self.lock:
+            self._synced_version = None
+            return await self.host.run(work)
+
+    def _quiet_in_s(self) -> float | None:
+        left = self.copy.session.access.quiet_in_s
+        return None if left is None else left + _CLOCK_TICK_S
+
+    async def _run_rounds(self, deadline: float, *, thorough: bool) -> Step:
+        while (step := await self.step(thorough=thorough)).more and time.monotonic() < deadline:
+            pass
+        return step
+
+    @asynccontextmanager
+    async def suspended(self) -> AsyncIterator[None]:
+        """Run no rounds during the block, and continue afterwards as after a restart."""
+        async with self.lock:
+            try:
+                yield
+            finally:
+                self.copy = WorkingCopy(self.copy.session.file_no, self.path, self.host)
+                self._synced_version = None
+
+    async def close(self) -> None:
+        """Wait for the current round, and run no more."""
+        async with self.lock:
+            self._closed = True
+
+    async def follow(self) -> None:
+        """Keep the file and the store in step until cancelled."""
+        wake = asyncio.Event()
+        relay = asyncio.create_task(self._relay_store_changes(wake))
+        try:
+            with DatabaseWatch(self.path, wake.set) as watch:
+                await self._follow(watch, wake)
+        finally:
+            relay.cancel()
+
+    async def _follow(self, watch: DatabaseWatch, wake: asyncio.Event) -> None:
+        """Run a round after every change, and then at growing intervals in case a commit was not visible yet."""
+        polls, thorough, checked_writes = 0, True, 0
+        is_only_write = False  # the file has been written once since it was last quiet
+        while True:
+            seen = self._observe(watch)
+            signed_before = self.copy.signed
+            checked_writes = self._store_writes if thorough else checked_writes
+            begun = time.monotonic()
+            step = await self.step(thorough=thorough)
+            took_s = time.monotonic() - begun
+            if step.wait is Wait.CLOSE:  # the application must close the file first, which causes no file event
+                await asyncio.sleep(self._quiet_in_s() or CAPTURE_RETRY_S)
+                continue
+            if step.more or step.retry:  # give the application the lock, and the writer its other jobs
+                await asyncio.sleep(min(took_s, _MAX_REST_S) if step.more else took_s)
+            if step.more:
+                continue
+            found_the_write = is_only_write and self.copy.signed != signed_before
+            if found_the_write and not step.retry and self._observe(watch) == seen:
+                polls = max(polls, _QUICK_POLLS)  # no other commit is on its way, so skip the short intervals
+            poll_s = self._next_poll_s(watch, step, polls)
+            # Many notes are cleared once they are old enough, and a problem may end without any change that is watched.
+            is_idle = poll_s == _IDLE_S and step == Step() and self.copy.session.state.captured_to <= NOTES_KEPT
+            wait = partial(self._wait, watch, wake, seen)
+            if await (self._wait_idle(wait, checked_writes) if is_idle else wait(poll_s)):  # a change
+                is_only_write = polls >= _QUIET_POLLS
+                polls = 0
+                thorough = False
+            else:  # a timeout; after a long one, also look for changes to the store that wake no follower
+                polls += 1
+                thorough = is_idle or poll_s >= _POLLS_S[-1]
+
+    def _next_poll_s(self, watch: DatabaseWatch, step: Step, polls: int) -> float:
+        if self.copy.session.access.is_alone:  # the application had closed the file, so no commit is on its way
+            return CAPTURE_RETRY_S if step.retry else _IDLE_S
+        uncertain = watch.has_wal() or step.retry  # in a WAL, a commit can become visible without a file event
+        if polls < (len(_POLLS_S) if uncertain else 1):
+            return _POLLS_S[polls]
+        return CAPTURE_RETRY_S if uncertain else _IDLE_S
+
+    async def _wait_idle(self, wait: Callable[[float], Awaitable[bool]], checked_writes: int) -> bool:
+        """Wait without a timeout while the store has no write since the last thorough round, so that disks can sleep.
+
+        Opening the file would create its WAL. After a write, time out once the store has settled, or `_IDLE_S` is over.
+        """
+        end, writes = time.monotonic() + _IDLE_S, self._store_writes
+        while not await wait(_SETTLED_S):
+            before, writes = writes, self._store_writes
+            if writes != checked_writes and (writes == before or time.monotonic() >= end):
+                return False
+        return True
+
+    @property
+    def _store_writes(self) -> int:
+        return self._runtime.storage.engine.context.db.total_changes
+
+    async def _wait(self, watch: DatabaseWatch, wake: asyncio.Event, seen: object, seconds: float) -> bool:
+        """Wait until the file or the store differs from `seen`, and return False if neither does in time."""
+        end = time.monotonic() + seconds
+        while self._observe(watch) == seen:
+            if (left := end - time.monotonic()) <= 0:
+                return False
+            wake.clear()
+            timer = asyncio.get_running_loop().call_later(min(left, watch.poll_s), wake.set)
+            try:
+                await wake.wait()
+            finally:
+                timer.cancel()
+        return True
+
+    def _observe(self, watch: DatabaseWatch) -> object:
+        return watch.stamp(), self.host.store_version()
+
+    async def _relay_store_changes(self, wake: asyncio.Event) -> None:
+        version = self.host.store_version()
+        while True:
+            await self._runtime.storage.changed.listen().wait()
+            current = self.host.store_version()
+            if current != version:
+                version = current
+                wake.set()

@@ -1,0 +1,568 @@
+"""Keep one adopted file in step with the store: capture its changes, sign them, and check out the store's.
+
+This code blocks, and runs on a thread of its own. It calls into the store's writer while it holds the file, and never
+the other way round, so a locked file cannot hold up replication.
+
+The application may write, migrate or replace the file at any moment, and the node may die between any two commits. So
+the file's state is not stored, but worked out by each round, which handles those that apply in this order:
+
+| State     | Recognized by                               | The round                                                |
+|-----------|---------------------------------------------|----------------------------------------------------------|
+| Migrating | A migration block has not completed         | Does nothing                                             |
+| Planned   | `FileState.planned` is set                  | Confirms the checkout if the file has it, else undoes it |
+| Unknown   | Its position or notes are not the store's   | Discards the base, and installs triggers and a position  |
+| Migrated  | Its schema or version has changed           | Waits until it is quiet, then binds and scans its tables |
+| Unmatched | A table is bound with `Scan.MATCH`          | Waits for a peer if it must, then matches the rows       |
+| Written   | It has notes after `FileState.note`         | Captures the noted rows                                  |
+| Unsigned  | Base rows are queued for signing            | Signs them                                               |
+| Behind    | The store has pending rows                  | Plans a checkout, writes it and confirms it              |
+| Current   | None of these                               | Does nothing                                             |
+
+A file starts as unknown when it is adopted, and again when it is restored or replaced. A question or an error pauses it
+in any state, with the reason in `FileState.problem`. It has no rounds after `lifecycle.release`.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from meshnode.errors import REPAIR_ADVICE, BusyError, MeshError, StoreError
+from meshnode.features.adoption.authoring import signing
+from meshnode.features.adoption.authoring.signing import Signed
+from meshnode.features.adoption.declarations import findings
+from meshnode.features.adoption.migrations import announce, blocks, follow_up, late_versions
+from meshnode.features.adoption.migrations.migration import RECENT_MS, version_delay_s
+from meshnode.features.adoption.profiles import companion
+from meshnode.features.adoption.rounds import file_only_values, undeclared_references
+from meshnode.features.adoption.rounds.departed_rows import DepartedRows
+from meshnode.features.adoption.rounds.preparation import Preparation
+from meshnode.features.adoption.rounds.reading import FileReader, parts_of_snapshot
+from meshnode.features.adoption.rounds.root_changes import RootChanges
+from meshnode.features.adoption.rounds.runtime_tables import RuntimeTables
+from meshnode.features.adoption.rounds.undo_stack import UndoStack
+from meshnode.features.adoption.showing import checkout
+from meshnode.features.adoption.showing.checkout import Plan
+from meshnode.features.adoption.showing.created_tables import TableWaits, waiting_problem
+from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.questions import QuestionError
+from meshnode.features.adoption.state.session import FileChangedError, Host, Session
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import (
+    app_file,
+    checkout_schema,
+    id_blocks,
+    index_order,
+    local_children,
+    repeated_keys,
+    setup,
+    writer,
+)
+from meshnode.features.app_files.access import IN_USE, InUseError
+from meshnode.features.app_files.app_file import FileRow, Note, Stamp
+from meshnode.features.app_files.commits import Part
+from meshnode.features.app_files.tables import AppTable
+from meshnode.features.retention import erasure
+from meshnode.limits import QUIET_WATERMARKS_MS
+from meshnode.model.collations import define_collations
+from meshnode.model.hlc import Rank
+from meshnode.model.problems import Problem, Remedy, as_problem
+from meshnode.store.tables import pending_rows
+from meshnode.store.tables.adopted_files import Existing, FileState, Queue, Wait
+from meshnode.store.tables.pending_rows import RowId
+from meshnode.util.paths import inode
+
+UNLINKED: Final = "unlinked"
+"""The notice kind for rows of a local table whose parent was either deleted or given another key."""
+
+WAIT_TEXTS: Final = {
+    Wait.PEER: "its rows are not signed until this device has caught up with another device",
+    Wait.MEMBERS: "it has synced rows that no connected device has, and signing them again could duplicate them",
+    Wait.CLOSE: IN_USE,
+    Wait.CHANGESET: "some rows wait for the rest of a transaction",
+    Wait.CONTENT: "its rows are not signed until the large values of the mesh's matching rows have arrived",
+    Wait.MIGRATION: "the application is migrating it",
+}
+_CONNECT: Final = Remedy("adopt", "connect the other devices, or run", "with `--existing copy` if they lack those rows")
+UNFINISHED: Final = "a migration did not finish, so it does not sync until the application completes one"
+
+NOTES_KEPT: Final = 100_000  # more notes are cleared without a checkout, once the application is quiet
+NOTES_LIMIT: Final = 1_000_000  # and this many even if it is not
+QUIET_MS: Final = 30_000
+_CAPTURED_UNDER_LOCK: Final = 1000  # more new notes are captured without the lock, and the checkout starts again
+_PARTS: Final = 1000  # in a longer backlog, the oldest commits are signed together
+_PATIENT_PLANS: Final = 5  # how often a checkout gives way to the application's commits, before it hurries
+_HURRIED_PARTS: Final = 16
+
+
+class Step(NamedTuple):
+    """The result of one round."""
+
+    more: bool = False  # another round has work to do at once
+    cause: Problem | None = None  # why the file is not current
+    retry: bool = False  # time alone may change that, or allow a repair or signature
+    is_error: bool = False  # the file or the store could not be used
+    wait: Wait = Wait.NONE  # the problem as a code, if it ends without the user
+    expects_watermark: bool = False  # a repair needs one that a peer may be about to report
+
+    @classmethod
+    def waiting(cls, reason: Wait | str, *, more: bool = False) -> Step:
+        if isinstance(reason, Wait):
+            cause = Problem(f"awaits-{reason}", WAIT_TEXTS[reason], _CONNECT if reason is Wait.MEMBERS else None)
+            return cls(more, cause, retry=True, wait=reason)
+        return cls(more, as_problem(reason), retry=True)
+
+    @property
+    def problem(self) -> str:
+        return str(self.cause or "")
+
+    @property
+    def is_routine(self) -> bool:
+        """Whether the problem is one that ordinary use resolves."""
+        if self.wait is Wait.MIGRATION:
+            return self.retry  # it is still running
+        return self.wait in (Wait.PEER, Wait.CHANGESET, Wait.CONTENT, Wait.CLOSE)
+
+    @property
+    def is_unread(self) -> bool:
+        """Whether the file may have writes that the round could not read."""
+        return self.is_error or self.wait in (Wait.CLOSE, Wait.MIGRATION)
+
+
+class _UncheckedReferencesError(Exception):
+    """Takes a plan back until the file has been searched for undeclared references to the rows that it hides."""
+
+    def __init__(self, plan: Plan, hidden: dict[str, set[Any]]) -> None:
+        super().__init__()
+        self.plan, self.hidden = plan, hidden
+
+
+class WorkingCopy:
+    """One adopted file. Calls must not overlap."""
+
+    def __init__(self, file_no: int, path: Path, host: Host) -> None:
+        self.signed = 0  # events created so far
+        self.written: set[str] = set()  # the tables that captures and checkouts have changed; the caller clears it
+        self.undo_stack = UndoStack()
+        self.departed = DepartedRows()
+        self.has_signed_writes = False  # the last round got as far as checkout
+        self._path = path
+        self.session = Session(file_no, path, host)
+        self._preparation = Preparation(self.session)
+        self._runtime_tables = RuntimeTables(self.session)
+        self._roots = RootChanges(self.session)
+        self._rejected: dict[RowId, str] = {}  # the rows that the file refused in this checkout, with its errors
+        self._awaited_since_ms: dict[Rank, int] = {}  # for each of the last plan's `awaited_deletes`
+        self._question: tuple[object, QuestionError] | None = None  # the open question, and the state that raised it
+        self._checked_order: object = None  # the schema version and stand-ins with which every index has been checked
+        self._may_have_unsigned = True  # the store may have captured rows to sign
+        self._overtaken = 0  # how many plans the application's commits have spoiled since the file was last current
+
+    @property
+    def warnings(self) -> list[str]:
+        return self._preparation.warnings
+
+    def step(self, *, store_unchanged: bool = False) -> Step:
+        """Do a bounded amount of work. The file is closed afterwards, so the application can lock or replace it.
+
+        `store_unchanged` says that the last round left no work, and that the store has nothing new for the file.
+        """
+        self.session.inode = inode(self._path)  # before opening, so that a later replacement is noticed
+        self.has_signed_writes = False
+        asked = None
+        try:
+            if not self.session.mesh_id:  # the options are not loaded yet
+                self.session.update(lambda _workspace, _state: None)
+            with self.session.access.open(self.session.options.profile.access) as db:
+                step = self._step(db, store_unchanged=store_unchanged)
+        except FileChangedError:
+            return Step(more=True)
+        except blocks.UnfinishedMigrationError:
+            step = Step(cause=Problem("unfinished-migration", UNFINISHED), wait=Wait.MIGRATION)
+        except InUseError:
+            step = Step.waiting(Wait.CLOSE)
+        except QuestionError as question:
+            step, asked = Step(cause=as_problem(question)), question
+        except MeshError as error:
+            is_locked = isinstance(error, BusyError) and isinstance(error.__cause__, sqlite3.Error)
+            step = Step(cause=as_problem(error), retry=True, is_error=True, wait=Wait.LOCK if is_locked else Wait.NONE)
+        finally:
+            if self.session.postponed:  # after a failure; the notes are still there for the next round
+                self.session.postponed.clear()
+                self.undo_stack.signed(None)
+        with suppress(MeshError):  # the store may be what failed
+            self.session.record_problem(step.cause, step.wait, asked)
+        return step
+
+    def _step(self, db: sqlite3.Connection, *, store_unchanged: bool) -> Step:
+        session = self.session
+        define_collations(db, session.options.profile.collations)
+        # With an unchanged store and the same file, only the application's writes can be new, so skip the preparation.
+        only_writes = store_unchanged and session.inode == session.state.inode  # the snapshot checks the rest
+        if not only_writes:
+            self._preparation.run(db, self._sign_all)
+            self._roots.follow(db)
+        is_new = session.state.existing is Existing.NEW
+        version, was_behind = session.state.version, session.is_behind
+        with self._snapshot(db):
+            newest = app_file.last_note(db)
+            if only_writes and newest == session.state.note:
+                return Step()
+            if problem := self._preparation.matching_problem(db):
+                return Step.waiting(problem)
+            if not (only_writes or self._runtime_tables.identify(db)):
+                return Step.waiting(Wait.PEER)
+            changed = self._capture(db, newest)
+            captured = changed is not None
+            numbered = (each for each in changed or () if each.has_blocks)
+            overflowed = any(id_blocks.has_overflowed(db, each.app, session.blocks) for each in numbered)
+        is_migrated = version not in (None, session.state.version)
+        if is_migrated or session.finished_migration:
+            has_hidden_edits = bool(session.record and session.record.images)
+            self._sign_migration(db)
+            if has_hidden_edits:
+                return Step(more=True)
+        if is_migrated and was_behind and session.record is None:
+            # Rows that waited for this migration can now be written, but the migration tool may not have finished.
+            # Django, for example, inserts its permissions afterwards.
+            session.wait_until_quiet(db, RECENT_MS / 1000)
+            return Step(more=True)
+        if not session.postponed and newest != session.state.note:  # the commits after a migration are still unread
+            self._sign_all()
+            return Step(more=True)
+        if session.schema_generation != session.state.schema_generation:  # a member has published a schema change
+            session.run(late_versions.keep_first_results)
+            self._may_have_unsigned |= session.update(follow_up.retry_waiting)
+        if not only_writes and self._sign():  # ordinary writes are signed in the checkout's transaction instead
+            return Step(more=True)
+        if captured:  # a change of root folders may have waited for this capture
+            self._roots.follow(db)
+        self.has_signed_writes = True
+        # Only a checkout moves a table whose ids have overflowed their block on to the next one.
+        return self._update_file(db, force=overflowed or (is_new and captured), only_writes=only_writes)
+
+    def _update_file(self, db: sqlite3.Connection, *, force: bool, only_writes: bool) -> Step:
+        """Give the file the store's tables and rows, and return the round's result.
+
+        With `force`, the file gets a new position even if no row changes. `only_writes` means that only the
+        application's writes are new since the last round, so there are no tables to create.
+        """
+        session, runtime_tables = self.session, self._runtime_tables
+        if not only_writes:
+            runtime_tables.follow(db)
+        force = force or runtime_tables.needs_new_position or self._must_clear_notes()
+        plan = self._check_out(db, force=force or self._overtaken > 0, only_writes=only_writes)
+        self._overtaken = self._overtaken if plan.more else 0
+        if session.state.erase and not (plan.more or plan.delayed):
+            self._erase(db)  # only after the last checkout, when the forgotten rows have left the file
+        if plan.delayed:  # some rows wait for the rest of their changeset
+            return Step.waiting(Wait.CHANGESET, more=plan.more)
+        # A table that another member dropped can go only after its rows have.
+        drop_postponed = not (plan.more or runtime_tables.drop_emptied(db))
+        retry = (
+            drop_postponed
+            or plan.awaits_repair
+            or session.has_deferred  # captured rows that cannot be signed yet
+            or bool(session.state.recount)  # tables to check for rows that REPLACE removed without a note
+        )
+        problem = waiting_problem(plan.awaited) if plan.awaited else self._preparation.problem
+        problem = runtime_tables.problem or problem or self._roots.problem
+        return Step(
+            more=plan.more,
+            cause=as_problem(problem) if problem else None,
+            retry=retry,
+            expects_watermark=self._expects_watermark(plan),
+        )
+
+    def _expects_watermark(self, plan: Plan) -> bool:
+        """Return whether a watermark that a repair waits for may still arrive soon.
+
+        A repair undoes a delete only once its author's watermark covers it. A peer may delay a watermark for
+        `QUIET_WATERMARKS_MS`. After that, no connected peer has it, and the hidden row's conflict stays listed.
+        """
+        now_ms, since_ms = self.session.now_ms, self._awaited_since_ms
+        self._awaited_since_ms = {delete: since_ms.get(delete, now_ms) for delete in plan.awaited_deletes}
+        return any(now_ms - each < QUIET_WATERMARKS_MS for each in self._awaited_since_ms.values())
+
+    # --- Capture
+
+    @contextmanager
+    def _snapshot(self, db: sqlite3.Connection) -> Iterator[None]:
+        """Hold a snapshot of the prepared file. If it may show half a migration, wait and take another."""
+        app_file.load_schema(db)  # first, so that the commit that woke the round has that long to become visible
+        with self.session.verified(db):
+            if not (quiet_s := version_delay_s(self.session, db)):
+                yield
+                return
+        self.session.wait_until_quiet(db, quiet_s)
+        with self.session.verified(db):
+            yield
+
+    def _capture(self, db: sqlite3.Connection, newest: tuple[int, float] | None) -> list[BoundTable] | None:
+        """Capture a snapshot. Return the changed tables, or None if there was nothing to do.
+
+        `newest` is the number and time of its last note. Raises QuestionError if the user must decide something. The
+        error is cached until its inputs change, because finding it again takes a scan.
+        """
+        session = self.session
+        state = session.state
+        # Further writes do not answer a question about existing rows, but may answer one about missing rows.
+        file_content = None if session.is_matching else (session.schema_version, newest)
+        question_inputs = (session.options, state.existing, state.missing, state.position, file_content)
+        if self._question is not None and self._question[0] == question_inputs:
+            raise self._question[1].with_traceback(None)
+        self._check_index_order(db)
+        is_ordinary, captured, changed = session.is_announced and not session.scans, False, dict[int, BoundTable]()
+        for part in parts_of_snapshot(session, db, _PARTS if self._overtaken < _PATIENT_PLANS else _HURRIED_PARTS):
+            if captured or (session.has_boundaries and self.undo_stack.is_signing):  # the part before this one
+                self._sign_all()
+            reader = FileReader(session, db, part)
+            try:
+                captured |= reader.capture()
+            except QuestionError as question:
+                self._question = (question_inputs, question)
+                raise
+            self._may_have_unsigned |= captured
+            changed.update((table.no, table) for table in reader.changed)
+            self.written.update(table.app.name for table in reader.changed)
+            if reader.changed:
+                self.undo_stack.captured(is_ordinary=is_ordinary)
+        return list(changed.values()) if captured else None
+
+    def _check_index_order(self, db: sqlite3.Connection) -> None:
+        """Raise StoreError if the node's replacement for an application's collation sorts an index differently."""
+        session, stand_ins = self.session, self.session.options.profile.collations
+        if not stand_ins:
+            return
+        noted = app_file.noted_tables(db, session.state.captured_to)
+        scope = (session.schema_version, stand_ins)
+        # A table that is due for a scan may have been written without notes.
+        unchanged = [
+            each.app.name
+            for each in session.tables
+            if scope == self._checked_order and each.app.number not in noted and not session.bindings[each.no].scan
+        ]
+        if len(unchanged) < len(session.tables):
+            index_order.check(db, stand_ins, skip={*unchanged, *session.state.local})
+        self._checked_order = scope
+
+    def _sign(self) -> bool:
+        """Sign some captured rows, and return whether more remain."""
+        if self._may_have_unsigned or self.session.has_deferred:
+            self._count_signed(self.session.run(self._sign_page))
+        return self._may_have_unsigned
+
+    def _sign_page(self, workspace: Workspace) -> Signed:
+        """Sign a page of rows, and after the last page record when it was signed.
+
+        If the file's version changes soon afterwards, these writes may be part of that migration.
+        """
+        clock, is_commit = workspace.context.clock, self.session.has_boundaries and self.undo_stack.is_signing
+        # History would list single writes to one table in one millisecond as one transaction.
+        signed = signing.sign(workspace, not_before_ms=clock.physical + 1) if is_commit else signing.sign(workspace)
+        if signed.events and not signed.more:
+            self.session.signed.append((clock, workspace.context.env.wall_ms()))
+            return signed._replace(span=(clock, workspace.context.clock))
+        return signed
+
+    def _count_signed(self, signed: Signed) -> None:
+        self._may_have_unsigned = signed.more
+        self.signed += signed.events
+        if not signed.more:
+            self.undo_stack.signed(signed.span)
+        self.session.host.progress("signing", signed.rows, None)
+
+    def _sign_migration(self, db: sqlite3.Connection) -> None:
+        """Sign a captured migration's writes and end its period, so that no edit passes for part of it."""
+        session = self.session
+        self._sign_all()
+        session.run(lambda workspace: announce.end_migration(workspace, workspace.now_ms + 1))
+        if record := session.finished_migration:
+            session.run(lambda workspace: workspace.requeue(Queue.WAITING))  # the edits that were captured with it
+            self._may_have_unsigned = True
+            session.record = blocks.mark_signed(db, record, (table.app for table in session.tables))
+
+    def _sign_all(self) -> None:
+        while self._sign():
+            pass
+
+    # --- Checkout
+
+    def _check_out(self, db: sqlite3.Connection, *, force: bool, only_writes: bool) -> Plan:
+        """Write the next batch of the store's changes to the file. The write lock is taken only if there are any."""
+        session = self.session
+        plan, largest = self._plan(db, force=force, only_writes=only_writes)
+        if session.state.planned is None:
+            self._rejected.clear()
+            return plan
+        with session.verified(db, write=True):
+            newest = app_file.last_note(db)
+            if newest != session.state.note:  # the application wrote after the plan was made, so plan again
+                self._overtaken += session.has_boundaries
+                if 0 < self._overtaken <= _PATIENT_PLANS:  # without the lock, so that no save waits for the store
+                    db.rollback()
+                checkout.resolve_plan(session, committed=False)
+                new_notes = (newest[0] if newest else 0) - session.state.captured_to
+                if new_notes > _CAPTURED_UNDER_LOCK or not db.in_transaction:
+                    return Plan(more=True)
+                self._capture(db, newest)
+                self._sign_all()
+                if newest != session.state.note:  # the table definitions had to be published first
+                    return Plan(more=True)
+                plan, largest = self._plan(db, force=True)
+            captured = set[tuple[int, object]]()
+            while unnoted := [row for page in plan.edits.pages() for row in file_only_values.unnoted_writes(db, page)]:
+                self._capture_unnoted(db, unnoted, captured)
+                plan, largest = self._plan(db, force=True)
+            if not self._write(db, plan, largest):
+                db.rollback()
+                return Plan(more=True)
+        self.written.update(plan.edits.tables)
+        checkout.resolve_plan(session, committed=True)
+        findings.check_reported_rows(session, db, set(plan.edits.tables))
+        self._rejected.clear()
+        return plan
+
+    def _capture_unnoted(
+        self, db: sqlite3.Connection, rows: list[tuple[int, FileRow]], captured: set[tuple[int, object]]
+    ) -> None:
+        """Undo the plan, and sign rows that were written without a note. `captured` collects them during a checkout."""
+        keys = {(table_no, row.key) for table_no, row in rows}
+        if keys <= captured:
+            raise StoreError(f"a row of {self._path} has changes that cannot be captured: {REPAIR_ADVICE}")
+        captured |= keys
+        checkout.resolve_plan(self.session, committed=False)
+        reader, stamp = FileReader(self.session, db, Part(None)), app_file.read_stamp(db)
+        note = Note(stamp.at_ms if stamp else 0)  # an undated write must not beat an edit that has arrived since
+        for table in self.session.tables:
+            reader.capture_rows(table, (row._replace(note=note) for table_no, row in rows if table_no == table.no))
+        self._may_have_unsigned = True
+        self._sign_all()
+
+    def _plan(self, db: sqlite3.Connection, *, force: bool, only_writes: bool = False) -> tuple[Plan, dict[int, int]]:
+        """Sign what is left, and return the plan and the store's largest id in each table. Raises QuestionError.
+
+        A plan that hides rows is rolled back, and made again once the file has been searched for undeclared references
+        to them. The search cannot run inside the job, because the store's writer must not wait for the file.
+
+        With `force`, a checkout is planned even without edits.
+        """
+        session, checked = self.session, dict[str, set[Any]]()
+
+        def job(workspace: Workspace, state: FileState) -> tuple[Signed | None, Plan, dict[int, int]]:
+            signed = self._sign_page(workspace) if self._may_have_unsigned else None
+            follow_up.restore_edits(workspace, state)
+            if only_writes and not (force or pending_rows.exist(workspace.tx, session.file_no)):
+                return signed, Plan(), {}  # the last round left no repair or changeset waiting either
+            self._runtime_tables.verify(workspace, state)
+            waits = TableWaits(workspace, session.options, session.present | self._runtime_tables.gone)
+            plan = checkout.plan(workspace, self._rejected, waits, state.gap)
+            state.waiting = sorted({*state.waiting, *plan.unmigrated})
+            hidden = undeclared_references.hidden_keys(workspace, plan)
+            if not all(keys <= checked.get(table, set()) for table, keys in hidden.items()):
+                raise _UncheckedReferencesError(plan, hidden)
+            if not (plan.edits or force):
+                return signed, plan, {}
+            state.planned = session.next_position(workspace, state.position)
+            return signed, plan, session.largest_ids(workspace)
+
+        while True:
+            try:
+                signed, plan, largest = session.update(job)
+            except _UncheckedReferencesError as unchecked:
+                self._sign_all()  # a question must not hold up the file's own writes
+                undeclared_references.check_checkout(session, db, unchecked.plan.edits, unchecked.hidden)
+                checked.update(unchecked.hidden)
+                continue
+            if signed is not None:
+                self._count_signed(signed)
+                plan.more |= signed.more
+            return plan, largest
+
+    def _write(self, db: sqlite3.Connection, plan: Plan, largest: dict[int, int]) -> bool:
+        """Write a plan to the file. Return False if the file rejected rows, which the next plan then leaves out.
+
+        `largest` maps table numbers to the store's largest id, so that the application does not reuse a hidden row's.
+        """
+        session = self.session
+        assert session.state.planned is not None
+        tables = [table.app for table in session.tables]
+        if plan.edits:
+            # Triggers and references may write local tables, in which the application's writes leave no notes.
+            index_order.check(db, session.options.profile.collations, skip={table.name for table in tables})
+            # Turn off capture on this connection, so that the edits are not noted as the application's.
+            checkout_schema.load(db, tables)
+        if not all(self._write_page(db, page, tables) for page in plan.edits.pages()):
+            return False
+        # This connection has the write lock, so only the checkout's own writes can have added a note.
+        if app_file.last_note(db) != session.state.note:
+            raise StoreError(f"the triggers of {self._path} could not be turned off for a checkout")
+        for table in session.numbered:
+            id_blocks.raise_sequence(db, table.app, session.blocks, largest[table.no])
+            if largest[table.no] == id_blocks.LAST_ID:
+                setup.remove_autoincrement(db, table.app)  # or every insert would fail
+        db.execute("DELETE FROM meshnode_notes")
+        if session.has_boundaries:
+            db.execute("DELETE FROM meshnode_commits")
+        # If a key repeats in the file, only its first row syncs. Once that is removed, the next must be captured.
+        for page in plan.edits.pages():
+            plan.more |= repeated_keys.note_successors(db, page, session.now_ms)
+        app_file.write_stamp(db, Stamp(session.mesh_id, session.state.planned, session.now_ms))
+        return True
+
+    def _write_page(self, db: sqlite3.Connection, page: list[writer.Edit], tables: list[AppTable]) -> bool:
+        session = self.session
+        file_only_values.keep(session, db, page)
+        edits = [edit.in_file() for edit in page]
+        with local_children.following_parents(db, edits, tables, session.options.profile) as unlinked:
+            rejected = writer.write_edits(db, edits)
+        if rejected:
+            if rejected.keys() <= self._rejected.keys():  # leaving them out has not helped
+                raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
+            self._rejected.update(rejected)
+            return False
+        if session.options.own:
+            self.departed.add(edits)
+        companion.follow_ids(db, edits, tables, session.options.profile)
+        self._roots.report_missing(page)
+        if unlinked:
+            session.run(partial(_report_unlinked, sorted(unlinked)))
+        return True
+
+    def _must_clear_notes(self) -> bool:
+        """Return whether to force a checkout only to clear the notes, which may be many or name a forgotten row."""
+        session = self.session
+        count, last_noted_at = session.state.note or (0, 0.0)
+        quiet = session.now_ms - app_file.note_ms(last_noted_at) > QUIET_MS
+        # A checkout takes the write lock, so more notes are tolerated while the application is writing.
+        return (session.state.erase and count > 0) or count > (NOTES_KEPT if quiet else NOTES_LIMIT)
+
+    def _erase(self, db: sqlite3.Connection) -> None:
+        """Rewrite the file without the traces of forgotten rows, and have the store do the same for their base."""
+
+        def done(workspace: Workspace, state: FileState) -> None:
+            state.erase = False
+            erasure.record_erasure(workspace.tx, erasure.REWRITE)
+
+        # VACUUM must copy all triggers, but a checkout gives `db` a private schema that lacks some of them.
+        with app_file.open_file(self._path) as other:
+            index_order.check(other, self.session.options.profile.collations)
+            try:
+                other.execute("VACUUM")
+            except sqlite3.OperationalError as error:
+                if not app_file.needs_application_code(error):  # otherwise only the row itself can be erased
+                    raise
+        is_busy = db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
+        if is_busy:
+            raise BusyError(f"a forgotten row remains in old pages while another program reads {self._path}")
+        self.session.update(done)
+
+
+def _report_unlinked(tables: list[str], workspace: Workspace) -> None:
+    sample = "some rows refer to a key that is gone; they were kept, because their parent may have a new key"
+    for table in tables:
+        workspace.context.record_notice(workspace.tx, UNLINKED, None, sample, table=table)

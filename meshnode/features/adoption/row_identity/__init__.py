@@ -1,0 +1,1 @@
+"""Tell which rows are one row although their keys differ, and which are two although they share a key."""

@@ -1,0 +1,178 @@
+"""Choose the pending rows for one checkout, so that the file never shows part of a changeset.
+
+The store has only the latest version of a row. If two changesets wrote one row, showing either shows part of the other.
+So changesets that share rows form a group, which is checked out whole, or waits whole while one of them lacks events.
+
+A change also waits if it would break a foreign key to or from a row that waits for a large value or a table. Otherwise
+the file would show the child with a null reference, or hide it, as if another device had deleted its parent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from meshnode.engine.apply.changesets import end_hopeless
+from meshnode.features.adoption.repairing.repairs import parent_key
+from meshnode.features.adoption.showing.created_tables import TableWaits
+from meshnode.features.adoption.state import base_rows, store_rows
+from meshnode.features.adoption.state.base_rows import Role
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.limits import MIB
+from meshnode.store.blobs import references, waiting_rows
+from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables.pending_rows import BATCH_ROWS, FIRST, RowId
+from meshnode.store.tables.withholding import Cause
+
+BATCH_BYTES: Final = 32 * MIB  # like BATCH_ROWS, for large values, which a checkout holds in memory
+
+
+class Batch(NamedTuple):
+    rows: list[RowId]
+    more: bool  # further rows are ready
+    delayed: bool  # other rows wait for the rest of a changeset
+
+
+def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
+    """Take the oldest ready rows off the queue, with every row that shares a changeset with them."""
+    tx = workspace.tx
+    visited_changesets: set[bytes] = set()
+    incomplete = end_hopeless(workspace.context, tx)
+    # While one large changeset arrives, no round needs to load its rows.
+    if 0 < len(incomplete) <= BATCH_ROWS and pending_rows.all_belong_to(tx, incomplete):
+        delayed_tables = (table_no for table_no, _ in pending_rows.of_file(tx, workspace.file_no))
+        return Batch([], more=False, delayed=any(table_no in workspace.tables for table_no in delayed_tables))
+    delayed = _connected(workspace, waiting_rows.in_transit(tx), incomplete, visited_changesets)
+    if FIRST in visited_changesets:
+        return Batch([], more=False, delayed=True)
+    has_blobs = references.exist(tx)
+    has_changesets = pending_rows.any_changeset(tx)
+    waits = _ContentWaits(workspace, tables)
+    rows: dict[RowId, None] = {}  # an ordered set
+    awaiting_table = set[RowId]()  # their changeset also writes a table that the file does not have yet
+    size = 0
+    is_full = False
+    for row in pending_rows.of_file(tx, workspace.file_no):
+        if row in delayed or row in rows or row in awaiting_table or waits.delays(row):
+            continue
+        is_full = len(rows) >= BATCH_ROWS or size >= BATCH_BYTES
+        if is_full:
+            break
+        group = _connected(workspace, [row], [], visited_changesets) if has_changesets else {row: None}
+        if tables.delays_changeset(group) and FIRST not in pending_rows.changesets_of(tx, row):
+            awaiting_table.update(group)
+            continue
+        taken = {each: None for each in group if not waits.delays(each)}
+        size += sum(references.largest_value(tx, *each) for each in taken) if has_blobs else 0
+        rows.update(taken)
+    _dequeue(workspace, rows)
+    stalled = _without_content(workspace) if has_blobs else ()
+    ready = [row for row in rows if row[0] in workspace.tables and row not in stalled]
+    return Batch(ready, more=is_full, delayed=any(table_no in workspace.tables for table_no, _ in delayed))
+
+
+def pages(workspace: Workspace, rows: list[RowId]) -> list[list[RowId]]:
+    """Split a large batch into pages, parents first, if all its rows are new to the file. There is at least one."""
+    if len(rows) <= BATCH_ROWS or any(base_rows.get(workspace.tx, row) for row in rows):
+        return [rows]
+    place = {table_no: at for at, table_no in enumerate(workspace.tables)}
+    rows = sorted(rows, key=lambda row: place[row[0]])
+    return [rows[at : at + BATCH_ROWS] for at in range(0, len(rows), BATCH_ROWS)]
+
+
+def _dequeue(workspace: Workspace, rows: Iterable[RowId]) -> None:
+    """Take this file's rows off the queue, even in tables that it lacks now. A table that returns is queued whole."""
+    sql = "SELECT table_no FROM meshnode_file_tables WHERE file_no = ?"
+    bound_tables = {no for (no,) in workspace.tx.execute(sql, (workspace.file_no,))}
+    pending_rows.remove(workspace.tx, [row for row in rows if row[0] in bound_tables])
+
+
+def _without_content(workspace: Workspace) -> set[RowId]:
+    """Return the rows that lack a large value.
+
+    A changeset stops waiting for such a row if the download stalls. The checkout must then leave that row out.
+    """
+    return {
+        (table_no, key)
+        for table_no in workspace.tables
+        for key in row_states.withheld_because(workspace.tx, table_no, Cause.NO_CONTENT, -1)  # -1: no limit
+    }
+
+
+def _connected(
+    workspace: Workspace, rows: Iterable[RowId], changesets: Iterable[bytes], seen: set[bytes]
+) -> dict[RowId, None]:
+    """Return the given rows, those of the given changesets, and those of every changeset that shares one with them.
+
+    The result is an ordered set. The changesets in `seen` are skipped, and those visited are added to it.
+    """
+    tx, found = workspace.tx, dict.fromkeys(rows)
+    todo = [*changesets, *(each for row in found for each in pending_rows.changesets_of(tx, row))]
+    while todo:
+        if (changeset := todo.pop()) not in seen:
+            seen.add(changeset)
+            found.update(dict.fromkeys(pending_rows.rows_of(tx, changeset)))
+            todo += [each for each in pending_rows.overlapping(tx, changeset) if each not in seen]
+    return found
+
+
+# --- Rows that depend on a waiting row
+
+
+class _ContentWaits:
+    """Finds the queued rows that stay as they are during one checkout."""
+
+    def __init__(self, workspace: Workspace, tables: TableWaits) -> None:
+        self._workspace = workspace
+        self._table_waits = tables
+        self._known: dict[RowId, bool] = {}
+        children = [table for table in workspace.tables.values() if table.app.references]
+        parents = [workspace.parent_table(each) for table in children for each in table.app.references]
+        self._tables = {table.no for table in (*children, *parents)}
+        self._waiting = {(no, key) for no in self._tables for key in waiting_rows.keys(workspace.tx, no)}
+
+    def delays(self, row: RowId) -> bool:
+        """Return whether a row waits for a table, or its change depends on a waiting row, even indirectly."""
+        if self._table_waits.delays(row):
+            return True
+        if not (self._waiting or self._table_waits.any_missing) or row[0] not in self._tables:
+            return False
+        # Search depth first for a prerequisite that waits. `_known` keeps the answers of earlier searches.
+        reached_from: dict[RowId, RowId | None] = {row: None}
+        todo = [] if row in self._known else [row]
+        while todo:
+            current = todo.pop()
+            for other in self._prerequisites(current):
+                if other in self._waiting or self._known.get(other) or self._table_waits.delays(other):
+                    self._mark_path(current, reached_from)
+                    return True
+                if other not in reached_from and other not in self._known:
+                    reached_from[other] = current
+                    todo.append(other)
+        for each in reached_from:
+            self._known.setdefault(each, False)
+        return self._known[row]
+
+    def _mark_path(self, row: RowId | None, reached_from: dict[RowId, RowId | None]) -> None:
+        while row is not None:
+            self._known[row] = True
+            row = reached_from[row]
+
+    def _prerequisites(self, row: RowId) -> list[RowId]:
+        """Return the rows that must change first: a live row's new parents, or the children of a deleted one."""
+        workspace, tx, table = self._workspace, self._workspace.tx, self._workspace.tables[row[0]]
+        stored = store_rows.load(tx, table, row[1])
+        if stored is None:
+            return []  # a forgotten row is removed at once
+        if stored.whole:
+            keys = ((each, parent_key(workspace, each, stored.values)) for each in table.app.references)
+            parents = ((workspace.parent_table(reference).no, key) for reference, key in keys if key is not None)
+            return [each for each in parents if not self._is_shown(each)]
+        base = base_rows.get(tx, row)
+        claims = base.claims if base is not None and not base.hidden else []
+        children = (child for claim in claims for child in base_rows.linked(tx, row[0], claim, Role.CHILD))
+        return [each for each in children if each[0] in workspace.tables and self._is_shown(each)]
+
+    def _is_shown(self, row: RowId) -> bool:
+        base = base_rows.get(self._workspace.tx, row)
+        return base is not None and not base.hidden

@@ -1,0 +1,154 @@
+"""Turn the store's version of a row into its next base.
+
+This is the first step of a checkout, and looks at each row alone. `visibility` then checks its parents and rivals.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from msgspec.structs import replace
+
+from meshnode.features.adoption.showing.affected_rows import Change
+from meshnode.features.adoption.state import base_rows, store_rows
+from meshnode.features.adoption.state.base_rows import UNFIT, BaseRow, Hidden
+from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.store_rows import StoreRow
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import limits
+from meshnode.features.app_files.tables import Values, differing
+from meshnode.model.hlc import CLOCK_BYTES
+from meshnode.store.tables.pending_rows import RowId, by_table
+
+
+class Incoming:
+    """Loads the rows of one checkout.
+
+    `rejected` has the rows that the file refused although they passed the checks here, with its reasons.
+    """
+
+    def __init__(self, workspace: Workspace, rejected: Mapping[RowId, str]) -> None:
+        self.unmigrated: set[int] = set()  # the tables with rows that wait until the file is migrated
+        self._workspace = workspace
+        self._rejected = rejected
+
+    def take(self, rows: Iterable[RowId]) -> dict[RowId, Change]:
+        """Return each row's present and next base, leaving out what a newer version of the application wrote.
+
+        The tables with such writes are added to `unmigrated`.
+        """
+        workspace, changes = self._workspace, {}
+        for table_no, keys in by_table(rows).items():
+            table = workspace.tables[table_no]
+            bases = base_rows.load(workspace.tx, table_no, keys)
+            versions = store_rows.load_all(workspace.tx, table, keys)
+            for key in keys:
+                base, stored = bases.get(key), versions.get(key)
+                # The cells that a newer version of the application wrote. None means that the whole row must wait.
+                too_new = [] if stored is None else workspace.provenance(table).waiting_cells(stored.state)
+                if stored is not None and too_new != []:
+                    self.unmigrated.add(table_no)
+                    if base is None:
+                        continue
+                    if too_new is None or base.hidden in UNFIT or not stored.whole:  # no part of it can be updated
+                        changes[table_no, key] = Change(base, base)  # but its rivals or parents may have changed
+                        continue
+                if base is not None and base.unsigned is not None:  # signing it queues the row again
+                    # A reader's change may need no event now, because a writer has run the same migration.
+                    workspace.retry_deferred((table_no, key))
+                    continue
+                new = self._from_store((table_no, key), base, stored, too_new or [])
+                if new and base and base.hidden:  # keep its unsynced columns for when it is shown again
+                    new.local = base.local
+                changes[table_no, key] = Change(base, new)
+        return changes
+
+    def _from_store(
+        self, row: RowId, base: BaseRow | None, stored: StoreRow | None, too_new: list[str]
+    ) -> BaseRow | None:
+        """Return the row's next base, before its parents and rivals are considered, or None if it is deleted."""
+        if stored is None or not stored.state.exists:
+            return None
+        table, old = self._workspace.tables[row[0]], base or BaseRow({})
+        if not stored.whole:  # an edit has outlived a delete, and only its cells are left
+            remains = {**old.values, **stored.values}
+            return BaseRow(remains, hidden=Hidden.INCOMPLETE, kept=_still_kept(old, remains))
+        is_shown = base is not None and not base.hidden
+        showable = stored.with_earlier(too_new, old.values) if too_new else stored
+        new = self._adapt_to_file(table, old, showable, is_shown=is_shown)
+        # A cell that does not get the store's value goes on showing the write that it did.
+        clocks = {name: rank[:CLOCK_BYTES] for name, rank in stored.state.columns.items()}
+        if behind := {*too_new, *new.outdated, *clocks.keys() - table.cells}:
+            shown = store_rows.shown_clocks(self._workspace.tx, table, old, stored) if is_shown else {}
+            clocks = {name: each for name in clocks if (each := (shown if name in behind else clocks).get(name))}
+        new.set_clocks(clocks)
+        # A version that the file already has is valid, whatever the checks here say.
+        is_in_file = is_shown and not differing(new.mesh_row, old.mesh_row, table.app.columns)
+        problem = self._rejected.get(row) or ("" if is_in_file else table.checks.problem(new.mesh_row))
+        if not problem:
+            return new
+        if base is None or (base.hidden and not self._is_valid(row, base)):  # there is no valid version to keep
+            return replace(new, hidden=Hidden.INVALID, problem=problem)
+        return replace(base, problem=problem)  # the last valid version, from which a repair starts
+
+    def _adapt_to_file(self, table: BoundTable, old: BaseRow, stored: StoreRow, *, is_shown: bool) -> BaseRow:
+        """Return the store's row in the file's schema: with renames and defaults, and without unmigrated values.
+
+        `old` is its present base, and `is_shown` says whether the file has the row now.
+        """
+        workspace = self._workspace
+        outdated = self._outdated(table, old, stored)
+        renamed = store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed)
+        values = stored.values
+        if outdated or renamed:
+            values = {**values, **renamed, **{name: old.values[name] for name in outdated}}
+        file_only, unconverted = _still_kept(old, values), self._unconverted(table, stored)
+        for name in unconverted:  # a reader may have converted it, but no writer's result will follow
+            if name in file_only and not limits.value_problem(file_only[name]):
+                del file_only[name]
+        for name, default in workspace.implied_defaults(table).items():
+            # A cell without an event gets its default, unless the file already shows it as null in a table without a
+            # key token. Releases that predate tokens left nulls out of their events, so that null may be real.
+            if name not in values and not (is_shown and name not in old.mesh_row and not table.token):
+                file_only.setdefault(name, default)
+        file_only.update(self._fillers(table, {**values, **file_only}))
+        order = store_rows.claim_order(table, stored)  # decides which of two rivals is shown
+        revived = stored.state.tombstone is not None
+        return BaseRow(values, order=order, kept=file_only, revived=revived, outdated=outdated, unconverted=unconverted)
+
+    def _is_valid(self, row: RowId, base: BaseRow) -> bool:
+        """Return whether a hidden row is valid by itself, regardless of its rivals and parents."""
+        checks = self._workspace.tables[row[0]].checks
+        return not (base.hidden in UNFIT or row in self._rejected or checks.problem(base.mesh_row))
+
+    def _outdated(self, table: BoundTable, base: BaseRow, stored: StoreRow) -> list[str]:
+        """Return the columns in which the file keeps its migrated value, because the store's is not migrated yet.
+
+        If this file has converted prices to cents, an older device's edit in euros must wait for that device's upgrade.
+        """
+        provenance, ranks = self._workspace.provenance(table), stored.state.columns
+        names = (name for name in provenance.rewritten if name in base.values and name in stored.values)
+        changed = differing(base.values, stored.values, list(names))
+        return [name for name in changed if name in ranks and provenance.is_outdated(name, ranks[name])]
+
+    def _unconverted(self, table: BoundTable, stored: StoreRow) -> list[str]:
+        provenance = self._workspace.provenance(table)
+        names = (name for name in provenance.unconverted if name in table.app.columns)
+        return sorted(name for name in names if provenance.is_unconverted(name, stored.newest([name])))
+
+    def _fillers(self, table: BoundTable, row: Values) -> Values:
+        """Return values for the required columns that a row lacks because it was written before they were added.
+
+        Each gets its filler, the value that a member's migration gave to the existing rows.
+        """
+        provenance, columns = self._workspace.provenance(table), table.app.columns
+        missing = (name for name in provenance.filled if name not in row and name in columns and columns[name].not_null)
+        return {name: provenance.fillers(name)[0] for name in missing}
+
+
+def _still_kept(base: BaseRow, values: Values) -> Values:
+    """Return `base.kept`, except where the store's new `values` have changed."""
+    written = {*differing(base.values, values, base.kept), *(values.keys() - base.values.keys())}
+    if base.hidden:  # a writer's migration does not convert a hidden row, so a reader's result must not return with it
+        written.update(name for name in base.kept.keys() & values if not limits.value_problem(base.kept[name]))
+    return {name: each for name, each in base.kept.items() if name not in written}

@@ -1,0 +1,119 @@
+"""Track the values that a migration has missed, because the file was hiding their row.
+
+A hidden row's price stays in euros when the others become cents, and only the application knows how to convert it. So
+the device publishes those writes in its table definition. Every migrated file that shows one lists a conflict, which
+ends when a user or another device's migration writes the cell.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import is_writer, write_captured
+from meshnode.engine.schema.publishing import publish
+from meshnode.features.adoption.state import base_rows, bindings, file_conflicts, store_rows
+from meshnode.features.adoption.state.base_rows import Action, Hidden
+from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.store_rows import StoreRow
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files.tables import same_value
+from meshnode.features.definitions.versions import AppVersion
+from meshnode.model.hlc import Rank
+from meshnode.model.schema_records import Unconverted
+from meshnode.store.tables import whole_rows
+
+MAX_WRITES: Final = 8192  # per table; they take under a third of a schema record
+
+
+def record_hidden(workspace: Workspace, table: BoundTable, version: AppVersion) -> None:
+    """Publish the hidden rows' writes in the columns that the captured migration to `version` has converted."""
+    tx, missed = workspace.tx, defaultdict[str, list[Rank]](list)
+    bases = base_rows.stream(tx, table.no, sorted(file_conflicts.hidden_keys(tx, table.no)))
+    # A duplicate gets the writes of the row that stands for it.
+    hidden = [key for key, base in bases if base.hidden not in (Hidden.NO, Hidden.DELETED, Hidden.DUPLICATE)]
+    if not hidden or not is_writer(workspace.context):
+        return
+    rewritten, computed = _converted_columns(workspace, table, version)
+    for stored in filter(None, (store_rows.load(tx, table, key) for key in hidden)):
+        for name, rank, value in _cells(workspace, table, stored):
+            is_converted = workspace.provenance(table).order(rank).is_ahead
+            if not is_converted and (name in computed or (name in rewritten and value is not None)):
+                missed[name].append(rank)
+    _publish(workspace, table, version, missed)
+
+
+def _converted_columns(workspace: Workspace, table: BoundTable, version: AppVersion) -> tuple[set[str], set[str]]:
+    """Return the columns that a migration has rewritten, and the new ones that may be computed from dropped ones."""
+    binding, compare = bindings.read_binding(workspace.tx, table.no), workspace.mesh.versions.compare
+    changed = set[str]()
+    for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
+        if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
+            changed.update(base.kept.keys() & base.unsigned.unproven)
+    rewritten = changed.difference(binding.added)
+    # This file may have had no row to show what the migration does.
+    for name, versions in workspace.mesh.table(table.schema, table.name).rewritten_by.items():
+        if any(compare(each, workspace.version).is_ahead and not compare(each, version).is_ahead for each in versions):
+            rewritten.add(name)
+    has_lost_input = not set(binding.dropped).issubset(binding.renamed.values())
+    return rewritten, changed.intersection(binding.added).difference(binding.renamed) if has_lost_input else set()
+
+
+def write_keeping_track(workspace: Workspace, changes: Sequence[LocalChange]) -> None:
+    """Sign a repair or a decision. A value that it copies, to restore or move its row, remains unconverted."""
+    missed = defaultdict[tuple[int, str], list[Any]](list)  # the values, by table and column
+    for table, change, stored in _changed_rows(workspace, changes):
+        provenance = workspace.provenance(table)
+        for name, rank, value in _cells(workspace, table, stored) if change.columns is None or not stored.whole else ():
+            # No file has a deleted row, so no device has listed its writes.
+            was_deleted = not stored.whole and value is not None and provenance.predates_rewrite(name, rank)
+            if was_deleted or provenance.is_unconverted(name, rank):
+                missed[table.no, name].append(value)
+    write_captured(workspace.context, workspace.tx, ((workspace.now_ms, each) for each in changes))
+    if not missed or workspace.version is None:
+        return
+    copies = defaultdict[int, dict[str, set[Rank]]](lambda: defaultdict(set))
+    for table, _, stored in _changed_rows(workspace, changes):
+        for name in table.app.columns if stored.whole else ():
+            if any(same_value(stored.values.get(name), each) for each in missed[table.no, name]):
+                copies[table.no][name].add(stored.newest([name]))
+    for table_no, ranks in copies.items():
+        _publish(workspace, workspace.tables[table_no], workspace.version, ranks)
+
+
+def _changed_rows(
+    workspace: Workspace, changes: Sequence[LocalChange]
+) -> Iterator[tuple[BoundTable, LocalChange, StoreRow]]:
+    tables = {(each.schema, each.name): each for each in workspace.tables.values()}
+    for change in changes if workspace.mesh.versions.has_migrations else ():
+        table = tables[change.schema, change.table]
+        if stored := store_rows.load(workspace.tx, table, table.encode_key(change.key)):
+            yield table, change, stored
+
+
+def _cells(workspace: Workspace, table: BoundTable, stored: StoreRow) -> Iterator[tuple[str, Rank, Any]]:
+    """Yield each column with its write and its value. Those that a delete has cleared come from the log."""
+    events = [] if stored.whole else whole_rows.history(workspace.tx, table.no, table.encode_key(stored.values))
+    logged = {name: (each.rank, value) for each in events for name, value in (each.columns or {}).items()}
+    for name in table.app.columns:
+        yield name, *logged.get(name, (stored.newest([name]), stored.values.get(name)))
+
+
+def _publish(
+    workspace: Workspace, table: BoundTable, version: AppVersion, missed: Mapping[str, Collection[Rank]]
+) -> None:
+    own = workspace.mesh.table(table.schema, table.name).by_site.get(workspace.context.site)
+    if not missed or own is None or own.file is None:
+        return
+    entries = list(own.file.unconverted)
+    for name, ranks in missed.items():
+        if len(ranks) + sum(len(each.events) for each in entries) <= MAX_WRITES:
+            entries.append(Unconverted(version.id, name, tuple(sorted(map(Unconverted.short_id, ranks)))))
+        else:
+            sample = f"a migration has missed column {name!r} of {len(ranks):,} hidden rows, too many to list"
+            workspace.notice("schema-limit", table, sample)
+    publish(workspace.context, workspace.tx, replace(own, file=replace(own.file, unconverted=tuple(entries))))

@@ -1,0 +1,145 @@
+"""Record an adopted file's conflicts in the ledger: rows that it hides, and values that it could not keep.
+
+The queries here leave out the conflicts between events. This module does not load the engine.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+import msgspec
+
+from meshnode.codec.digest import blake3_256
+from meshnode.engine.conflicts import conflict_store, repeats
+from meshnode.engine.conflicts.conflict_store import Conflict, encode_detail
+from meshnode.model.conflict import ID_BYTES, VALUE, Detail, Status, Version
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.pending_rows import RowId
+
+__all__ = ["VALUE", "Detail", "Version"]
+
+_ACTIVE: Final = 1
+_AWAITS_REPAIR: Final = 2
+
+
+def keep_value(
+    tx: Tx, row: RowId, column: str | None, ours: Version, theirs: Version, now_ms: int, *, status: Status = Status.OPEN
+) -> None:
+    """Record that only one of two concurrent values could be kept."""
+    add(tx, row, Detail(VALUE, ours, theirs, column), now_ms, column, ours.value, theirs.rank, status=status)
+
+
+def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any, status: Status = Status.OPEN) -> bytes:
+    """Record a conflict that hides no row, unless the row has one of this kind and identity already. Return its ID."""
+    conflict_id = _id(tx, row, detail.kind, *identity)
+    if conflict_store.get(tx, conflict_id) is None:
+        conflict_store.put(tx, Conflict.of(conflict_id, row, detail, status, now_ms))
+        repeats.join(tx, row)
+    return conflict_id
+
+
+def keep_deleted_row(tx: Tx, row: RowId, values: dict[str, Any]) -> None:
+    """Copy a row that leaves the file into its open conflicts. The log may not have all of it when one is resolved."""
+    for each in conflict_store.of_file_row(tx, row):
+        if each.is_open and not each.active:
+            conflict_store.put(
+                tx, replace(each, stored_detail=msgspec.structs.replace(each.detail, deleted_row=values))
+            )
+
+
+def keep_hidden_rows(tx: Tx, table_no: int, successor_no: int, now_ms: int) -> None:
+    """Keep a table's hidden rows listed, although a migration has not copied them to its new key.
+
+    `successor_no` is the replicated table with that key, which may be the same.
+    """
+    for each in conflict_store.select(tx, "table_no = ? AND active AND status = 'open'", table_no):
+        if each.column is None:
+            left_out = Version.local(meta.read_bytes(tx, meta.SITE), now_ms, None)
+            text = "hidden when a migration changed the primary key"
+            detail = Detail(VALUE, each.detail.first, left_out, text=text, is_left_out=True)
+            add(tx, (successor_no, each.key_bytes), detail, now_ms)
+
+
+def set_problem(
+    tx: Tx, row: RowId, detail: Detail | None, now_ms: int, *, status: Status = Status.OPEN, awaits_repair: bool = False
+) -> None:
+    """Record why a row is hidden or invalid, or with None that it no longer is. A user's decision on it is kept."""
+    known = {each.id: each for each in conflict_store.select(tx, "table_no = ? AND key = ? AND active", *row)}
+    if detail is not None:
+        active = _AWAITS_REPAIR if awaits_repair else _ACTIVE
+        conflict = Conflict.of(_id(tx, row, detail.kind, detail.rival), row, detail, status, now_ms, active=active)
+        _update_problem(tx, known.pop(conflict.id, None), conflict)
+    for each in known.values():  # that reason no longer holds
+        conflict_store.put(tx, replace(each, status=Status.RESOLVED, active=0, joined=None))
+        conflict_store.release_repeats(tx, each.id)
+    if known or detail is not None:
+        repeats.join(tx, row)
+
+
+def _update_problem(tx: Tx, before: Conflict | None, new: Conflict) -> None:
+    """Store the conflict of a hidden row. `before` is the one that it had for the same reason."""
+    was_resolved = before is not None and before.status is Status.RESOLVED
+    # A row that is edited after the user's decision is asked about again.
+    if before is None or (was_resolved and _subject(before) != _subject(new)):
+        conflict_store.put(tx, new)
+    elif new.status is Status.RESOLVED and not was_resolved:  # for example, a user has decided it on another device
+        conflict_store.put(tx, replace(new, recorded_ms=before.recorded_ms))
+    elif encode_detail(msgspec.structs.replace(before.detail, clashing=new.detail.clashing)) != encode_detail(
+        new.detail
+    ):
+        conflict_store.put(tx, replace(new, status=before.status, recorded_ms=before.recorded_ms))
+    elif (before.active, before.detail.clashing) != (new.active, new.detail.clashing):  # no news for subscribers
+        sql = "UPDATE meshnode_conflicts SET active = ?, detail = ? WHERE id = ?"
+        tx.execute(sql, (new.active, encode_detail(new.detail), new.id))
+
+
+def _subject(conflict: Conflict) -> bytes:
+    return encode_detail([conflict.column, conflict.ours.value])
+
+
+def reopen(tx: Tx, row: RowId) -> None:
+    for each in conflict_store.select(tx, "table_no = ? AND key = ? AND active AND status = 'resolved'", *row):
+        conflict_store.set_status(tx, each.id, Status.OPEN)
+
+
+def remove_table(tx: Tx, table_no: int, *, keep_values: bool) -> None:
+    """Delete a table's conflicts. `keep_values` spares those that may have the only copy of a value."""
+    found = conflict_store.select(tx, "table_no = ? AND detail NOT NULL", table_no)
+    ids = [(each.id,) for each in found if not (keep_values and each.detail.kind == VALUE)]
+    tx.executemany("DELETE FROM meshnode_conflicts WHERE id = ?", ids)
+
+
+def undecided(tx: Tx, table_no: int, kind: str) -> list[Conflict]:
+    """Return a table's open and acknowledged conflicts of one kind."""
+    # `instr` only saves decoding most of the others.
+    where = "table_no = ? AND status <> 'resolved' AND instr(detail, ?)"
+    return [
+        each for each in conflict_store.select(tx, where, table_no, encode_detail(kind)) if each.detail.kind == kind
+    ]
+
+
+def any_active(tx: Tx) -> bool:
+    return tx.execute("SELECT 1 FROM meshnode_conflicts WHERE active LIMIT 1").fetchone() is not None
+
+
+def active_rows(tx: Tx) -> list[RowId]:
+    """Return the rows that a file hides, or shows in another version than the store's."""
+    return list(tx.execute("SELECT table_no, key FROM meshnode_conflicts WHERE active"))
+
+
+def hidden_keys(tx: Tx, table_no: int) -> dict[bytes, bool]:
+    """Return the encoded keys of a table's rows that its file does not show, and whether each conflict is resolved."""
+    sql = "SELECT key, status = 'resolved' FROM meshnode_conflicts WHERE table_no = ? AND active AND active = ?"
+    return dict(tx.execute(sql, (table_no, _ACTIVE)))
+
+
+def awaiting_repair(tx: Tx) -> list[RowId]:
+    return list(tx.execute(f"SELECT table_no, key FROM meshnode_conflicts WHERE active = {_AWAITS_REPAIR}"))  # noqa: S608
+
+
+def _id(tx: Tx, row: RowId, *parts: Any) -> bytes:
+    """Derive an ID that is the same on every device."""
+    table = tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", row[:1]).fetchone()
+    return blake3_256(encode_detail([*table, row[1], *parts]))[:ID_BYTES]

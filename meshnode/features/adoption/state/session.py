@@ -1,0 +1,238 @@
+"""What the thread of an adopted file knows about it, and its calls into the store.
+
+Only the store's writer may use the store, so the file's thread sends it jobs and waits. `run` is for a job that leaves
+the file's record alone. `update` also saves the state that the job has changed, and refreshes the copies here. A
+`postponed` job shares the next transaction, and is dropped if the round fails first.
+
+A file that lacks the store's position or its last captured note was restored or replaced, so its base is invalid.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, Protocol, TypeVar
+
+from meshnode.engine.core.context import Context
+from meshnode.errors import NotFoundError
+from meshnode.features.adoption.state import base_rows
+from meshnode.features.adoption.state.bindings import Binding, BoundTable, Scan, read_bindings
+from meshnode.features.adoption.state.questions import QuestionError
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import app_file, ledgers
+from meshnode.features.app_files.access import FileAccess, Timing
+from meshnode.features.app_files.id_blocks import IdBlocks, slot_of
+from meshnode.features.app_files.migration_record import MigrationRecord, Phase
+from meshnode.features.definitions.versions import AppVersion, version_of
+from meshnode.model.hlc import Hlc
+from meshnode.model.problems import Problem
+from meshnode.model.schema_records import Creation, FileVersion
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position, Question, Queue, Wait
+
+T = TypeVar("T")
+
+_RANDOM_BYTES: Final = 8
+_SIGNED_KEPT: Final = 64
+
+
+class Host(Protocol):
+    """The node, as the thread of an adopted file sees it."""
+
+    home: Path
+    timing: Timing
+
+    def transact(self, job: Callable[[Context, Tx], T]) -> T:
+        """Run a job in a transaction of the store, and wait for it."""
+
+    def caught_up(self, *, everyone: bool = False) -> bool:
+        """Return whether the store has everything that at least one peer has, or that every member has."""
+
+    def progress(self, phase: str, done: int, total: int | None) -> None:
+        """Report `done` more units of long work. A total starts a new count."""
+
+    def pause(self, seconds: float) -> None:
+        """Block the file's thread for a while."""
+
+
+class FileChangedError(Exception):
+    """The file was migrated, restored or replaced since it was prepared, so the round must start again."""
+
+
+def is_expected(db: sqlite3.Connection, state: FileState) -> bool:
+    """Return whether a file continues from where capture and checkout left it."""
+    stamp, note = app_file.read_stamp(db), state.note
+    if stamp is None or stamp.position != state.position:
+        return False
+    # Compare the note's time as well as its number, which a restored file may have used again.
+    return note is None or app_file.last_note(db, note[0]) == note
+
+
+class Session:
+    """The attributes are copies of the store's state as of the last call."""
+
+    def __init__(self, file_no: int, path: Path, host: Host) -> None:
+        self.file_no = file_no
+        self.path = path
+        self.host = host
+        self.access = FileAccess(path, host.timing)
+        self.options = FileOptions()
+        self.state = FileState()
+        self.tables: list[BoundTable] = []  # those that the file has now, parents first
+        self.bindings: dict[int, Binding] = {}
+        self.blocks = IdBlocks(0, 1)  # the id ranges of this device
+        self.mesh_id = b""
+        self.now_ms = 0
+        self.has_deferred = False  # some captured rows wait for the right to write, a large value or another try
+        self.schema_version = -1
+        self.inode = 0  # as of the start of the round
+        self.present: set[str] = set()  # the folded names of the file's schema objects
+        self.creations: dict[str, Creation] = {}  # what the members are told about each run-time table
+        self.backup: Path | None = None  # the copy that was made before the file's rows were replaced
+        self.ledgers: list[str] = []  # the queries that read the file's version
+        self.file_version: FileVersion | None = None  # as prepared; `state.version` follows at the next capture
+        self.saw_migration = False  # the node was running when the version changed
+        self.record: MigrationRecord | None = None  # as prepared; None unless the file declares its migrations
+        self.signed: deque[tuple[Hlc, int]] = deque(maxlen=_SIGNED_KEPT)  # the clock before, and time of, changesets
+        self.is_announced = False  # the members know the file's version and tables
+        self.schema_generation = 0  # of the members' schema records
+        self.is_behind = False  # some member has had a version that this file has not
+        self._version: AppVersion | None = None
+        self._policy_generation = -1
+        self.postponed: list[Callable[[Workspace, FileState], object]] = []  # these run first in the next transaction
+        self.next_count_ms: dict[int, int] = {}  # when each table may be counted again
+
+    @property
+    def finished_migration(self) -> MigrationRecord | None:
+        """The file's record, if the next capture has the result of a migration block."""
+        return self.record if self.record and self.record.phase is Phase.FINISHED else None
+
+    @property
+    def is_declared_migration(self) -> bool:
+        return self.finished_migration is not None
+
+    @property
+    def numbered(self) -> list[BoundTable]:
+        return [table for table in self.tables if table.has_blocks]
+
+    @property
+    def scans(self) -> dict[int, Scan]:
+        return {table.no: scan for table in self.tables if (scan := self.bindings[table.no].scan)}
+
+    @property
+    def new_tables(self) -> set[int]:
+        """The unmatched tables that the application has created in its own file, so that their rows are no copies."""
+        known, scans = self.state.table_names, self.scans
+        matched = (table for table in self.tables if self.options.own and scans.get(table.no) is Scan.MATCH)
+        created = self.finished_migration.created if self.finished_migration else []
+        return {
+            each.no for each in matched if (each.app.name in created if known is None else each.app.name not in known)
+        }
+
+    @property
+    def has_boundaries(self) -> bool:
+        return app_file.COMMITS in self.present
+
+    @property
+    def is_matching(self) -> bool:
+        return Scan.MATCH in self.scans.values()
+
+    def run(self, job: Callable[[Workspace], T]) -> T:
+        if self.postponed:  # those jobs may change the file's state, which only `update` saves
+            return self.update(lambda workspace, _state: job(workspace))
+        return self._transact(job)
+
+    def _transact(self, job: Callable[[Workspace], T]) -> T:
+        return self.host.transact(
+            lambda context, tx: job(Workspace(context, tx, self.file_no, self.tables, self.bindings, self._version))
+        )
+
+    def update(self, job: Callable[[Workspace, FileState], T]) -> T:
+        """Run a job that may change the file's state, and refresh the copies once it has committed."""
+
+        def run(workspace: Workspace) -> tuple[T, AdoptedFile, dict[int, Binding]]:
+            context = workspace.context
+            tx = workspace.tx
+            state = self.read_file(workspace.tx).state
+            for earlier in self.postponed:
+                earlier(workspace, state)
+            result = job(workspace, state)
+            file = self.read_file(tx)  # again, because the job may have saved new options
+            if file.state != state:
+                adopted_files.save_state(tx, self.file_no, state)
+            self.blocks = IdBlocks(slot_of(context.membership, context.site), file.options.id_block)
+            self.mesh_id, self.now_ms = context.mesh_id, workspace.now_ms
+            if self._policy_generation != context.policy_generation:
+                self.is_announced = False  # the published definitions include each table's class, which may be new
+            self._policy_generation = context.policy_generation
+            mesh = workspace.mesh
+            self.schema_generation, self.is_behind = mesh.generation, mesh.versions.any_ahead_of(self._version)
+            self.has_deferred = workspace.has_queued(Queue.DEFERRED, Queue.WRITTEN)
+            return result, file._replace(state=state), read_bindings(tx, self.file_no)
+
+        result, file, self.bindings = self._transact(run)
+        self.postponed.clear()
+        if file.state.version != self.state.version:
+            self._version = version_of(file.state.version)
+        self.options, self.state = file.options, file.state
+        return result
+
+    def read_file(self, tx: Tx) -> AdoptedFile:
+        """Return the file's record. Raises NotFoundError if it was released."""
+        for file in adopted_files.read_all(tx):
+            if file.no == self.file_no:
+                return file
+        raise NotFoundError(f"{self.path} is no longer adopted")
+
+    def record_problem(self, cause: Problem | None, wait: Wait, asked: QuestionError | None) -> None:
+        """Store why the file is not current, for `status` and `wait`."""
+
+        def job(_workspace: Workspace, state: FileState) -> None:
+            state.problem, state.cause = str(cause or ""), cause
+            state.wait, state.question = wait, asked.question if asked else Question.NONE
+            state.suspects = [(each.name, each.likely, each.evidence) for each in (asked.suspects if asked else ())]
+
+        if cause != self.state.cause:
+            self.update(job)
+
+    def wait_until_quiet(self, db: sqlite3.Connection, quiet_s: float = app_file.QUIET_S) -> None:
+        """Wait for a migration to end, unless the application has closed the file."""
+        if not self.access.is_alone:
+            app_file.wait_until_quiet(db, self.host.pause, quiet_s)
+
+    # --- Positions
+
+    @contextmanager
+    def verified(self, db: sqlite3.Connection, *, write: bool = False) -> Iterator[None]:
+        """Hold a transaction of the file. Raise FileChangedError unless it sees the file that was prepared."""
+        with app_file.transaction(db, write=write):
+            if app_file.schema_version(db) != self.schema_version or not is_expected(db, self.state):
+                raise FileChangedError
+            if self.read_version(db) != self.file_version:
+                raise FileChangedError
+            yield
+
+    def read_version(self, db: sqlite3.Connection) -> FileVersion | None:
+        return ledgers.read_version(db, self.ledgers) if self.options.check_versions else None
+
+    def next_position(self, workspace: Workspace, after: Position) -> Position:
+        """Return a position that no copy of the file has."""
+        random = workspace.context.env.random_bytes
+        return Position(after.file_id or random(_RANDOM_BYTES), after.count + 1, random(_RANDOM_BYTES))
+
+    # --- Integer keys
+
+    def largest_ids(self, workspace: Workspace) -> dict[int, int]:
+        """Return the largest id in the store of each numbered table, hidden rows included."""
+        return {table.no: table.largest_id(workspace.tx) for table in self.numbered}
+
+    def bases(self, table_no: int, page_rows: int) -> Iterator[tuple[bytes, base_rows.BaseRow]]:
+        """Yield a table's base rows with their keys, reading each page in a transaction of its own."""
+        after = b""
+        while page := self.run(lambda workspace: base_rows.page(workspace.tx, table_no, after, page_rows)):  # noqa: B023
+            yield from page
+            after = page[-1][0]

@@ -1,0 +1,238 @@
+"""Say in the events what a file had seen, so that every device lists the conflicts that signing finds.
+
+If the file's value wins, its event leaves out the write that the file never showed, which makes the two concurrent. If
+it loses, it is signed as a *lost value*, which travels in an event without changing its cell. A conflict that cannot be
+signed in either way is listed only on this device, for example where ancestry is not in use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import cached_property
+from typing import Any
+
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View, starting_from
+from meshnode.engine.apply.local_writes import may_write
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.core.ancestry_periods import derives_conflict_with, writes_ancestry
+from meshnode.features.adoption.state import file_conflicts
+from meshnode.features.adoption.state.base_rows import BaseRow
+from meshnode.features.adoption.state.file_conflicts import Version
+from meshnode.features.adoption.state.store_rows import StoreRow
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import limits
+from meshnode.features.app_files.tables import Values, same_value
+from meshnode.limits import PAYLOAD_COLUMNS
+from meshnode.merge.heads import KEY_ONLY, Shown
+from meshnode.model.blobs import fits_reference
+from meshnode.model.conflict import SITE_OF_RANK, Status
+from meshnode.model.event import Event
+from meshnode.model.hlc import Rank
+from meshnode.model.schema_records import MergeRule
+from meshnode.model.tokens import lost_name
+from meshnode.store.tables import whole_rows
+from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.row_heads import written_cells
+
+
+class FileView:
+    """Adds a file's view to the changes for one row.
+
+    `unseen` has the store's writes that the changes must not include, by column. In their place they include the writes
+    that the `base` shows, and without one nothing.
+    """
+
+    def __init__(
+        self,
+        workspace: Workspace,
+        row: RowId,
+        stored: StoreRow,
+        changes: Sequence[LocalChange],
+        base: BaseRow | None = None,
+        unseen: Mapping[str, Rank] | None = None,
+    ) -> None:
+        self._workspace = workspace
+        self._table = workspace.tables[row[0]]
+        self._row = row
+        self._stored = stored
+        self._changes = changes
+        self._base = base or BaseRow({})
+        self._unseen = dict(unseen or {})
+        self._deletes = any(each.columns is None for each in changes)
+        self._lost: Values = {}  # the file's values that lost, by column
+
+    def add_conflict(
+        self, column: str | None, ours: Version, theirs: Version, written_by_app: Iterable[str] = ()
+    ) -> None:
+        """Keep both sides of a conflict. `written_by_app` has the columns that are certainly edits.
+
+        `column` is None if one side is a delete. That side's value is then None, and the other's is the row.
+        """
+        if self._workspace.merge_rules(self._table).get(column or "") is MergeRule.LATEST:
+            return  # such a column never conflicts
+        tx, now_ms = self._workspace.tx, self._workspace.now_ms
+        if not self._share(column, ours.value, theirs.rank, set(written_by_app)):
+            file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms)
+        elif column is None and ours.value is not None and self._changes:
+            # Our row is restored over a delete. Later writes remove cells from the shared conflict, so a resolved
+            # record here keeps the whole restored row.
+            file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms, status=Status.RESOLVED)
+
+    def keep_open_conflicts(self, migrated: Collection[str]) -> None:
+        """Keep listing, on this device, the conflicts that writing a migration's values ends without a decision.
+
+        Those are the conflicts with a delete whose last cells it overwrites, and any that were only inferred.
+        """
+        tx, state, now_ms = self._workspace.tx, self._stored.state, self._workspace.now_ms
+        written = {name: value for each in self._changes for name, value in (each.columns or {}).items()}
+        replaced = {name: state.columns.get(name) for name in migrated if name in written}
+        # Keeping the row must not write values from before a migration, so that side has only the key.
+        key = {name: self._stored.values[name] for name in self._table.app.key_names}
+        for each in conflict_store.watched(tx, *self._row) if replaced else ():
+            loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
+            if each.status is not Status.OPEN:
+                continue
+            if each.derived and each.cells and each.cells.items() <= replaced.items():
+                ours, theirs = (Version(side.rank, key if side.is_write else None) for side in (each.ours, each.theirs))
+                file_conflicts.keep_value(tx, self._row, None, ours, theirs, now_ms)
+            elif not each.derived and each.certain and each.column in replaced.keys() - self._unseen.keys():
+                conflict_store.resolve(tx, each.id, "a migration converted the winning value")
+                converted = Version(winner.rank, written[each.column])
+                file_conflicts.keep_value(
+                    tx, self._row, each.column, Version(loser.rank, loser.value), converted, now_ms
+                )
+
+    def changes(self, edited: Collection[str] = (), uncertain: Collection[str] = ()) -> list[LocalChange]:
+        """Return the changes to sign. A user changed the `edited` columns, and perhaps the `uncertain` ones."""
+        changes = list(self._changes)
+        # Without a view, an event counts as having seen the store's values. A merge rule must also know the edits.
+        if self._unseen or uncertain or (edited and self._workspace.merge_rules(self._table)):
+            view = replace(self._view(self._unseen), edits=edited, uncertain=uncertain)
+            key = self._table.change(self._stored.values, None).key  # other keys are those of hidden duplicates
+            changes = [replace(each, view=view) if each.key == key else each for each in changes]
+            # A merge rule treats an unwritten cell as empty, so first write the default that the user edited.
+            changes = [part for each in changes for part in starting_from(each, self._edited_defaults(each, edited))]
+        return [*changes, self._carrier()] if self._lost else changes
+
+    def _carrier(self) -> LocalChange:
+        """Return the change that signs the lost values. If an upsert would bring back a deleted row, it is a delete."""
+        remainder = self._remainder()
+        change = self._table.change(self._stored.values, {} if self._stored.state.exists and not remainder else None)
+        # UNSEEN leaves the remainder's writes out of the ancestry, so that they stay in conflict with the delete.
+        stale = {**self._view(self._lost).stale, **dict.fromkeys(remainder, UNSEEN)}
+        return replace(change, view=View(stale=stale), lost=self._lost)
+
+    def _remainder(self) -> dict[str, Rank]:
+        """Return the ranks, by column, of the writes that outlived this device's delete and left a partial row.
+
+        An upsert by this device would make that *remainder* look like a whole, reinserted row.
+        """
+        stored, tombstone = self._stored, self._stored.state.tombstone or b""
+        if stored.whole or self._changes or tombstone[SITE_OF_RANK] != self._workspace.context.site:
+            return {}
+        # The row's state lacks the columns that this device does not have, and the log lacks evicted writes.
+        later = (each for each in self._history if each.rank > tombstone)
+        ranks = {name: each.rank for each in later for name in written_cells(each.columns or {})}
+        # KEY_ONLY is the pseudo-column of a write that has no other.
+        return {KEY_ONLY: stored.latest, **ranks, **stored.state.columns} if stored.state.exists else {}
+
+    def _edited_defaults(self, change: LocalChange, edited: Collection[str]) -> Values:
+        """Return the defaults from which edits to never-written cells started. A merge rule needs that ancestor."""
+        rules = self._workspace.merge_rules(self._table)
+        defaults = self._workspace.implied_defaults(self._table)
+        unwritten = (name for name in change.columns or () if name in edited and name not in self._stored.values)
+        return {name: defaults.get(name) for name in unwritten if name in rules}
+
+    def _view(self, unseen: Iterable[str]) -> View:
+        """Return a view that says what the file showed in the place of the store's writes, in these columns."""
+        clocks, rules = self._base.clocks, self._workspace.merge_rules(self._table)
+        # A merge rule needs an ancestor even without a clock. It takes a zero or empty default for no value at all.
+        defaults = self._workspace.implied_defaults(self._table)
+        shown: dict[str, Any] = {name: self._base.values.get(name, defaults.get(name) or None) for name in rules}
+        shown |= {name: Shown(clock) for name, clock in clocks.items()}
+        return View(stale={name: shown.get(name, UNSEEN) for name in unseen})
+
+    def _share(self, column: str | None, value: Any, rank: Rank, written_by_app: set[str]) -> bool:
+        """Try to put the conflict between the file's `value` and the write `rank` into the events. Return success.
+
+        `written_by_app` has the columns that the application is known to have edited.
+        """
+        if column is not None and not (self._deletes or any(column in (each.columns or ()) for each in self._changes)):
+            # Ours has lost. Share it only if it may be an edit, rather than an outdated value.
+            is_edit = column in written_by_app or (column in self._table.cells and self._is_unlogged(column, value))
+            return is_edit and self._can_lose_to(column, rank) and self._add_lost_values({column: value})
+        if not self._can_share(rank):
+            return False
+        if column is None and value is None:  # our delete against their edits, which it leaves out already
+            return bool(self._unseen) and all(map(self._can_share, self._unseen.values()))
+        if column is None and self._changes:  # our row beats their delete
+            return self._share_restored_row(rank)
+        if column is None:  # their delete beats our row
+            return self._share_deleted_row(value, rank, written_by_app)
+        state = self._stored.state
+        if rank != state.columns.get(column, state.tombstone):  # an event can only leave out the cell's last write
+            return False
+        self._unseen[column] = rank
+        return True
+
+    def _can_lose_to(self, column: str, rank: Rank) -> bool:
+        """Return whether other devices would list a lost value against what the write `rank` has left in its cell."""
+        workspace, stored = self._workspace, self._stored
+        winner = stored.state.columns.get(column, stored.state.tombstone)
+        if rank == winner and self._can_share(rank):
+            return True
+        if not (stored.whole and may_write(workspace.context) and writes_ancestry(workspace.context, workspace.tx)):
+            return False
+        if winner is None:  # the other side is listed as null, so the files must not show another value there
+            has_default = workspace.implied_defaults(self._table).get(column) is not None
+            return not has_default and column not in workspace.former_names(self._table)
+        # A winning upsert needs no ancestry, but its value is read from the log.
+        return rank == winner and any(each.rank == rank and each.columns for each in self._history)
+
+    def _share_restored_row(self, delete: Rank) -> bool:
+        """Try to make the cells that the changes bring back concurrent with their delete. Return success."""
+        upserts = (each.columns for each in self._changes if each.columns is not None)
+        written = {name for each in upserts for name in written_cells(each)}
+        cleared = written - self._stored.values.keys() - self._workspace.latest_columns(self._table)
+        if not cleared or delete != self._stored.state.tombstone:  # an event can only leave out the row's latest delete
+            return False
+        self._unseen.update(dict.fromkeys(sorted(cleared), delete))
+        return True
+
+    def _share_deleted_row(self, row: Values, delete: Rank, written_by_app: set[str]) -> bool:
+        """Try to sign the edits in the file's row as values that lost to a delete. Return success."""
+        # An event can only leave out the row's latest delete, and must not clear an edit that would then be lost.
+        if delete != self._stored.state.tombstone or not all(map(self._can_share, self._remainder().values())):
+            return False
+        return self._add_lost_values(
+            {name: each for name, each in row.items() if name in written_by_app or self._is_unlogged(name, each)}
+        )
+
+    def _add_lost_values(self, cells: Values) -> bool:
+        """Arrange for cells to be signed as lost values. Return False if no event can carry them, or no peer exists."""
+        # A lost value travels under a longer column name, which must still fit the limit on names.
+        fits = all(fits_reference(lost_name(name)) and not limits.value_problem(each) for name, each in cells.items())
+        has_peers = len(self._workspace.context.membership.by_site) > 1
+        if not (cells and fits and has_peers and len(self._lost) + len(cells) < PAYLOAD_COLUMNS):
+            return False
+        self._lost.update(cells)
+        return True
+
+    def _can_share(self, rank: Rank) -> bool:
+        """Return whether other devices would derive a conflict between this write and an event that is signed now."""
+        context = self._workspace.context
+        return may_write(context) and derives_conflict_with(context, self._workspace.tx, rank)
+
+    def _is_unlogged(self, column: str, value: Any) -> bool:
+        """Return whether a non-null value is in none of the column's events, which suggests that it is an edit.
+
+        A value that the log also has may merely be an outdated one that the file still shows.
+        """
+        logged = ((each.columns or {}).get(column) for each in self._history)
+        return value is not None and not any(same_value(value, each) for each in logged)
+
+    @cached_property
+    def _history(self) -> list[Event]:
+        return whole_rows.history(self._workspace.tx, *self._row)

@@ -1,0 +1,132 @@
+"""Give the connection that writes a checkout its own version of the file's schema.
+
+A checkout repeats what an application has already done on another device. There, the triggers' writes to synced tables
+were captured, their checks passed, and the tables' ON CONFLICT clauses had their effect. None of that may happen again.
+The triggers' writes to local columns and to other tables, such as a full-text index, must happen on every device.
+
+So `sqlite_master` is edited inside a savepoint, SQLite loads the result, and the edit is rolled back. The file is
+unchanged and other connections see nothing. The triggers keep their order, which temporary copies would not.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+from meshnode.features.app_files import newer_sqlite, sql_text
+from meshnode.features.app_files.app_file import needs_application_code
+from meshnode.features.app_files.tables import AppTable
+from meshnode.model.collations import fold_case
+from meshnode.store.tables.adopted_files import is_capture_trigger
+from meshnode.store.tables.definition import quote
+
+# RAISE(IGNORE) and RAISE(FAIL) end the triggers of a row and keep what was written. FAIL also reports an error.
+_STOP: Final = dict.fromkeys(("IGNORE", "FAIL"), "RAISE(IGNORE)")
+_CONTINUE: Final = dict.fromkeys(_STOP, "NULL")
+_PASS: Final = dict.fromkeys(("ABORT", "ROLLBACK"), "NULL")
+
+
+class _Copy(NamedTuple):
+    rowid: int
+    name: str
+    table: str
+    sql: str
+    writes: bool  # otherwise it can only end the triggers that follow it
+
+
+def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
+    """Load the schema for a checkout, and return why some triggers cannot run here, by name. Needs the write lock.
+
+    It lasts until the connection is closed or reads the schema again.
+    """
+    synced = {fold_case(table.name): table for table in tables}
+    table_sql = {
+        each.name: sql for each in synced.values() if (sql := sql_text.without_on_conflict(each.sql)) != each.sql
+    }
+    copies, failed = _copy_triggers(db, synced)
+    _load(db, table_sql, copies)
+    # A trigger needs a function or module of the application. Add them one by one to find out which.
+    if broken := {table for table in {each.table for each in copies} if _missing_code(db, table)}:
+        runnable = [each for each in copies if each.table not in broken]
+        for copy in (each for each in copies if each.table in broken):
+            _load(db, table_sql, [*runnable, copy])
+            if problem := _missing_code(db, copy.table):
+                failed[copy.name] = problem
+            else:
+                runnable.append(copy)
+        _load(db, table_sql, runnable)
+    return failed
+
+
+def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tuple[list[_Copy], dict[str, str]]:
+    """Return the triggers that have an effect on local data, and the reasons for those that cannot be read.
+
+    In the copies, RAISE(IGNORE) and RAISE(FAIL) still stop later triggers, but never the write of a synced row. Steps
+    that only validate are dropped, since they passed on the other device.
+    """
+    copies, failed = [], {}
+    for rowid, name, sql in db.execute("SELECT rowid, name, sql FROM main.sqlite_master WHERE type = 'trigger'"):
+        if is_capture_trigger(name):
+            continue
+        if not isinstance(sql, str):
+            failed[str(name)] = "its definition is not UTF-8"
+            continue
+        trigger = sql_text.split_trigger(sql)
+        can_stop = trigger.is_after or trigger.table not in synced  # stopping earlier would skip the row itself
+        steps, writes = [], False
+        for written_table, step in trigger.steps:
+            if written_table is not None and (local := _local_part(step, synced.get(written_table))):
+                steps.append(sql_text.replace_raises(local, _STOP if can_stop else _CONTINUE))
+                writes = True
+            elif written_table is None and can_stop and sql_text.raises(step) & _STOP.keys():
+                steps.append(sql_text.replace_raises(step, _STOP | _PASS))
+        if steps:
+            sql = f"CREATE TRIGGER {trigger.header} {'; '.join(steps)}; END"
+            copies.append(_Copy(rowid, name, trigger.table, sql, writes))
+    # On a synced table, a trigger that only stops others is needless unless one of those writes.
+    tables_to_keep = {each.table for each in copies if each.writes or each.table not in synced}
+    return [each for each in copies if each.table in tables_to_keep], failed
+
+
+def _local_part(step: str, synced: AppTable | None) -> str | None:
+    """Return the part of a write that replication does not repeat. `synced` is its table, unless that is local."""
+    return step if synced is None else sql_text.only_assigning(step, [*map(fold_case, synced.local)])
+
+
+def _load(db: sqlite3.Connection, definitions: Mapping[str, str], triggers: Iterable[_Copy]) -> None:
+    db.execute("SAVEPOINT meshnode_schema")
+    try:
+        db.execute("PRAGMA writable_schema = ON")
+        for _, name, _ in db.execute("PRAGMA database_list").fetchall():  # a companion may be attached
+            db.execute(f"DELETE FROM {name}.sqlite_master WHERE type = 'trigger'")  # noqa: S608
+        db.executemany(
+            "INSERT INTO main.sqlite_master (rowid, type, name, tbl_name, rootpage, sql)"
+            " VALUES (?, 'trigger', ?, ?, 0, ?)",
+            ((each.rowid, each.name, each.table, each.sql) for each in triggers),
+        )
+        for name, sql in definitions.items():
+            db.execute("UPDATE main.sqlite_master SET sql = ? WHERE type = 'table' AND name = ?", (sql, name))
+        db.execute("PRAGMA writable_schema = RESET")
+        db.execute("SELECT 1 FROM meshnode_position").fetchall()  # makes SQLite parse the edited schema
+    finally:
+        if db.in_transaction:  # an error may have rolled back already
+            db.execute("ROLLBACK TO meshnode_schema")
+            db.execute("RELEASE meshnode_schema")
+    db.execute("PRAGMA ignore_check_constraints = ON")  # already evaluated, and may need the application's functions
+
+
+def _missing_code(db: sqlite3.Connection, table: str) -> str:
+    """Return which function, collation or module the triggers on a table lack, or an empty string."""
+    columns = [quote(name) for (name,) in db.execute("SELECT name FROM pragma_table_info(?, 'main')", (table,))]
+    for sql in (
+        f"INSERT INTO main.{quote(table)} ({', '.join(columns)}) VALUES ({', '.join(['NULL'] * len(columns))})",  # noqa: S608
+        f"UPDATE main.{quote(table)} SET {', '.join(f'{name} = NULL' for name in columns)}",  # noqa: S608
+        f"DELETE FROM main.{quote(table)}",  # noqa: S608
+    ):
+        try:
+            db.execute(f"EXPLAIN {sql}").fetchall()
+        except sqlite3.OperationalError as error:
+            if needs_application_code(error):
+                return newer_sqlite.explain(error)
+    return ""

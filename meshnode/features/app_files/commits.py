@@ -1,0 +1,216 @@
+"""The commit boundaries that an application's own file records, so that capture can follow later.
+
+Just before it commits, a connection of `node.database` adds a *boundary*: the range of its transaction's notes, and an
+*image* of each row as it leaves it. Capture reads a snapshot in *parts*, and signs each as a changeset. A part is
+normally one commit. But a bulk write has no images, and another program's has no boundary, so if one of their rows has
+been written again, the part extends to that write.
+
+The rows that a table had before its triggers are its *seeds*. They get images too, in case one is edited at once.
+
+The last write to a row is always read from the file. A missing boundary can therefore join commits, but loses nothing.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import zlib
+from collections.abc import Container, Iterable, Iterator, Mapping
+from itertools import islice, pairwise
+from operator import length_hint
+from typing import Final, NamedTuple, TypeAlias
+
+from msgspec.msgpack import Decoder, decode, encode
+
+from meshnode.features.app_files import app_file, ledgers, setup
+from meshnode.features.app_files.app_file import Key, NoteId
+from meshnode.features.app_files.tables import AppTable, Values
+from meshnode.limits import MIB
+from meshnode.store.tables.adopted_files import FileOptions
+
+IMAGE_ROWS: Final = 256  # a commit with more writes, or larger rows, has no images
+IMAGE_BYTES: Final = MIB
+
+Tables: TypeAlias = Mapping[int, AppTable]  # by their number in the notes
+NotedRow: TypeAlias = tuple[int, Key]  # such a number and a key
+Images: TypeAlias = dict[NotedRow, Values | None]  # None for a deleted row
+StaleCells: TypeAlias = dict[NotedRow, Values]  # what an editor had read, in cells that had changed when it saved
+
+CREATE: Final = (
+    "CREATE TABLE IF NOT EXISTS meshnode_commits"
+    " (after INTEGER PRIMARY KEY, last INTEGER, at REAL, fingerprint INTEGER, stale BLOB, images BLOB) WITHOUT ROWID"
+)
+_CLEARED_EVERY: Final = 16  # notes, while the node is behind and each statement competes with it for the GIL
+_SEEDS: Final = -2  # minus a table's number, the `after` of its seeds; -1 is that of a dummy
+_decode = Decoder(Images).decode
+_NOTE: Final = "coalesce((SELECT seq FROM main.meshnode_notes WHERE seq = ? AND at = ?), 0)"  # 0 once it is cleared
+_BOUNDARIES: Final = "meshnode_commits AS c JOIN meshnode_notes AS n ON (seq, n.at) = (last, c.at) WHERE last > ?"
+
+
+class Part(NamedTuple):
+    """The writes of a snapshot up to the note `end`."""
+
+    end: NoteId | None
+    images: Mapping[NotedRow, Values | None] = {}
+    last_notes: Mapping[NotedRow, int] = {}  # in the whole snapshot, and at least for the rows that later parts write
+
+    @property
+    def until(self) -> int:
+        return self.end[0] if self.end else 0
+
+    def is_written_later(self, row: NotedRow) -> bool:
+        return self.last_notes.get(row, 0) > self.until
+
+
+def fingerprint(db: sqlite3.Connection, options: FileOptions) -> int:
+    """Return a checksum of the schema and version. A commit that began with the present ones is no migration."""
+    version = ledgers.read_version(db, ledgers.find_queries(db, ledgers.with_new_ledgers(db, options)))
+    return zlib.crc32(encode(version), setup.schema_checksum(app_file.read_catalog(db), ()))
+
+
+# --- Recording. On the application's connection, a unary plus keeps its converters away from a column.
+
+
+class Recorder:
+    """Records the boundary of a transaction that is about to begin. `schema` is the file's `fingerprint`."""
+
+    def __init__(self, db: sqlite3.Cursor, tables: Tables, schema: int) -> None:
+        self.stale: StaleCells = {}
+        self.tables, self._schema = tables, schema
+        self._last_note = app_file.last_note(db) or (0, 0.0)
+        self._after: int | None = None
+
+    def record(self, db: sqlite3.Cursor, captured: NoteId | None) -> None:
+        """Add the boundary, or move it if the last commit failed. Remove those up to the `captured` note."""
+        # Other connections may have committed before this one got the lock.
+        previous = "coalesce((SELECT last FROM main.meshnode_commits ORDER BY after DESC LIMIT 1), 0)"
+        ((after, changes),) = db.execute(f"SELECT max({_NOTE}, {previous}), changes()", self._last_note).fetchall()
+        self._after = after = after if self._after is None else self._after
+        longest_key = max((len(table.key) for table in self.tables.values()), default=0)
+        key_columns = "".join(f", k{at}" for at in range(longest_key))
+        sql = f"SELECT +seq, +at, +tbl{key_columns} FROM main.meshnode_notes WHERE seq > ? ORDER BY seq DESC LIMIT ?"  # noqa: S608
+        if not (notes := db.execute(sql, (after, IMAGE_ROWS + 1)).fetchall()):
+            return
+        last, last_at, *_ = notes[0]
+        written = {(number, tuple(key)) for _, _, number, *key in notes}
+        images = self._images(db, written) if len(notes) <= IMAGE_ROWS else {}
+        if captured and (captured[0] >= after or last % _CLEARED_EVERY < len(notes)):
+            sql = f"DELETE FROM main.meshnode_commits WHERE after < ? AND last <= {_NOTE}"  # noqa: S608
+            db.execute(sql, (captured[0], *captured))
+        boundary = after, last, last_at, self._schema, encode(self.stale) if self.stale else None, encode(images)
+        db.execute("REPLACE INTO main.meshnode_commits VALUES (?, ?, ?, ?, ?, ?)", boundary)
+        if changes != 1:  # restore `changes()` by writing a dummy that often; `last_insert_rowid()` ignores this table
+            times = "WITH times AS (SELECT -1 UNION ALL SELECT -1 FROM times LIMIT ?)"
+            db.execute(f"{times} REPLACE INTO main.meshnode_commits (after) SELECT * FROM times", (changes,))  # noqa: S608
+
+    def _images(self, db: sqlite3.Cursor, written: set[NotedRow]) -> Images:
+        """Return the images of the written rows, or none if they are too large. Their keys are padded with nulls."""
+        images: Images = {}
+        connection, size = db.connection, 0
+        limit = connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, IMAGE_BYTES)
+        try:
+            for number, padded_key in written:
+                if table := self.tables.get(number):
+                    key = table.key_in_mesh(padded_key[: len(table.key)])
+                    images[number, key] = values = app_file.read_row(db, table, key)
+                    if (size := size + _size(values)) > IMAGE_BYTES:
+                        return {}
+        except (sqlite3.DataError, sqlite3.OperationalError):  # a value is too large or not UTF-8, or a column is gone
+            return {}
+        finally:
+            connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
+        return images
+
+
+def record_seeds(db: sqlite3.Connection, table: AppTable) -> None:
+    """Keep images of a new table's first rows. Needs the write lock."""
+    images: Images = {}
+    size = 0
+    for key, values, _ in islice(app_file.all_rows(db, table), IMAGE_ROWS):
+        if (size := size + _size(values)) > IMAGE_BYTES:
+            break
+        images[table.number, key] = values
+    seeds = _SEEDS - table.number, encode(images, enc_hook=bytes)
+    db.execute("REPLACE INTO meshnode_commits (after, images) VALUES (?, ?)", seeds)
+
+
+def _size(values: Values | None) -> int:
+    return sum(map(length_hint, (values or {}).values()))
+
+
+# --- Reading
+
+
+def split(db: sqlite3.Connection, tables: Tables, after: int, most: int) -> Iterator[Part]:
+    """Yield the parts that follow a note. Only the newest commits stay apart, if there are more than `most`."""
+    newest = app_file.last_note(db)
+    ranges = db.execute(f"SELECT after, last FROM {_BOUNDARIES}", (after,)).fetchall()  # noqa: S608
+    starts = {last: start for start, last in ranges}
+    ends = sorted(each for each in {*starts, *starts.values(), newest[0] if newest else 0} if each > after)
+    last_notes = {row: seq for seq, _, row in _notes(db, tables, ends[0])} if ends else {}
+    images: Images = {}
+    unknown: set[NotedRow] = set()  # rows that have been overwritten, and have no image
+    for index, (start, end) in enumerate(pairwise([after, *ends[:-1]])):
+        recorded = _read_images(db, tables, starts.get(end))
+        for _, _, row in _notes(db, tables, start, end):
+            unknown.discard(row)
+            images.pop(row, None)
+            if row in recorded:
+                images[row] = recorded[row]
+            elif last_notes.get(row, 0) > end:
+                unknown.add(row)
+        if not unknown and len(ends) - index <= most:
+            yield Part(app_file.last_note(db, end), images, last_notes)
+            images = {}
+    yield Part(newest)
+
+
+def migration_part(
+    db: sqlite3.Connection, tables: Tables, after: int, schema: int, scanned: Container[int], new: Iterable[int]
+) -> Part:
+    """Return the part that gave the file the fingerprint `schema`. It has every earlier row of the `scanned` tables."""
+    whole = Part(app_file.last_note(db))
+    end = whole.until
+    sql = f"SELECT after, fingerprint FROM {_BOUNDARIES} ORDER BY after DESC"  # noqa: S608
+    for start, began_with in db.execute(sql, (after,)).fetchall():
+        if began_with != schema:
+            break
+        end = max(start, after)
+    seeds = {row: image for number in new for row, image in _read_images(db, tables, _SEEDS - number).items()}
+    last_notes: dict[NotedRow, int] = {}
+    for seq, kind, row in _notes(db, tables, end):
+        if row[0] in scanned and row not in last_notes and row not in seeds and kind != app_file.INSERTED:
+            return whole
+        last_notes[row] = seq
+    if last_notes and any(row in last_notes for _, _, row in _notes(db, tables, after, end)):
+        return whole
+    return Part(app_file.last_note(db, end), {row: seeds[row] for row in seeds if row in last_notes}, last_notes)
+
+
+def stale_cells(db: sqlite3.Connection, after: int, until: int) -> StaleCells:
+    """Return the stale cells of the commits between two notes, each with the earliest value that an editor had read."""
+    cells: StaleCells = {}
+    sql = f"SELECT stale FROM {_BOUNDARIES} AND after < ? AND stale NOT NULL ORDER BY after"  # noqa: S608
+    for (data,) in app_file.rows_if_present(db, sql, (after, until)):
+        for row, values in decode(data, type=StaleCells).items():
+            cells[row] = values | cells.get(row, {})
+    return cells
+
+
+def _read_images(db: sqlite3.Connection, tables: Tables, after: int | None) -> Images:
+    """Return those images of a boundary that have their table's present columns."""
+    images: Images = {}
+    for (data,) in db.execute("SELECT images FROM meshnode_commits WHERE after = ?", (after,)).fetchall():
+        for (number, key), image in _decode(data).items():
+            if number in tables and (image is None or tuple(image) == tables[number].names):
+                images[number, key] = image
+    return images
+
+
+def _notes(
+    db: sqlite3.Connection, tables: Tables, after: int, until: int = app_file.NO_END
+) -> Iterator[tuple[int, int, NotedRow]]:
+    """Yield the number, kind and row of each note in a range."""
+    sql = "SELECT * FROM meshnode_notes WHERE seq > ? AND seq <= ? ORDER BY seq"
+    for seq, number, kind, _, *key in db.execute(sql, (after, until)):
+        if table := tables.get(number):
+            yield seq, kind, (number, table.key_in_mesh(key[: len(table.key)]))
