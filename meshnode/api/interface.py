@@ -738,7 +738,10 @@ class Operations:
         """Move this device and its rows into the mesh of an invite. Tables and subscriptions stay valid.
 
         The rows of both sides survive. Of two values for one cell the newer wins, and the other is kept as a conflict.
-        The device is backed up first, and a failure changes nothing. An invite to its own mesh has no effect.
+        The device is backed up first, and a failure changes nothing.
+
+        With an invite to its own mesh, a device that has left, was retired or is a copy rejoins under a new site ID,
+        and brings the changes that it has made meanwhile. Any other device stays as it is.
 
         Raises UsageError if its mesh has other members, unless `leave_members` confirms that they stay behind, and if
         it has rows and `merge` is false. It also raises UsageError if the device lacks large values or attachments of

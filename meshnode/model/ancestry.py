@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Annotated, Any, Final, TypeAlias
 
@@ -129,6 +129,11 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
                 # Bounds alternate between the start and the end of a range, so an odd count cuts one in two.
                 bounds[author] = (*author_bounds[:end], last) if end % 2 else author_bounds[:end]
         return Ranges(bounds)
+
+    def moved(self, site: bytes, successor: bytes, convert: Callable[[Reading], Reading]) -> Ranges:
+        """Return a site's ranges as those of another, with each bound converted."""
+        bounds = tuple(map(convert, self.bounds.get(site[:_AUTHOR_BYTES], ())))
+        return Ranges({successor[:_AUTHOR_BYTES]: bounds} if any(bounds) else {})
 
     def last_of(self, site: bytes) -> Reading:
         return max(self.bounds.get(site[:_AUTHOR_BYTES], ()), default=0)

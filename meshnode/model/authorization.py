@@ -16,12 +16,12 @@ from meshnode.model.site import short_text, site_id_of
 RecordBody: TypeAlias = Vouch | Role | Retirement
 
 RETIRED_HERE: Final = (
-    "this device was retired from the mesh and is read-only; run `meshnode identity renew INVITE` to rejoin as a "
-    "new device and keep its rows"
+    "this device was retired from the mesh; rejoin as a new device with `meshnode join --merge INVITE` (`node.join`), "
+    "or with `meshnode identity renew INVITE` to drop the changes that it has made since"
 )
 NO_MEMBER_HERE: Final = (
     "this device is no longer a member of the mesh because the device that admitted it was retired, so its "
-    "writes are ignored; run `meshnode vouch DEVICE` on an authority to readmit it"
+    "writes are ignored; run `meshnode vouch DEVICE` on an authority to readmit it, or join again (`node.join`)"
 )
 READER_HERE: Final = "this device is a reader of the mesh: it receives changes but cannot write"
 

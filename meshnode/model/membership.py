@@ -26,7 +26,7 @@ import msgspec
 
 from meshnode.model.ancestry import PREVIOUS_WRITE, UNKNOWN_WRITE
 from meshnode.model.conflict import SITE_OF_RANK
-from meshnode.model.hlc import ZERO, Hlc, beyond_skew, hlc_of_rank, tick
+from meshnode.model.hlc import LAST, ZERO, Hlc, beyond_skew, hlc_of_rank, tick
 from meshnode.model.record import AUTHORITY, MEMBER, READER, Record, Retirement, Role, Void, Vouch
 from meshnode.model.site import site_id_of
 from meshnode.model.verdict import VOIDED
@@ -57,6 +57,7 @@ class Member(msgspec.Struct, frozen=True):
     latest: Hlc = ZERO  # highest `issued` of the effective records about this site
     admitted_at: Hlc = ZERO  # `issued` of its earliest vouch
     initial_role: str = MEMBER  # applies up to the first role record
+    retired_at: Hlc = LAST  # when the cutoff was set, which may be later than the cutoff itself
 
     def role_at(self, hlc: Hlc) -> str:
         """Return the role set by the last role record issued before `hlc`, or the initial role if there is none."""
@@ -140,6 +141,16 @@ class Membership(msgspec.Struct, frozen=True):
         if member.roles and member.role_at(hlc) == READER:
             return "role"
         return None
+
+    def is_kept_by_author(self, site: bytes, hlc: Hlc) -> bool:
+        """Return whether an event is dropped only because its author was no longer a member (protocol §9.5).
+
+        That excludes the writes which a retirement revokes on purpose, with a cutoff in the past.
+        """
+        member = self.by_site.get(site)
+        if member is None:
+            return True
+        return self.judge(site, hlc) == "retired-signer" and hlc > member.retired_at and member.role != READER
 
     def is_settled(self, site: bytes, hlc: Hlc) -> bool:
         """Return whether `site` is an active member that has no voids, and whose role does not change from `hlc` on."""
@@ -228,6 +239,7 @@ class _Subject(msgspec.Struct):
     admitted: bytes = b""  # the first effective vouch
     paths: list[Path] = []  # promotions that are queued once the site has a vouch
     cutoff: Hlc | None = None
+    retired_at: Hlc = LAST
     honours: frozenset[bytes] | None = None  # None until it is retired
     latest: Hlc = ZERO  # highest `issued` of the effective records about it
 
@@ -249,7 +261,8 @@ class _Subject(msgspec.Struct):
     def retire(self, retirement: Retirement) -> None:
         """Add a retirement. Several combine to the strictest result, so their order does not matter."""
         honours = frozenset(retirement.honours)
-        self.cutoff = retirement.cutoff if self.cutoff is None else min(self.cutoff, retirement.cutoff)
+        times = retirement.cutoff, max(retirement.cutoff, retirement.issued)
+        self.cutoff, self.retired_at = times if self.cutoff is None else min(times, (self.cutoff, self.retired_at))
         self.honours = honours if self.honours is None else self.honours & honours
 
 
@@ -388,6 +401,7 @@ class _Evaluation:
             roles=tuple(each.role for each in subject.roles),
             role_ids=tuple(each.record_id for each in subject.roles),
             cutoff=subject.cutoff,
+            retired_at=subject.retired_at,
             honours=subject.honours or frozenset(),
             latest=subject.latest,
             admitted_at=subject.vouches[0].issued,

@@ -15,13 +15,13 @@ from meshnode.api.views.common import Receipt, WaitResult
 from meshnode.engine.core import ancestry_periods
 from meshnode.errors import MeshError
 from meshnode.features.identity.renewal import finish_renewal
-from meshnode.features.joining.home_files import finish_merge
 from meshnode.features.retention import maintenance
 from meshnode.features.tables.indexes import Indexes
 from meshnode.features.tables.row_writes import RequestedWrite
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.home.directory import Home
+from meshnode.home.merge_files import finish_merge
 from meshnode.home.move_marker import check_not_moved
 from meshnode.model.blobs import Attachment
 from meshnode.model.site import SiteKey
@@ -142,7 +142,9 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
         await storage.close()
 
 
-def open_storage(home: Home, key: SiteKey | None, writes_paused: Callable[[], bool] = lambda: False) -> Storage:
+def open_storage(
+    home: Home, key: SiteKey | None, writes_paused: Callable[[], bool] = lambda: False, *, is_embedded: bool = False
+) -> Storage:
     """Open the home's database, read-only without `key`. `writes_paused` tells whether local writes must wait.
 
     Earlier releases kept the node's tables inside an adopted application file. A writer first moves them out.
@@ -153,7 +155,7 @@ def open_storage(home: Home, key: SiteKey | None, writes_paused: Callable[[], bo
         from meshnode.features.adoption.embedding import move_store_out
 
         move_store_out(home)
-    return Storage.open(database_of(home, key), key, writes_paused)
+    return Storage.open(database_of(home, key), key, writes_paused, is_embedded=is_embedded)
 
 
 def _is_in_adopted_file(file: DatabaseFile) -> bool:

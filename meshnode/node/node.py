@@ -240,10 +240,8 @@ class Node(LocalNode):
         if not repair:
             return await self._services.integrity.check()
         in_place = partial(self._services.integrity.repair_in_place, self._reconnect)
-        holder = holder_of(self.home.lock_path)
         # Only `meshnode up` can close the database and rebuild its file, since no application shares its process.
-        is_embedded = holder is None or holder.verb != "up"
-        if is_embedded:
+        if self._is_embedded:
             return await in_place()
         from meshnode.features.integrity.repair_service import repair_running
 
@@ -334,7 +332,9 @@ class Node(LocalNode):
 
     async def _open_storage(self, key: SiteKey) -> None:
         """Open the database. Local writes wait while a restored node fetches its own history from a peer."""
-        storage = await asyncio.to_thread(open_storage, self.home, key, lambda: self._runtime.peers.recovering)
+        storage = await asyncio.to_thread(
+            open_storage, self.home, key, lambda: self._runtime.peers.recovering, is_embedded=self._is_embedded
+        )
         if self._runtime.opened_storage is not None:  # subscribers still wait for the database that a rebuild closed
             storage.changed = self._runtime.opened_storage.changed
         self._runtime.opened_storage = storage
@@ -493,6 +493,11 @@ class Node(LocalNode):
         """Return whether this node may send changes. It may not if its database could be a copy (protocol §8.8)."""
         incarnation = self.home.incarnation()
         return await self.storage.read(lambda tx: may_publish(tx, incarnation))
+
+    @property
+    def _is_embedded(self) -> bool:
+        holder = holder_of(self.home.lock_path)
+        return holder is None or holder.verb != "up"
 
     @property
     def _network(self) -> Network | None:

@@ -91,7 +91,12 @@ class Storage:
 
     @classmethod
     def open(
-        cls, file: DatabaseFile, key: SiteKey | None, writes_paused: Callable[[], bool] = lambda: False
+        cls,
+        file: DatabaseFile,
+        key: SiteKey | None,
+        writes_paused: Callable[[], bool] = lambda: False,
+        *,
+        is_embedded: bool = False,
     ) -> Storage:
         """Open a node's database, read-only if `key` is None. Raises StoreError if it is unusable."""
         if not file.path.exists():
@@ -114,7 +119,7 @@ class Storage:
         meter = Meter(time.monotonic)
         database = file.writer(meter.timing)
         try:
-            env = replace(environment(file), writes_paused=writes_paused)
+            env = replace(environment(file), writes_paused=writes_paused, is_embedded=is_embedded)
             return cls(file, Engine.open(database, env, key), meter)
         except BaseException:
             database.close()
@@ -348,18 +353,23 @@ class Storage:
         if self._review is None and self.engine.context.pending.has_waiting_rows:
             self._review = asyncio.get_running_loop().call_later(REVIEW_S, review)
 
-    async def relocate(self, move: Callable[[], DatabaseFile]) -> None:
-        """Continue in the file that `move` copies the database to. Subscribers and queued jobs carry on there."""
+    async def relocate(self, move: Callable[[], DatabaseFile], new_key: SiteKey | None = None) -> None:
+        """Continue in the file that `move` copies the database to. Subscribers and queued jobs carry on there.
+
+        `new_key` is that of the site to which `move` gives the database.
+        """
 
         def reopen(engine: Engine) -> None:
             engine.close()
+            key = engine.context.key
             try:
                 self.file = move()
+                key = new_key or key
             finally:
                 self.pool.reset()
                 # If the move has failed, this reopens the original file.
-                env = replace(environment(self.file), writes_paused=engine.context.env.writes_paused)
-                self._engine = engine.open(self.file.writer(self.meter.timing), env, engine.context.key)
+                env = replace(engine.context.env, manifests=environment(self.file).manifests)
+                self._engine = engine.open(self.file.writer(self.meter.timing), env, key)
 
         def reopen_reader() -> None:
             self._reader.close()

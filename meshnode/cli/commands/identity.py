@@ -35,7 +35,7 @@ def run_identity(options: argparse.Namespace) -> None:
 @descriptor("--new-passphrase-fd", "the new passphrase")
 async def _protect(options: argparse.Namespace) -> None:
     """Set or change the passphrase of the keys. Stop the node first."""
-    from meshnode.features.joining.home_files import set_aside
+    from meshnode.home.merge_files import set_aside
 
     async with connect.lock_stopped_home(options, "identity protect") as home:
         number, option = options.new_passphrase_fd, "--new-passphrase-fd"

@@ -59,7 +59,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     key = context.key
     if key is None:
         raise UsageError("cannot write: this device's key is not loaded")
-    if context.membership.retired(key.site) is not None:
+    if context.membership.retired(key.site) is not None and not context.env.is_embedded:
         raise MembershipError(RETIRED_HERE)
     names = [(change.schema, change.table) for change in changes]
     tables = {name: require_table(context, tx, *name) for name in dict.fromkeys(names)}

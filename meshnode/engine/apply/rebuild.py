@@ -21,7 +21,6 @@ from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
-from meshnode.model.membership import Membership
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.log import event_log, gaps, large_events, pending_evictions
 from meshnode.store.sqlite.database import Tx
@@ -131,7 +130,7 @@ class Rebuild:
         """Return whether an event may feed a row: it is above the horizon, fits the table's key and is not revoked."""
         if event.hlc < self._entry.horizon or not self._destination.takes(event):
             return False
-        return self._context.membership.judge(event.site, event.hlc) is None
+        return self._context.keeps(event.site, event.hlc)
 
     def _write_rows(self, tx: Tx) -> bool:
         """Third pass: write the next page of rows, and derive their conflicts. Return False if none was left."""
@@ -190,7 +189,7 @@ class Rebuild:
 
     def _kept_state(self, _tx: Tx, state: RowState) -> RowState:
         """Return the part of a row state to keep as it is, because the log may lack its events."""
-        return frozen_state(state, max(self._entry.horizon, self._former_horizon), self._context.membership)
+        return frozen_state(state, max(self._entry.horizon, self._former_horizon), self._context)
 
     def _with_kept_state(self, tx: Tx, state: RowState | None, from_log: RowMerge) -> RowMerge:
         """Merge the state computed from the log with the part of the stored `state` whose events may be evicted."""
@@ -224,7 +223,7 @@ def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> None:
     context.pending.schema_update = True  # the job for schema changes runs the replay
 
 
-def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowState:
+def frozen_state(state: RowState, horizon: Hlc, context: Context) -> RowState:
     """Return the part of a row state below the horizon, which cannot be recomputed from the log.
 
     Revoked writes are left out (protocol §9). A rank identifies its signer even after the event is evicted.
@@ -232,7 +231,7 @@ def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowSt
 
     def stays(rank: Rank) -> bool:
         hlc = hlc_of_rank(rank)
-        return hlc < horizon and membership.judge(rank[SITE_OF_RANK], hlc) is None
+        return hlc < horizon and context.keeps(rank[SITE_OF_RANK], hlc)
 
     return partial_state(state, stays)
 

@@ -91,7 +91,8 @@ class EventValidator:
     def judge(self, event: Event, signer: Signer, target: Target) -> ValidationResult:
         """Return the verdict for one verified event."""
         reason = self._membership.judge(event.site, event.hlc)
-        if reason is not None:  # the signer was not allowed to write at that time
+        # The signer was not allowed to write at that time. A retired device still writes for itself.
+        if reason is not None and not (self._local and signer.retired and self._context.keeps(event.site, event.hlc)):
             return ValidationResult(Verdict.DROPPED, reason)
         # This device's own events are exempt, because its clock may have stepped back since it signed them.
         if not signer.own and beyond_skew(event.hlc.physical, self.now_ms):

@@ -144,6 +144,5 @@ def _reevaluate(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
 def withdraw_purged(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
     """Withdraw the conflicts that involve a revoked event of these sites."""
     for each in conflict_store.of_sites(tx, sites):
-        judge = context.membership.judge
-        if any(judge(side.site, hlc_of_rank(side.rank)) is not None for side in (each.ours, each.theirs)):
+        if not all(context.keeps(side.site, hlc_of_rank(side.rank)) for side in (each.ours, each.theirs)):
             conflict_store.end(tx, each, Status.WITHDRAWN, TAKEN_BACK)

@@ -42,6 +42,8 @@ def check_events(
     suspects: list[Share] = []
     for key, ranked in events.items():
         for write in (reader.write_of(event) for _, event in ranked if event.ancestry is not None):
+            if context.membership.is_revoked(write.rank):
+                continue  # this device wrote it after its retirement
             for name in table.merged_columns.intersection(write.cells):
                 parents = claim.parents if (claim := write.claim(name)) else None
                 suspects += [(key, name, clock) for clock in parents or () if context.membership.is_revoked(clock)]

@@ -240,6 +240,11 @@ class Context:
         """A number that increases with every membership change."""
         return self.snapshot.generation
 
+    def keeps(self, site: bytes, hlc: Hlc) -> bool:
+        """Return whether an event counts here: the mesh accepts it, or this device wrote it after it was removed."""
+        membership = self.membership
+        return membership.judge(site, hlc) is None or (site == self.site and membership.is_kept_by_author(site, hlc))
+
     def set_membership(self, membership: Membership) -> None:
         """Replace the membership. Events verified under an older generation are verified again at commit."""
         self._members.set(self.mesh_id, membership)

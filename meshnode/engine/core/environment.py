@@ -25,3 +25,5 @@ class Environment(msgspec.Struct, frozen=True):
     """Where the state needed to rebuild a lost database is kept."""
     writes_paused: Callable[[], bool] = lambda: False
     """Returns whether signing captured writes must wait, as it must while a restored node fetches its history."""
+    is_embedded: bool = False
+    """Whether the node is part of an application, whose user goes on working after the device is retired."""

@@ -6,13 +6,10 @@ identity; it keeps its rows and log, and relays the old site's undelivered event
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from meshnode.engine.core.missed_events import RESUMED, request_site
-from meshnode.engine.members.membership import add_records
 from meshnode.engine.members.transitions import OWN_RETIREMENT
-from meshnode.errors import PairingError
 from meshnode.model.site import SiteKey
 from meshnode.store.delivery import outbound_stream
 from meshnode.store.log import notices, relay_positions, watermarks
@@ -47,25 +44,16 @@ def resume(context: Context, incarnation: bytes) -> int:
         return len(peers)
 
 
-def switch_site(context: Context, key: SiteKey, inviter: bytes, records: Sequence[bytes], incarnation: bytes) -> None:
-    """Continue as the new site that `records` admit. The context must not be used afterwards.
-
-    The old site's streams, requests, invites and watermarks are discarded.
-    """
-    with context.transaction() as tx:
-        old_site = context.site
-        context.site = key.site  # so that retiring the old site does not retire this one
-        add_records(context, tx, records, peer=inviter)
-        if not context.membership.is_peer(key.site, key.public_key):
-            raise PairingError("the inviter's records do not make this device a member: ask for another invite")
-        number = context.sites.number(tx, old_site)
-        watermarks.forget_site(tx, number)
-        outbound_stream.forget_all(tx)
-        tx.execute("DELETE FROM meshnode_invites")
-        meta.write(tx, meta.SITE, key.site)
-        _store_incarnation(context, tx, incarnation)
-        meta.remove(tx, RESUMED)  # a new site has no earlier events to request
-        notices.end(tx, OWN_RETIREMENT, old_site)
+def switch_site(context: Context, tx: Tx, key: SiteKey, incarnation: bytes) -> None:
+    """Continue as the site of `key`. The old site's streams, requests, invites and watermarks are discarded."""
+    watermarks.forget_site(tx, context.sites.number(tx, context.site))
+    outbound_stream.forget_all(tx)
+    tx.execute("DELETE FROM meshnode_invites")
+    notices.end(tx, OWN_RETIREMENT, context.site)
+    context.key, context.site = key, key.site
+    meta.write(tx, meta.SITE, key.site)
+    _store_incarnation(context, tx, incarnation)
+    meta.remove(tx, RESUMED)  # a new site has no earlier events to request
 
 
 def _store_incarnation(context: Context, tx: Tx, incarnation: bytes) -> None:

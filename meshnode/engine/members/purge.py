@@ -29,7 +29,8 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK
 from meshnode.model.formatting import clock_text, pluralize
-from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
+from meshnode.model.hlc import LAST, U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
+from meshnode.model.membership import Span
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import clock_ranges, event_log, gaps, held, notices, removed_ranges, replay_bounds, watermarks
 from meshnode.store.sqlite.database import Tx
@@ -118,8 +119,7 @@ class _Purge:
                     _remove(tx, number, found)  # not counted: their author reissued them
                     self._context.newest.clear()  # the cached newest clock may be that of a removed event
                     return True
-            member = self._context.membership.by_site.get(site)
-            for revoked_span in clock_ranges.complement(member.spans() if member else []):
+            for revoked_span in clock_ranges.complement(self._kept_spans(site)):
                 found = clock_ranges.events_within(tx, number, revoked_span, EVENTS_PER_STEP)
                 if found:
                     # If these events return, conflict detection must not treat them as new.
@@ -129,6 +129,14 @@ class _Purge:
                     gaps.count_purged(tx, site, len(found))
                     return True
         return False
+
+    def _kept_spans(self, site: bytes) -> list[Span]:
+        """Return the spans of a site's clock whose events `Context.keeps`."""
+        member = self._context.membership.by_site.get(site)
+        spans = member.spans() if member else []
+        if site == self._context.site and self._context.membership.is_kept_by_author(site, LAST):
+            spans.append((member.retired_at if member else None, None))
+        return spans
 
     def _rebuild_some(self, tx: Tx, entry: TableEntry) -> bool:
         """Run one step of a table's rebuild. Return whether more remains."""
@@ -176,7 +184,8 @@ class _Purge:
         cells = event_log.ancestry_cells(tx, {rank for _, _, rank in winners})
         suspects: list[revoked_shares.Share] = []
         for key, name, rank in winners:
-            if claims := reader.claims(rank, cells.get(rank)):
+            is_only_here = context.membership.is_revoked(rank)  # this device wrote it after its retirement
+            if not is_only_here and (claims := reader.claims(rank, cells.get(rank))):
                 last_included = claims.get(name, claims[None]).of(rank).last_clocks(self._sites)
                 suspects += [(key, name, clock) for clock in last_included if context.membership.is_revoked(clock)]
         revoked_shares.update(context, tx, table, reader, suspects)
@@ -186,7 +195,7 @@ class _Purge:
     def _is_purged(self, tx: Tx, evicted_below: Hlc, rank: Rank) -> bool:
         """Return whether an event is revoked, or was removed before it became acceptable again (protocol §9)."""
         site, hlc = rank[SITE_OF_RANK], hlc_of_rank(rank)
-        if self._context.membership.judge(site, hlc) is not None:
+        if not self._context.keeps(site, hlc):
             return True
         if hlc < evicted_below:
             return False  # evicted, so its value is kept

@@ -6,7 +6,7 @@ only on what preceded it in this database, so a restored backup reissues the sam
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from heapq import merge
 from typing import Any, NamedTuple
@@ -41,7 +41,7 @@ class OwnWrite(NamedTuple):
     ancestry: bytes | None = None
 
 
-def evicted_writes(context: Context, tx: Tx, limit: Hlc) -> list[OwnWrite]:
+def evicted_writes(context: Context, tx: Tx, site: bytes, limit: Hlc) -> list[OwnWrite]:
     """Recover this device's writes above `limit` whose events were evicted, from the cells that they still win.
 
     They are returned in clock order.
@@ -50,24 +50,24 @@ def evicted_writes(context: Context, tx: Tx, limit: Hlc) -> list[OwnWrite]:
     for table in context.tables.registered(tx):
         # Only events below a horizon are evicted. `rehydrate` drops the horizon, so the former one counts too.
         if table.no is not None and max(table.horizon, gaps.former_horizon(tx, table.no)) > limit:
-            writes.extend(_evicted_writes_of(context, tx, table, limit))
+            writes.extend(_evicted_writes_of(context, tx, table, site, limit))
     return sorted(writes, key=lambda write: write.hlc)
 
 
-def _evicted_writes_of(context: Context, tx: Tx, table: TableEntry, limit: Hlc) -> Iterator[OwnWrite]:
+def _evicted_writes_of(context: Context, tx: Tx, table: TableEntry, site: bytes, limit: Hlc) -> Iterator[OwnWrite]:
     """Yield this device's evicted writes above `limit` in one table, each with the cells that it still wins."""
     destination = context.destination(tx, table)
     if destination is None:
         return
     rows = Rematerializer(context, tx, table, destination)
-    site_no = context.sites.number(tx, context.site)
+    site_no = context.sites.number(tx, site)
     for key_bytes, state, _ in row_states.scan(tx, destination.no):
         if (values := key_values(destination, key_bytes)) is None:
             continue  # the row belongs to a former primary key
         key = {column.name: value for column, value in zip(destination.key, values, strict=True)}
         for rank in filter(None, {state.tombstone, state.upsert, *state.columns.values()}):
             hlc = hlc_of_rank(rank)
-            is_own_above_limit = rank[SITE_OF_RANK] == context.site and hlc > limit
+            is_own_above_limit = rank[SITE_OF_RANK] == site and hlc > limit
             if not is_own_above_limit or event_log.contains(tx, site_no, hlc, rank[EVENT_ID_OF_RANK]):
                 continue
             if rank == state.tombstone:
@@ -80,9 +80,13 @@ def _evicted_writes_of(context: Context, tx: Tx, table: TableEntry, limit: Hlc) 
 
 def reissue_voided(context: Context, tx: Tx, before: Membership) -> None:
     """Reissue the own events that are void now and were acceptable `before`. Call this before they are purged."""
+    commit_reissued(context, tx, _reissued(context, tx, before))
+
+
+def commit_reissued(context: Context, tx: Tx, events: Iterable[Event]) -> None:
     batch: list[VerifiedEvent] = []
     size = 0
-    for event in _reissued(context, tx, before):
+    for event in events:
         batch.append(VerifiedEvent(event, context.generation))
         size += len(event.data)
         if size >= BATCH_BYTES:
@@ -96,7 +100,7 @@ def _commit(context: Context, tx: Tx, batch: list[VerifiedEvent]) -> None:
     """Commit reissued events. Raises StoreError if one is rejected, since no peer would send it again."""
     for judgement in commit_events(context, tx, batch, author_stream=True, scope=Scope()):
         if judgement.verdict is Verdict.REJECTED:
-            raise StoreError(f"a future-dated write could not be reissued ({judgement.text()}); nothing was changed")
+            raise StoreError(f"a write could not be reissued ({judgement.text()}); nothing was changed")
 
 
 def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
@@ -111,7 +115,7 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
     floor = _writable_since(membership, site, limit)
     new_hlc = previous_hlc = ZERO
     previous_position = 0
-    for write in own_writes(context, tx, below_void):
+    for write in own_writes(context, tx, site, below_void):
         if not membership.is_void(site, write.hlc) or before.judge(site, write.hlc) is not None:
             continue  # still valid, or already invalid before this void
         # The new clock must exceed every valid one that this device knew when it made the write.
@@ -139,13 +143,15 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
         )
 
 
-def own_writes(context: Context, tx: Tx, limit: Hlc) -> Iterator[OwnWrite]:
-    """Yield this device's writes above `limit` in clock order, including evicted ones."""
-    yield from merge(_logged(context, tx, limit), evicted_writes(context, tx, limit), key=lambda write: write.hlc)
+def own_writes(context: Context, tx: Tx, site: bytes, limit: Hlc) -> Iterator[OwnWrite]:
+    """Yield this device's writes as `site` above `limit` in clock order, including evicted ones."""
+    yield from merge(
+        _logged(context, tx, site, limit), evicted_writes(context, tx, site, limit), key=lambda write: write.hlc
+    )
 
 
-def _logged(context: Context, tx: Tx, limit: Hlc) -> Iterator[OwnWrite]:
-    for entry in clock_ranges.of_site_above(tx, context.site, limit):
+def _logged(context: Context, tx: Tx, site: bytes, limit: Hlc) -> Iterator[OwnWrite]:
+    for entry in clock_ranges.of_site_above(tx, site, limit):
         event = event_log.read_row(tx, entry.position)
         assert event is not None
         table = context.tables.entry(tx, event.schema, event.table)

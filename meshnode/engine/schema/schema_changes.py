@@ -206,7 +206,7 @@ def _surviving_state(
     table (`lost`) also loses everything below the horizon.
     """
     if redeclared is None:  # the primary key changed, so all columns are refilled from the log
-        return RowState() if lost else frozen_state(state, entry.horizon, context.membership)
+        return RowState() if lost else frozen_state(state, entry.horizon, context)
     if not state.exists:
         return state
     columns = {}

@@ -6,7 +6,7 @@ They are adopted afresh, as with `adopt --existing merge`, which gives colliding
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
 from meshnode.codec import cbor
@@ -14,7 +14,7 @@ from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.features.adoption.first_contact import former_births
-from meshnode.features.adoption.state import bindings
+from meshnode.features.adoption.state import base_rows, bindings
 from meshnode.features.adoption.state.bindings import Scan
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import mesh_schema
@@ -26,6 +26,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, file_rows, row_states, token_keys
 from meshnode.store.tables.adopted_files import Existing
 from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.pending_rows import RowId
 
 _RESOLVE: Final = "unresolved conflicts: resolve or acknowledge them first (`meshnode conflicts`)"
 _UPGRADE: Final = (
@@ -88,6 +89,14 @@ def switch_id_blocks(tx: Tx) -> None:
     for file in adopted_files.read_all(tx):
         if not any(binding.scan for binding in bindings.read_bindings(tx, file.no).values()):
             bindings.set_scan(tx, file.no, Scan.COMPARE)
+
+
+def follow_new_clocks(tx: Tx, rows: Iterable[RowId], new_clock: Callable[[bytes], bytes]) -> None:
+    """Record that files show writes which were signed again, or their next edits would be in conflict with those."""
+    for row in rows:
+        if base := base_rows.get(tx, row):
+            base.set_clocks({name: new_clock(clock) for name, clock in base.clocks.items()})
+            base_rows.replace(tx, row, base, base)
 
 
 def _later_inserts(context: Context, tx: Tx, number: int) -> dict[int, int]:

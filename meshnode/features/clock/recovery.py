@@ -152,7 +152,7 @@ def recover(context: Context, tx: Tx, recovery_key: SiteKey | None = None) -> tu
     keys = {key.site: key for key in (own_key(context), recovery_key) if key is not None}
     _check_recoverable(context, future, recovery_key, now_ms)
     _check_own_role(context, future, keys)
-    written = (write.hlc for write in own_writes(context, tx, future.limit))
+    written = (write.hlc for write in own_writes(context, tx, context.site, future.limit))
     # Leave out writes that are dropped anyway, such as those that an earlier recovery has voided.
     events = [hlc for hlc in written if context.membership.judge(context.site, hlc) is None]
     records = [record for record in future.records if record.signer in keys]

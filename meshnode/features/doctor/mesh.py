@@ -135,7 +135,7 @@ def _own_membership(own: MemberView | None) -> Iterator[FindingView]:
         yield failed("membership", "this device is not a member of its mesh", todo)
     elif own.retired:
         found = f"this device was retired{f' by {own.retired_by}' if own.retired_by else ''}"
-        todo = "other devices reject its changes; run `meshnode identity renew INVITE` to rejoin and keep the rows"
+        todo = "rejoin with `meshnode join --merge INVITE`, or without its later changes with `identity renew INVITE`"
         yield failed("membership", found, todo)
 
 

@@ -1,4 +1,4 @@
-"""Give a copied home a new site identity in the same mesh (profile §8).
+"""Give a copied or retired home a new site identity in the same mesh (profile §8).
 
 Like joining, this needs an invite, and the new key is vouched for before the database changes. The key is kept as
 `site.key.new` until the database has switched, so a crash leaves one identity or the other and the invite can be
@@ -12,19 +12,24 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 from meshnode.api.views.common import IdentityView
+from meshnode.engine.core import ancestry_periods
+from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.incarnation import switch_site
-from meshnode.errors import UsageError
-from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
-from meshnode.features.pairing.invite_protocol import Joined
+from meshnode.engine.members import purge
+from meshnode.engine.members.membership import add_records
+from meshnode.errors import MembershipError, UsageError
+from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import INCARNATION_BYTES, Home
+from meshnode.home.merge_files import backup_path
 from meshnode.home.move_marker import clear_move_marker
-from meshnode.model.site import short_text, site_text
-from meshnode.runtime.bootstrap import SEED_BYTES, check_name
+from meshnode.model.hlc import LAST
+from meshnode.model.site import SiteKey, short_text, site_text
+from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, store_admission
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment, wall_ms
-from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
 from meshnode.util.disk_sync import replace_file
 
 if TYPE_CHECKING:
@@ -36,8 +41,10 @@ async def renew(
 ) -> IdentityView:
     """Become a new site of the same mesh, keeping rows and log. The home must be locked and its node stopped.
 
+    Unlike `join`, this drops the writes made since a retirement, which may be a thief's. They remain in a backup.
     Raises InviteError and PairingError as `join` does, and UsageError if the invite is for another mesh.
     """
+    from meshnode.features.backup.backup import backup  # slow to load
     from meshnode.features.pairing.invite_join import check_not_expired, pair  # loads QUIC
 
     parsed, device_name = parse_invite_untrusted(invite), name or home.config.name
@@ -49,8 +56,11 @@ async def renew(
     old_site = _read_meta(home, meta.SITE)
     key = home.write_renewed_key(secrets.token_bytes(SEED_BYTES))
     joined, addresses = await pair(parsed, key, home.config, device_name, timeout_s, tell)
-    _switch_database(home, parsed, joined, addresses)
-    finish_renewal(home)
+    if joined.membership.is_kept_by_author(old_site, LAST):
+        saved = backup(backup_path(home, wall_ms()), home)
+        tell(f"any changes made since this device was retired remain only in {saved.file}")
+    mesh = JoinedMesh(parsed.mesh_id, parsed.founder, parsed.site, joined.records, addresses)
+    switch_identity(home, key, mesh, with_kept_writes=False)
     file = database_of(home, key)
     with closing(file.writer()) as database:
         Engine.open(database, environment(file), key)  # writes the manifest under the new key
@@ -86,16 +96,35 @@ def _read_meta(home: Home, name: str) -> bytes:
         return meta.read_bytes(tx, name)
 
 
-def _switch_database(home: Home, invite: Invite, joined: Joined, addresses: tuple[str, ...]) -> None:
-    """Make the database belong to the new key, and store the inviter's records and addresses."""
-    from meshnode.features.adoption import rematching  # not needed by `finish_renewal`, which every start runs
-
+def switch_identity(home: Home, key: SiteKey, mesh: JoinedMesh, *, with_kept_writes: bool) -> None:
+    """Give the home and its closed database to the renewed key, which `mesh` has admitted."""
     file = database_of(home)
     with closing(file.writer()) as database:
-        context = Engine.open(database, environment(file), None).context
-        key = home.renewed_key()
-        switch_site(context, key, invite.site, joined.records, secrets.token_bytes(INCARNATION_BYTES))
-        with database.transaction() as tx:
-            for address in addresses:
-                peers.save_address(tx, invite.site, address, wall_ms())
-            rematching.switch_id_blocks(tx)
+        engine = Engine.open(database, environment(file), None)
+        context = engine.context
+        # Still as the old site, which keeps its later writes if these records retire it.
+        context.transact(lambda tx: add_records(context, tx, mesh.records, peer=mesh.inviter))
+        try:
+            context.transact(lambda tx: _continue_as(context, tx, key, mesh, with_kept_writes=with_kept_writes))
+        except MembershipError:  # the key was admitted as a reader, so the next attempt needs another
+            home.renewed_key_path.unlink()
+            raise
+        while engine.follow_schema():  # finishes the purge
+            pass
+    finish_renewal(home)
+
+
+def _continue_as(context: Context, tx: Tx, key: SiteKey, mesh: JoinedMesh, *, with_kept_writes: bool) -> None:
+    from meshnode.features.adoption import rematching  # not needed by `finish_renewal`, which every start runs
+    from meshnode.features.identity.kept_writes import KeptWrites
+
+    former = context.site
+    switch_site(context, tx, key, secrets.token_bytes(INCARNATION_BYTES))
+    store_admission(context, tx, mesh)
+    ancestry_periods.announce_from_the_start(context, tx)
+    if context.membership.is_kept_by_author(former, LAST):
+        if with_kept_writes:
+            KeptWrites(context, tx, former).sign_again()
+        purge.begin(context, tx, [former])
+    ancestry_periods.announce(context, tx)  # in case a member's release cannot read ancestry
+    rematching.switch_id_blocks(tx)

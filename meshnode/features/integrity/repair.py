@@ -128,7 +128,7 @@ class _RowRepair(Rebuild):
             hlc, site, event_id = hlc_of_rank(rank), rank[16:32], rank[32:]
             site_no = context.sites.find(tx, site)
             # The author is unknown, the time is in the future, or the author was not allowed to write then.
-            if site_no is None or hlc > context.clock or context.membership.judge(site, hlc) is not None:
+            if site_no is None or hlc > context.clock or not context.keeps(site, hlc):
                 return False  # no such event can have been applied here
             # Keep only the clocks that replaying the log would not restore.
             return hlc < horizon or not event_log.contains(tx, site_no, hlc, event_id)

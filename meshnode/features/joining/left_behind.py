@@ -82,8 +82,8 @@ def _carried_cells(context: Context, tx: Tx, table_no: int, key: bytes) -> Itera
             yield from value.values() if isinstance(value, dict) else [value]
 
 
-def check_no_foreign_rows(context: Context, tx: Tx) -> None:
-    for entry, _, _, _ in _foreign_rows(context, tx):
+def check_no_foreign_rows(site: bytes, context: Context, tx: Tx) -> None:
+    for entry, _, _, _ in _foreign_rows(context, tx, site):
         raise UsageError(
             f"table {entry.text!r} has rows that only their origin can bring into another mesh, so they would remain "
             "only in this device's backup. To confirm, pass --leave-members (`leave_members=True`)"
@@ -91,13 +91,13 @@ def check_no_foreign_rows(context: Context, tx: Tx) -> None:
 
 
 def remove_foreign_rows(context: Context, tx: Tx) -> None:
-    for entry, table, key_bytes, key in _foreign_rows(context, tx):
+    for entry, table, key_bytes, key in _foreign_rows(context, tx, context.site):
         if remove_row(context, tx, entry, table, key_bytes, key):
             gone = changes.RowEffect(changes.PURGED, key_bytes, {}, [], context.site, *context.clock, gone=True)
             changes.append(tx, [changes.row(context.counters.allocate_change(), table.no, gone)])
 
 
-def _foreign_rows(context: Context, tx: Tx) -> Iterator[tuple[TableEntry, ReplicatedTable, bytes, Any]]:
+def _foreign_rows(context: Context, tx: Tx, site: bytes) -> Iterator[tuple[TableEntry, ReplicatedTable, bytes, Any]]:
     """Yield the table's entry and definition, and the encoded and decoded key, of each foreign row."""
     for entry in context.tables.known(tx):
         table = context.destination(tx, entry)
@@ -105,5 +105,5 @@ def _foreign_rows(context: Context, tx: Tx) -> Iterator[tuple[TableEntry, Replic
             for (key_bytes,) in tx.execute("SELECT key FROM meshnode_rows WHERE table_no = ?", (table.no,)).fetchall():
                 key: Any = cbor.decode_untrusted(key_bytes)
                 # A key that does not resolve is left over from an earlier primary key.
-                if table.resolves(key) and not may_sign(context.site, key):
+                if table.resolves(key) and not may_sign(site, key):
                     yield entry, table, key_bytes, key

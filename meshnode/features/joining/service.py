@@ -1,30 +1,37 @@
-"""Operations that move a device, with its rows, into another mesh (protocol §10.5)."""
+"""Operations that move a device, with its rows, into another mesh or back into its own (protocol §10.5, §9.5)."""
 
 from __future__ import annotations
 
 import asyncio
 import math
+import secrets
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
 from meshnode.engine.apply import deferred_merges
-from meshnode.errors import BusyError, NotFoundError, UsageError
+from meshnode.engine.core.context import Context
+from meshnode.engine.members.authority import own_key
+from meshnode.errors import BusyError, CloseCode, NotFoundError, PairingError, UsageError
 from meshnode.features.adoption import rematching
 from meshnode.features.adoption.service import AdoptionService
+from meshnode.features.identity.renewal import switch_identity
 from meshnode.features.joining import deleted_rows, left_behind
 from meshnode.features.joining.switch import JoinProgress, has_rows
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.features.replication.mesh import Mesh
 from meshnode.home.config import Config
 from meshnode.home.config_file import change_settings
-from meshnode.home.database_file import DatabaseFile
+from meshnode.home.database_file import DatabaseFile, database_of
+from meshnode.model.problems import Problem
 from meshnode.model.site import SiteKey
-from meshnode.runtime.bootstrap import JoinedMesh, check_name, join_view
+from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, join_view
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
+from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.tasks import racing, shielded
 
 if TYPE_CHECKING:
@@ -32,6 +39,8 @@ if TYPE_CHECKING:
 
 Handshake = Callable[[SiteKey, Config, str], Awaitable[tuple[JoinedMesh, str]]]
 """Pairs a key under a device name. Returns the mesh and the name of the device that admitted it."""
+
+_ASK_INVITER_S: Final = 5.0  # how long a device that believes it is a member looks for the inviter
 
 
 class _Confirmed(NamedTuple):
@@ -67,16 +76,26 @@ class JoinService:
         if not isinstance(invite, str):
             raise UsageError("`invite` must be a string such as `(await node.invite()).invite`")
         parsed = parse_invite_untrusted(invite)
-        if parsed.mesh_id == self._runtime.storage.engine.context.mesh_id:
-            return self._already_member(parsed.mesh_id, parsed.site, merge=merge)
-        check_not_expired(parsed)
+        confirmed = _Confirmed(merge, leave_members, leave_content)
 
         async def handshake(key: SiteKey, config: Config, device_name: str) -> tuple[JoinedMesh, str]:
+            check_not_expired(parsed)
             joined, addresses = await pair(parsed, key, config, device_name, timeout_s, self._progress.tell)
             mesh = JoinedMesh(parsed.mesh_id, parsed.founder, parsed.site, joined.records, addresses)
             return mesh, joined.inviter_name
 
-        return await self._join(handshake, name, timeout_s, _Confirmed(merge, leave_members, leave_content))
+        is_own_mesh = parsed.mesh_id == self._context.mesh_id
+        if not is_own_mesh or await self._is_cut_off():
+            return await self._join(handshake, name, timeout_s, confirmed, may_rejoin=is_own_mesh)
+        unchanged = self._already_member(parsed.site, merge=merge)
+        if parsed.site not in self._runtime.peers.linked:  # this device may have been retired without knowing it
+            timeout_s = min(timeout_s, _ASK_INVITER_S)
+            try:
+                return await self._join(handshake, name, timeout_s, confirmed, may_rejoin=True)
+            except PairingError:
+                if self._runtime.home.renewed_key_path.exists():  # it was, and its new key has been refused too
+                    raise
+        return unchanged
 
     async def pair(
         self,
@@ -97,7 +116,8 @@ class JoinService:
         async def handshake(key: SiteKey, config: Config, device_name: str) -> tuple[JoinedMesh, str]:
             return await pair_as_guest(config, key, device_name, device, self._ask, timeout_s)
 
-        return await self._join(handshake, name, timeout_s, _Confirmed(merge, leave_members, leave_content))
+        confirmed = _Confirmed(merge, leave_members, leave_content)
+        return await self._join(handshake, name, timeout_s, confirmed, may_rejoin=await self._is_cut_off())
 
     async def join_status(self) -> JoinStatus:
         return self._progress.status
@@ -118,24 +138,30 @@ class JoinService:
         self._progress.status = JoinStatus(phase="confirm", code=comparison.code, name=comparison.name)
         return await self._answer
 
-    async def _join(self, handshake: Handshake, name: str, timeout_s: float, confirmed: _Confirmed) -> JoinView:
-        """Pair with the other mesh, and then move the database into it. The move is not cancellable."""
+    async def _join(
+        self, handshake: Handshake, name: str, timeout_s: float, confirmed: _Confirmed, *, may_rejoin: bool
+    ) -> JoinView:
+        """Pair with a mesh, and then move the database into it. The move is not cancellable.
+
+        With `may_rejoin`, it may be this device's own mesh, for which nothing has to be confirmed.
+        """
         runtime, device_name = self._runtime, name or self._mesh.own_name
         check_name(device_name)
         if not 0 < timeout_s < math.inf:
             raise UsageError(f"`timeout_s` must be a positive number of seconds, got {timeout_s}")
-        key = runtime.storage.engine.context.key
-        assert key is not None
         if self._progress.status.phase:  # empty while no join is running
             raise BusyError("this device is already joining a mesh")
         self._progress.begin("pairing")
         try:
-            await self._check_ready(confirmed)
-            mesh, inviter_name = await self._unless_closed(handshake(key, self._mesh.config, device_name))
+            if not (may_rejoin and confirmed.merge):
+                await self._check_ready(self._context.site, confirmed)
+            renew = may_rejoin and await self._is_cut_off()
+            key, mesh, inviter_name = await self._pair(handshake, device_name, renew=renew)
             # Nearby pairing has no invite, so only the handshake reveals which mesh it is.
-            if mesh.mesh_id == runtime.storage.engine.context.mesh_id:
-                return self._already_member(mesh.mesh_id, mesh.inviter, merge=confirmed.merge)
-            await self._check_ready(confirmed)  # pairing can take minutes
+            if mesh.mesh_id != self._context.mesh_id:
+                await self._check_ready(key.site, confirmed)  # pairing can take minutes
+            elif key.site == self._context.site:
+                return self._already_member(mesh.inviter, merge=confirmed.merge)
             switch = asyncio.ensure_future(self._switch(key, mesh, name, confirmed))
             try:
                 backup = await shielded(switch)
@@ -146,14 +172,29 @@ class JoinService:
             self._progress.begin("")
         return replace(join_view(runtime.home, key, mesh, device_name, inviter_name), backup=backup)
 
+    async def _pair(self, handshake: Handshake, name: str, *, renew: bool) -> tuple[SiteKey, JoinedMesh, str]:
+        """Run the handshake, under a new key if asked or if the mesh has retired this one. Return the key too."""
+        key = own_key(self._context)
+        if renew:
+            key = await asyncio.to_thread(self._runtime.home.write_renewed_key, secrets.token_bytes(SEED_BYTES))
+        try:
+            return key, *await self._unless_closed(handshake(key, self._mesh.config, name))
+        except PairingError as error:
+            if error.refusal is not CloseCode.RETIRED:
+                raise
+            if renew:  # the key is left from an earlier attempt, and was retired since
+                self._runtime.home.renewed_key_path.unlink()
+                raise
+        return await self._pair(handshake, name, renew=True)
+
     async def _unless_closed(self, handshake: Awaitable[tuple[JoinedMesh, str]]) -> tuple[JoinedMesh, str]:
         """Run the handshake, and raise ClosedError if the node closes first."""
         async with racing(handshake, self._runtime.closing.wait()) as (pairing, _):
             self._runtime.check_open()
             return pairing.result()
 
-    async def _check_ready(self, confirmed: _Confirmed) -> None:
-        """Raise UsageError if joining needs a confirmation that was not given, or would lose something."""
+    async def _check_ready(self, site: bytes, confirmed: _Confirmed) -> None:
+        """Raise UsageError if joining as `site` needs a confirmation that was not given, or would lose something."""
         storage = self._runtime.storage
         while await storage.transact(deferred_merges.step):  # rows whose content has arrived need not wait
             pass
@@ -164,10 +205,15 @@ class JoinService:
                 "into the other mesh, or choose another --home"
             )
         others = await storage.read(lambda tx: named_sites(tx, self._mesh.others(tx, None)))
-        if (names := [each.name for each in others if each.current]) and not confirmed.leave_members:
-            raise UsageError(f"{leaving_text(names)} To confirm, pass --leave-members (`leave_members=True`)")
+        if (
+            (names := [each.name for each in others if each.current])
+            and self._is_member
+            and not confirmed.leave_members
+        ):
+            confirm = "to confirm, pass --leave-members (`leave_members=True`)"
+            raise UsageError(Problem("leaves-members", leaving_text(names).removesuffix("."), detail=confirm))
         if not confirmed.leave_members:
-            await storage.transact(left_behind.check_no_foreign_rows)
+            await storage.transact(partial(left_behind.check_no_foreign_rows, site))
         if not confirmed.leave_content:
             await storage.transact(left_behind.check_content_present)
         for path, problem in file_problems.items():
@@ -179,43 +225,64 @@ class JoinService:
         await storage.transact(deleted_rows.check_restorable)
 
     async def _switch(self, key: SiteKey, mesh: JoinedMesh, name: str, confirmed: _Confirmed) -> str:
-        """Move the database into the new mesh while adoption is paused. Return the path of the backup, if any."""
+        """Move the database to the new mesh or key while adoption is paused. Return the path of the backup, if any."""
         from meshnode.features.joining.switch import merge_home  # loads the backup code
 
-        runtime, backups = self._runtime, list[str]()
+        runtime, backup = self._runtime, ""
 
         def move() -> DatabaseFile:
-            rematched = rematching.tables_with_ids(self._adoption.sessions)
-            backups.append(
-                merge_home(runtime.home, key, mesh, rematched, self._progress, leave_content=confirmed.leave_content)
-            )
+            nonlocal backup
+            if mesh.mesh_id == self._context.mesh_id:
+                switch_identity(runtime.home, key, mesh, with_kept_writes=True)
+            else:
+                old_key, rematched = own_key(self._context), rematching.tables_with_ids(self._adoption.sessions)
+                backup = merge_home(
+                    runtime.home, old_key, key, mesh, rematched, self._progress, leave_content=confirmed.leave_content
+                )
             if name:
                 # Edit only the file. `Home.change_setting` would also load changes that await a restart, such as
                 # another database.
                 change_settings(runtime.home.config_path, {"name": name})
-            return runtime.storage.file
+            return database_of(runtime.home, key)
 
         async with self._adoption.suspended():
             try:
-                await runtime.storage.relocate(move)
+                await runtime.storage.relocate(move, key)
             finally:
                 # `relocate` reopens the engine even if the move fails.
                 self._reattach()
                 if runtime.running:
-                    self._mesh.settings = replace(self._mesh.settings, mesh_id=runtime.storage.engine.context.mesh_id)
+                    self._mesh.settings = replace(
+                        self._mesh.settings,
+                        mesh_id=self._context.mesh_id,
+                        key=own_key(self._context),
+                        publishing=await self._may_publish(),
+                    )
         runtime.storage.changed.notify()
-        return backups[0]
+        return backup
 
-    def _already_member(self, mesh_id: bytes, inviter: bytes, *, merge: bool) -> JoinView:
+    def _already_member(self, inviter: bytes, *, merge: bool) -> JoinView:
         """Succeed without a change, so that an interrupted merge can simply be repeated."""
-        home, context = self._runtime.home, self._runtime.storage.engine.context
+        home, context = self._runtime.home, self._context
         if inviter == context.site:
             raise UsageError("this invite was created by this device: use it on the device that should join")
-        if context.membership.retired(context.site) is not None:
-            raise UsageError("this device was retired from that mesh: rejoin with `meshnode identity renew INVITE`")
         if not merge:
             raise UsageError(f"there is already a node in {home.path}, and it is a member of that mesh")
-        assert context.key is not None
-        mesh = JoinedMesh(mesh_id, context.founder, inviter, (), ())
+        mesh = JoinedMesh(context.mesh_id, context.founder, inviter, (), ())
         known = context.membership.by_site.get(inviter)
-        return join_view(home, context.key, mesh, self._mesh.own_name, known.name if known else "")
+        return join_view(home, own_key(context), mesh, self._mesh.own_name, known.name if known else "")
+
+    async def _is_cut_off(self) -> bool:
+        """Return whether this device needs a new key to sync with its mesh: it was removed, or it is a copy."""
+        return not (self._is_member and await self._may_publish())
+
+    async def _may_publish(self) -> bool:
+        return await self._runtime.storage.read(lambda tx: may_publish(tx, self._runtime.incarnation()))
+
+    @property
+    def _is_member(self) -> bool:
+        return self._context.membership.is_peer(self._context.site, own_key(self._context).public_key)
+
+    @property
+    def _context(self) -> Context:
+        return self._runtime.storage.engine.context

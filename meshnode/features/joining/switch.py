@@ -14,13 +14,16 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import announce_from_the_start
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import RESUMED
+from meshnode.engine.delivery.incarnation import switch_site
 from meshnode.engine.schema.publishing import publish
 from meshnode.errors import MembershipError
 from meshnode.features.adoption import rematching
 from meshnode.features.backup.backup import backup
-from meshnode.features.joining import deleted_rows, home_files, left_behind, resign
+from meshnode.features.identity.renewal import finish_renewal
+from meshnode.features.joining import deleted_rows, left_behind, resign
+from meshnode.home import merge_files
 from meshnode.home.database_file import database_of
-from meshnode.home.directory import Home
+from meshnode.home.directory import INCARNATION_BYTES, Home
 from meshnode.model.hlc import ZERO
 from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import READER
@@ -64,19 +67,23 @@ def has_rows(tx: Tx) -> bool:
     return tx.execute(sql).fetchone() is not None or bool(adopted_files.read_all(tx))
 
 
-def switch_mesh(context: Context, tx: Tx, mesh: JoinedMesh, rematched: Collection[int], progress: JoinProgress) -> None:
-    """Continue in `mesh` with the same site and rows. The context must not be used afterwards.
+def switch_mesh(
+    context: Context, tx: Tx, key: SiteKey, mesh: JoinedMesh, rematched: Collection[int], progress: JoinProgress
+) -> None:
+    """Continue in `mesh` with the same rows, as the site of `key`. The context must not be used afterwards.
 
     `rematched` are the numbers of the adopted tables whose rows come from their file again.
     """
     brings_rows = has_rows(tx)
     rematching.start_over(context, tx, rematched)
+    schema = resign.own_schema(context, tx)
+    if key.site != context.site:
+        switch_site(context, tx, key, context.env.random_bytes(INCARNATION_BYTES))
     left_behind.remove_foreign_rows(context, tx)  # rows that only another device may sign
     _keep_conflict_values(context, tx)
     deleted_rows.restore_incomplete(context, tx)
     progress.begin("reading", tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
     total = resign.collect(context, tx, progress.advance)
-    schema = resign.own_schema(context, tx)
     _forget_mesh(context, tx)
     _enter_mesh(context, tx, mesh)
     if brings_rows and context.membership.by_site[context.site].role == READER:
@@ -158,13 +165,17 @@ class JoinProgress:
 def merge_home(
     home: Home,
     key: SiteKey,
+    admitted: SiteKey,
     mesh: JoinedMesh,
     rematched: Collection[int],
     progress: JoinProgress,
     *,
     leave_content: bool,
 ) -> str:
-    """Move the home to `mesh`. Return the path of the backup, or "" if the home had no rows and no other members."""
+    """Move the home to `mesh`. Return the path of the backup, or "" if the home had no rows and no other members.
+
+    `admitted` is the key with which it has paired: its own `key`, or a renewed one.
+    """
     file, backup_file = database_of(home, key), ""
     with closing(file.writer()) as database:
         # The manifest names the mesh, so `begin_merge` deletes it. This engine must not write it again.
@@ -175,10 +186,11 @@ def merge_home(
         if not leave_content:  # events kept arriving until the node paused
             context.transact(lambda tx: left_behind.check_content_present(context, tx))
         if context.transact(has_rows) or len(context.membership.members()) > 1:
-            backup_file = backup(home_files.backup_path(home, wall_ms()), home, progress=progress.backing_up).file
-        home_files.begin_merge(home, context.mesh_id)
+            backup_file = backup(merge_files.backup_path(home, wall_ms()), home, progress=progress.backing_up).file
+        merge_files.begin_merge(home, context.mesh_id)
         try:
-            context.transact(lambda tx: switch_mesh(context, tx, mesh, rematched, progress))
+            context.transact(lambda tx: switch_mesh(context, tx, admitted, mesh, rematched, progress))
         finally:
-            home_files.finish_merge(home, key)
+            merge_files.finish_merge(home, key)
+    finish_renewal(home)
     return backup_file

@@ -36,6 +36,7 @@ from meshnode.features.whole_files.unit import Unit
 from meshnode.features.whole_files.versions import Graph, Record, Version, successor
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.blobs import Blob
+from meshnode.model.hlc import Hlc
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.blobs import content as blobs
@@ -186,6 +187,8 @@ class Follower:
         if is_writer and context.site not in table.devices.values():
             await runtime.transact(partial(writing.add_device, schema=schema), rows_of=())
         is_revoked = base is not None and retention.is_revoked(base, context.membership) and bool(graph.heads)
+        if base is not None and context.keeps(base.site, Hlc(*base.hlc)):
+            is_revoked = False  # this device wrote it after its retirement
         await unit.save(FileState(gives_way=True) if is_revoked else state.recognized(unit.state, graph))
         in_use = unit.state.base, unit.state.installation.version if unit.state.installation else None
         if graph.heads and (inputs := (graph.versions, graph.blobs, in_use)) != self._pinned_for:

@@ -66,7 +66,8 @@ def renew(node: Node, voucher: Node, number: int) -> bytes:
     """Simulate `identity renew` and return the previous site id."""
     before, key = node.key, site_key(number)
     record = vouch(voucher.key, key, 1000 + node.time.now_ms)
-    incarnation.switch_site(node.context, key, voucher.site, [record], bytes([number]) * 16)
+    node.admit(record)
+    node.context.transact(lambda tx: incarnation.switch_site(node.context, tx, key, bytes([number]) * 16))
     node.context.db.close()
     node.key = key
     node.open()

@@ -13,10 +13,10 @@ import pytest
 from support.nodes import TABLE
 from support.separate import invite, separate, synced, titles, write
 
-from meshnode.features.joining.home_files import BACKUPS
 from meshnode.home import database_file
 from meshnode.home.directory import Home
 from meshnode.home.manifest_file import ManifestFile
+from meshnode.home.merge_files import BACKUPS
 from meshnode.model.site import mesh_tag
 from meshnode.node.local import LocalNode, open_local
 from meshnode.store.sqlite.database import Database
