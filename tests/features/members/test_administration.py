@@ -154,8 +154,7 @@ async def test_a_leaving_device_delivers_its_writes_first(tmp_path: Path) -> Non
         assert (left.name, left.untold) == ("c", ())
         status = await c.status()
         assert (status.retired, any(peer.linked for peer in status.peers)) == (True, False)
-        with pytest.raises(MembershipError, match="retired"):
-            await c.put(TABLE, {"id": "2"}, {"title": "too late"})
+        await c.put(TABLE, {"id": "2"}, {"title": "only here"})
         with pytest.raises(MembershipError, match="retired"):
             await c.leave()
         with pytest.raises(MembershipError, match="retired"):
@@ -164,6 +163,7 @@ async def test_a_leaving_device_delivers_its_writes_first(tmp_path: Path) -> Non
             gone = await of(node, "c")
             assert (gone.retired, gone.retired_by, gone.cutoff) == (True, "c", left.cutoff)
             assert (await node.get(TABLE, {"id": "1"})) is not None
+            assert (await node.get(TABLE, {"id": "2"})) is None
             assert (await node.check()).count == 0
         assert await c.get(TABLE, {"id": "1"}) is not None
 

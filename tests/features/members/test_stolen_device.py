@@ -79,13 +79,14 @@ async def test_a_stolen_first_device_is_retired_by_the_recovery_key(tmp_path: Pa
 
         await b.client.set_online(True)
         owners = {"1": "the owner's"}
-        for process in (b, c, a):
+        for process in (b, c):
             await holds(process.client, lambda process=process: equals(process, owners))  # type: ignore[misc]
         for process in (b, c):
             (stolen,) = [each for each in await process.client.members() if each.retired]
             assert (stolen.name, stolen.retired_by, stolen.linked) == ("a", "the recovery key", False)
 
         await is_told(a, homes[0])
+        assert await titles(a.client) == {"1": "the thief's", "2": "the thief's"}
         await comes_back_as_another(a, b, c, homes, ports, recovery)
 
 
