@@ -876,7 +876,8 @@ class Operations:
     async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
         """Retire this device permanently, after sending its writes to the connected members.
 
-        Waits up to `timeout_s` seconds for them to receive the writes and the retirement.
+        Waits up to `timeout_s` seconds for them to receive the writes and the retirement. Raises MembershipError if no
+        member has all its writes, unless `timeout_s` is 0. They then reach the mesh if this device joins again.
         """
 
     @operation("identity", raises=(IdentityError,))

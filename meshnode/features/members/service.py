@@ -68,7 +68,7 @@ class MemberService:
         # A retired device can send nothing, so its last changes must be delivered first.
         if self._runtime.peers.linked:
             await self._node.wait(timeout_s=timeout_s, live_only=True)
-        elif self._mesh.config.sync_folder:
+        if timeout_s:
             await self._require_received()
         view = await self._runtime.write_membership(administration.leave)
 
@@ -87,6 +87,6 @@ class MemberService:
         others = [peer for peer in await self._node.peers() if not peer.retired]
         if others and all(peer.behind or peer.blobs_behind for peer in others):
             raise MembershipError(
-                "this device has not left, because no other has confirmed its last changes: sync until `meshnode "
-                "status` shows that one has, or retire this device from another to give them up"
+                "this device has not left, because no other has confirmed its last changes: sync until one has, or "
+                "leave without them by retiring this device from another, or with `node.leave(timeout_s=0)`"
             )

@@ -188,3 +188,15 @@ def test_the_nodes_own_tables_take_writes_while_it_is_retired(tmp_path, encrypt)
         assert notes(desk) == notes(lap) == {"a": "unaware", "d": "long " * 300_000}
         assert desk.query("SELECT body FROM later") == [{"body": "new table"}]
         assert desk.conflicts() == lap.conflicts() == []
+
+
+def test_leaving_strands_no_write_by_accident(desk, lap):
+    lap.node.set_online(False)
+    lap.add("unsent")
+    with pytest.raises(MembershipError, match="no other has confirmed"):
+        lap.node.leave()
+    lap.node.leave(timeout_s=0)
+    lap.node.join(desk.invite())
+    lap.node.set_online(True)
+    sync(desk, lap)
+    assert "unsent" in desk.titles()
