@@ -185,6 +185,7 @@ class Node(LocalNode):
                 require_enabled(self._mesh.settings.config)
                 await self._connect()
             elif not online:
+                self._mesh.is_online = False
                 await self._disconnect()
         self.storage.changed.notify()  # wakes the subscribers to the status
 

@@ -42,6 +42,7 @@ class Mesh:
     def __init__(self, runtime: Runtime) -> None:
         self.network: Network | None = None
         self.lock = asyncio.Lock()  # held while the network is started, stopped or reconfigured
+        self.is_online = False  # stays true while the network is restarted, as during a join
         self.network_problem = ""  # why the network failed to start
         self.folder_problem = ""  # why the sync folder cannot be used
         self.folder_inbox: FolderInbox | None = None  # None until the sync folder has been read
@@ -51,9 +52,10 @@ class Mesh:
 
     def attach(self, network: Network) -> None:
         self.network = self._runtime.peers = network
-        self.network_problem = ""
+        self.is_online, self.network_problem = True, ""
 
     def detach(self, problem: str = "") -> Network | None:
+        self.is_online = self.is_online and not problem
         self.network_problem = problem
         self._last_states = {site: replace(state, linked=False) for site, state in self.peer_states.items()}
         network, self.network = self.network, None

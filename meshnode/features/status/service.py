@@ -115,7 +115,7 @@ class StatusService:
             stored,
             running=True,
             enabled=settings.config.enabled,
-            online=network is not None,
+            online=self._mesh.is_online,
             name=settings.name,
             pid=os.getpid(),
             port=self._mesh.port,

@@ -160,6 +160,20 @@ async def test_cancelling_after_the_guest_was_admitted_still_reports_success(des
     await desk.shows("paired")
 
 
+@pytest.mark.parametrize("online", [True, False])
+async def test_joining_does_not_change_whether_the_status_is_online(desk, lap, monkeypatch, online):
+    relocate, seen = type(lap.node.storage).relocate, []
+
+    async def look_and_relocate(*args, **kwargs):
+        seen.append((await lap.node.status()).online)
+        return await relocate(*args, **kwargs)
+
+    monkeypatch.setattr(type(lap.node.storage), "relocate", look_and_relocate)
+    await lap.node.set_online(online)
+    await lap.node.join((await desk.node.invite()).invite)
+    assert seen == [online]
+
+
 async def test_each_way_to_pair_times_out(desk, lap):
     for start in desk.pairing.invite, desk.pairing.invite_nearby:
         start(ttl_ms=1)
