@@ -235,23 +235,23 @@ async def dialing(key: SiteKey, mesh: bytes, port: int, alpn: str) -> Link:
         await endpoint.close()
 
 
-async def test_pairing_and_sync_endpoints_are_separate(desk: Node) -> None:
-    """Each endpoint rejects the other's ALPN and the other's kind of binding."""
+async def test_pairing_and_sync_share_a_port_but_not_a_binding(desk: Node) -> None:
+    """Each ALPN rejects the other's kind of binding, and that of pairing is accepted only while it is open."""
     status, opened = await desk.status(), await desk.nearby_open()
-    assert status.port is not None
     near = int(opened.addresses[0].rpartition(":")[2])
+    assert near == status.port
     assert (await dialing(GUEST, NO_MESH, near, ALPN_NEARBY)).site == bytes.fromhex(status.site)
     mesh = desk.storage.engine.context.mesh_id
     for bound, port, alpn in (
         (mesh, near, ALPN_NEARBY),
         (NO_MESH, near, ALPN_SYNC),
         (NO_MESH, near, ALPN_PAIRING),
-        (NO_MESH, status.port, ALPN_NEARBY),
-        (NO_MESH, status.port, ALPN_SYNC),
     ):
         with pytest.raises(TransportError):
             await dialing(GUEST, bound, port, alpn)
     await desk.nearby_close()
+    with pytest.raises(TransportError):
+        await dialing(GUEST, NO_MESH, near, ALPN_NEARBY)
     assert await desk.peers() == []
 
 
