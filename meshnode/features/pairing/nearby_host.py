@@ -1,7 +1,7 @@
 """The host's side of nearby pairing: open for a limited time and for one code comparison (protocol §10.4).
 
-Guests may connect until one reveals its nonce, so a silent guest cannot block the others. Pairing has its own endpoint,
-whose bindings name no mesh. The node's main endpoint never accepts `ssp-near/1`.
+Guests may connect until one reveals its nonce, so a silent guest cannot block the others. Pairing uses the node's
+port, which the firewall already allows, but has its own authenticator and a certificate whose binding names no mesh.
 """
 
 from __future__ import annotations
@@ -31,11 +31,12 @@ from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import parse_site, short_text, site_text
 from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.quic.endpoint import Endpoint
-from meshnode.net.transport.config import Admission
+from meshnode.net.transport.authentication import Authenticator
+from meshnode.net.transport.config import ALPN_NEARBY, Admission
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import cancel_and_wait, shielded, start_tracked
+from meshnode.util.tasks import cancel_and_wait, start_tracked
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
 logger = logging.getLogger("meshnode.nearby")
@@ -53,25 +54,27 @@ class PairingMode:
         self._network = network
         self._jobs = PairingJobs(storage, role)
         self._storage = storage
-        self._endpoint: Endpoint | None = None
+        self._endpoint: Endpoint | None = None  # while open
+        self._identity = EndpointIdentity.create(NO_MESH, settings.key, wall_ms())
+        # A guest is not a member and does not know the mesh, so any key may connect. The code authenticates it.
+        self._authenticator = Authenticator(
+            settings.key.site,
+            self._identity.spki,
+            endpoint_config(),
+            admit=lambda _site, _key, _alpn: Admission.UNKNOWN,
+            on_link=self._on_link,
+            on_notice=lambda _kind, _site, _text: None,
+        )
         self._handshakes: set[asyncio.Task[None]] = set()  # bounded by the endpoint's limit, plus the expiry task
         self._is_claimed = False  # a guest has claimed the comparison
-        self._closing: asyncio.Task[None] | None = None
         self._answer: asyncio.Future[bool] | None = None
         self._expiry: asyncio.TimerHandle | None = None
 
-    async def open(self, ttl_ms: int) -> None:
-        """Listen and announce. Raises TransportError if no port can be bound."""
-        listen = self._settings.config.listen
-        # A guest is not a member and does not know the mesh, so any key may connect. The code authenticates it.
-        self._endpoint = await Endpoint.create(
-            "" if listen == "::" else listen,
-            0,
-            identity=EndpointIdentity.create(NO_MESH, self._settings.key, wall_ms()),
-            admit=lambda _site, _key, _alpn: Admission.UNKNOWN,
-            on_link=self._on_link,
-            config=endpoint_config(),
-        )
+    def open(self, ttl_ms: int) -> None:
+        """Accept guests and announce it. QUIC must be enabled."""
+        self._endpoint = self._network.quic
+        assert self._endpoint is not None
+        self._endpoint.add_protocol(ALPN_NEARBY, self._identity, self._authenticator)
         port = self._endpoint.port
         self._expiry = asyncio.get_running_loop().call_later(ttl_ms / 1000, self._expire)
         announced = self._network.announce_nearby(port)
@@ -98,9 +101,7 @@ class PairingMode:
             await self._network.joined()
             if await self._storage.transact(lambda context, _tx: guest in context.membership.by_site, JOINERS):
                 outcome, reason = None, ""
-        await self._close_endpoint(outcome, reason)
-        if self._closing is not None:
-            await self._closing
+        self._end(outcome, reason)
 
     def _on_link(self, link: Link) -> None:
         if self._is_claimed or self.view.state != "open":
@@ -125,7 +126,7 @@ class PairingMode:
             return False
         self._is_claimed = True
         # Other non-members that connect must not evict this connection.
-        self._endpoint.authenticator.keep(link)
+        self._authenticator.keep(link)
         return True
 
     async def _finish_handshake(self, handshake: Coroutine[Any, Any, HostResult]) -> None:
@@ -140,7 +141,7 @@ class PairingMode:
         if result.joined:
             await self._network.joined()  # accepts the new member, and sends its records to the other peers
         if result.compared:  # one comparison per opening, or an attacker could retry until the digits match
-            await self._close_endpoint(None if result.joined else result.outcome, result.reason)
+            self._end(None if result.joined else result.outcome, result.reason)
 
     async def _ask(self, link: Link, comparison: CodeComparison) -> bool:
         who = CandidateView(
@@ -158,13 +159,13 @@ class PairingMode:
 
     async def _close_expired(self) -> None:
         await self._cancel_handshakes()
-        await self._close_endpoint("timed out", "no device connected in time")
+        self._end("timed out", "no device connected in time")
 
     async def _cancel_handshakes(self) -> None:
         """Cancel the handshakes. The expiry task is stored among them and calls this, so it must not cancel itself."""
         await cancel_and_wait(*(self._handshakes - {asyncio.current_task()}))
 
-    async def _close_endpoint(self, outcome: PairingOutcome | None, reason: str) -> None:
+    def _end(self, outcome: PairingOutcome | None, reason: str) -> None:
         """Stop announcing and listening, and publish the final state. Only the first call has an effect."""
         if self._expiry is not None:
             self._expiry.cancel()
@@ -173,8 +174,7 @@ class PairingMode:
             return
         self._network.announce_nearby(0)
         self._update_view(state="closed" if outcome else "joined", outcome=outcome, reason=reason, code="")
-        self._closing = asyncio.get_running_loop().create_task(endpoint.close())
-        await shielded(self._closing)  # cancellation must not leak the socket
+        endpoint.remove_protocol(ALPN_NEARBY)
 
     def _update_view(self, **changes: Any) -> None:
         self.view = msgspec.structs.replace(self.view, **changes)

@@ -117,7 +117,7 @@ class PairingService:
             await self.stop_nearby("pairing was opened again")
             network = self._mesh.require_network()
             self._nearby = PairingMode(self._mesh.settings, founder, network, self._runtime.storage, role)
-            await self._nearby.open(ttl_ms)
+            self._nearby.open(ttl_ms)
             return self._nearby.view
 
     async def nearby(self, *, seen: str = "", timeout_s: float = 0.0) -> NearbyView:

@@ -54,6 +54,7 @@ from meshnode.model.site import short_text
 from meshnode.model.transports import TRANSPORT_HYPERSWARM
 from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.quic.endpoint import Endpoint
 from meshnode.net.transport.config import ALPN_PAIRING, ALPN_SYNC, Admission, EndpointConfig
 from meshnode.net.transport.interface import Route
 from meshnode.net.transport.link import Link
@@ -193,6 +194,10 @@ class Network:
     @property
     def port(self) -> int:
         return self._transports.port
+
+    @property
+    def quic(self) -> Endpoint | None:
+        return self._transports.quic
 
     @property
     def iroh_relay(self) -> str | None:

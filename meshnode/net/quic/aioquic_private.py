@@ -4,6 +4,7 @@ aioquic has no public API for the following:
 
 - Mutual TLS. A server requests a client certificate only if a flag is set on its TLS context, which is created when the
   first datagram arrives.
+- Choosing the server's certificate by ALPN.
 - Back-pressure. aioquic grows its flow-control windows as bytes arrive in order, whether or not they are read. Here the
   windows of the connection and of side streams advance as bytes are consumed.
 - Prompt close detection. `ConnectionTerminated` is emitted three probe timeouts after the close.
@@ -121,6 +122,7 @@ class MutualConnection(QuicConnection):
             original_destination_connection_id=original_destination_connection_id,
             retry_source_connection_id=retry_source_connection_id,
         )
+        self.identities: dict[str, EndpointIdentity] = {}  # by ALPN, where a server does not use the configured one
         self.enable_path_mtu_discovery()  # up to the configured size
         self.receive_window = ReceiveWindow(configuration.max_data)
         self._local_max_data = self.receive_window
@@ -140,6 +142,12 @@ class MutualConnection(QuicConnection):
         super()._initialize(peer_cid)
         if not self._is_client:
             self.tls._request_client_certificate = True
+
+    def _alpn_handler(self, alpn_protocol: str) -> None:
+        """Select the protocol's certificate, which TLS has yet to send."""
+        super()._alpn_handler(alpn_protocol)
+        if identity := self.identities.get(alpn_protocol):
+            self.tls.certificate, self.tls.certificate_private_key = identity.certificate, identity.tls_key
 
     @property
     def decrypted_something(self) -> bool:

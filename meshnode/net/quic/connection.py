@@ -54,6 +54,7 @@ class Connection:
         self.quic = quic
         self.opened_by_us = opened_by_us
         self.route = owner.route
+        self.authenticator = owner.authenticator  # the negotiated ALPN may select another
         self.address = address  # the peer's; it can change through migration (RFC 9000 §9)
         self.sink: Sink | None = None
         self.ending: CloseInfo | None = None
@@ -220,7 +221,7 @@ class Connection:
         # Stream data also shows that the peer accepted us, in case the confirmation was lost.
         is_accepted = self.quic.confirmed or self._received_by_stream or self._opened_streams
         if self._handshaken and not self.usable and is_accepted:
-            self._owner.authenticator.confirmed(self)
+            self.authenticator.confirmed(self)
         if self._received_by_stream and self.sink is not None:
             chunks, self._received_by_stream = self._received_by_stream, {}
             self.sink.received_untrusted(
@@ -321,7 +322,7 @@ class Connection:
         self._side_streams.ended(ending)
         if self.sink is not None:
             self.sink.ended(ending)
-        self._owner.authenticator.ended(self, ending)
+        self.authenticator.ended(self, ending)
 
     def _release(self) -> None:
         self._driver.stop()

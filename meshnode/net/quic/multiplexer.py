@@ -68,6 +68,7 @@ class Multiplexer(ABC):
         self._turn_due: asyncio.Handle | None = None
         self._in_turn = False
         self._alpns = list(alpns)  # accepted on incoming connections
+        self._added: dict[str, tuple[EndpointIdentity, Authenticator]] = {}  # by ALPN
         self._probe_mtu = False
         self._closed = False
         self._admission = HandshakeAdmission(self.send_all, self._loop.time, self.config.retry_from)
@@ -80,6 +81,16 @@ class Multiplexer(ABC):
 
     def link_to(self, site: bytes) -> Link | None:
         return self.authenticator.links.link_to(site)
+
+    def add_protocol(self, alpn: str, identity: EndpointIdentity, authenticator: Authenticator) -> None:
+        """Also accept `alpn`, under another identity. Its peers never reach this endpoint's own authenticator."""
+        self._added[alpn] = identity, authenticator
+
+    def remove_protocol(self, alpn: str) -> None:
+        """Undo `add_protocol`, and close that protocol's connections."""
+        _, authenticator = self._added.pop(alpn)
+        for connection in [each for each in self._connections if each.authenticator is authenticator]:
+            connection.close_now(CloseCode.SHUTTING_DOWN, "shutting down")
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
         if self._closed:
@@ -114,12 +125,19 @@ class Multiplexer(ABC):
         self._by_id.pop(connection_id, None)
 
     def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
+        identity = self.identity
+        if not connection.opened_by_us and alpn not in self._alpns:
+            if alpn not in self._added:  # removed during the handshake
+                connection.close(CloseCode.SHUTTING_DOWN, "shutting down")
+                return
+            identity, connection.authenticator = self._added[alpn]
+            self.authenticator.transfer(connection, connection.authenticator)
         try:
-            peer = authenticate_untrusted(certificates, self.identity.mesh_id)
+            peer = authenticate_untrusted(certificates, identity.mesh_id)
         except TransportError as error:
-            self.authenticator.on_authentication_failed(connection, error)
+            connection.authenticator.on_authentication_failed(connection, error)
         else:
-            self.authenticator.on_authenticated(connection, peer, alpn, self.identity.spki)
+            connection.authenticator.on_authenticated(connection, peer, alpn, identity.spki)
 
     def release(self, connection: Connection) -> None:
         for connection_id in list(connection.connection_ids):
@@ -180,10 +198,11 @@ class Multiplexer(ABC):
         if admitted is None:
             return None
         quic = MutualConnection(
-            configuration=self._configuration(self._alpns, is_client=False),
+            configuration=self._configuration([*self._alpns, *self._added], is_client=False),
             original_destination_connection_id=admitted.original_destination,
             retry_source_connection_id=admitted.retry_source,
         )
+        quic.identities = {alpn: identity for alpn, (identity, _) in self._added.items()}
         connection = self._add_connection(quic, address, opened_by_us=False)
         # A tunnel has had its own handshake. Otherwise, only the answer to a Retry proves the address.
         connection.address_proven = self.route is not Route.LAN or admitted.retry_source is not None

@@ -130,6 +130,12 @@ class Authenticator:
         self._unadmitted[connection] = None
         self._set_deadline(connection, self.config.handshake_s, None, "the handshake took too long")
 
+    def transfer(self, connection: Connection, other: Authenticator) -> None:
+        """Leave an incoming connection to another authenticator, before its peer is authenticated."""
+        self._cancel_deadline(connection)
+        self._unadmitted.pop(connection, None)
+        other.track_incoming(connection)
+
     def track_dial(
         self, connection: Connection, site: bytes | None, on_proven: Callable[[], None] | None
     ) -> asyncio.Future[Link]:

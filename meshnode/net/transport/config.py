@@ -10,7 +10,7 @@ from meshnode import limits
 
 ALPN_SYNC = "ssp/1"
 ALPN_PAIRING = "ssp-pair/1"
-ALPN_NEARBY = "ssp-near/1"  # only on a dedicated endpoint (protocol §10.4)
+ALPN_NEARBY = "ssp-near/1"  # only while nearby pairing is open (protocol §10.4)
 PAIRING_ALPNS = frozenset({ALPN_PAIRING, ALPN_NEARBY})
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -10,16 +11,30 @@ from pathlib import Path
 
 import pytest
 from support.lan import Lan
+from support.manual import blocks, read
 from support.nodes import PATIENCE_S, Process
 
-pytestmark = pytest.mark.needs("root", "ip", "tc")
+pytestmark = pytest.mark.needs("root", "ip", "tc", "nft")
 
 HOST, GUEST = 0, 1
+FIREWALL = """
+    table inet firewall {
+        chain input {
+            type filter hook input priority 0; policy drop;
+            iif lo accept; ct state established,related accept; meta l4proto ipv6-icmp accept;
+            udp dport { %s } accept;
+        }
+    }
+"""
 
 
 @pytest.fixture
 def lan() -> Iterator[Lan]:
+    """Two hosts whose firewalls allow only the ports that the guide names."""
+    (ports,) = re.findall(r"ufw allow (\S+)/udp", read("docs/getting-started.md"))
     with Lan(2) as made:
+        for host in HOST, GUEST:
+            subprocess.run([*made.enter(host), "nft", "-f", "-"], input=FIREWALL % ports, text=True, check=True)
         yield made
 
 
@@ -126,3 +141,34 @@ async def test_an_interrupt_closes_pairing_mode(tmp_path: Path, lan: Lan) -> Non
         opening.wait(PATIENCE_S)
         assert opening.returncode == 130
         assert (await node.client.nearby(seen="open", timeout_s=PATIENCE_S)).state == "closed"
+
+
+def test_the_guides_application_pairs_syncs_and_removes_a_device(tmp_path: Path, lan: Lan) -> None:
+    (source,) = blocks("docs/building.md", "py")
+
+    def launch(host: int, name: str) -> subprocess.Popen[str]:
+        code = source.replace('app="shopping"', f'app="shopping", name="{name}", port=4747')
+        command = ["timeout", str(4 * PATIENCE_S), sys.executable, "-u", "-c", code]
+        env, pipe = {"XDG_DATA_HOME": str(tmp_path / name)}, subprocess.PIPE
+        return lan.popen(host, command, env=env, stdin=pipe, stdout=pipe, text=True)
+
+    def enter(program: subprocess.Popen[str], *lines: str) -> None:
+        print(*lines, sep="\n", file=program.stdin, flush=True)
+
+    def shown(program: subprocess.Popen[str], text: str) -> str:
+        for line in program.stdout or ():
+            assert not line.startswith("Pairing ")  # failed, timed out or was refused
+            if text in line:
+                return line
+        raise AssertionError(f"it ended without showing {text}")
+
+    desk, lap = launch(HOST, "desk"), launch(GUEST, "lap")
+    enter(desk, "add Milk", "invite")
+    enter(lap, "add Bread", "join")
+    assert digits(shown(lap, "Does desk show")) == digits(shown(desk, "Does lap show"))
+    for program in desk, lap:
+        enter(program, "yes")
+    for program in desk, lap:
+        shown(program, "[{'name': 'Bread'}, {'name': 'Milk'}]")
+    enter(desk, "resolve", "remove lap")
+    shown(lap, "This device is retired")
