@@ -141,3 +141,11 @@ async def test_pair_fails_for_an_unknown_device(tmp_path: Path) -> None:
     nobody = await meshnode("pair", "127.0.0.1:9", "--timeout", "0.3", "--name", "lap", home=tmp_path / "lap")
     complains(nobody, 1, "cannot be reached (tried 127.0.0.1:9")
     complains(await meshnode("pair", "host:port:x", home=tmp_path / "lap"), 2, "invalid address")
+
+
+async def test_a_script_is_told_how_to_replace_an_earlier_installation(home: Home, node: MemoryNode) -> None:
+    _, old = await node.members()
+    node.becomes = [InvitedView(state="joined", who=CandidateView(site=LAP.site, short=LAP.short, name=old.name))]
+    waited = await meshnode("invite", "--wait", home=home.path, stdin=b"y\n")
+    assert waited.code == 0
+    assert f"If this one replaces it, run `meshnode retire {old.short}`." in waited.err
