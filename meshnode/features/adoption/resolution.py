@@ -13,7 +13,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption.authoring import cycles, merged_rows
-from meshnode.features.adoption.authoring.signing import create_row
+from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.repairing import moves, renumbering, repairs
 from meshnode.features.adoption.repairing.repairs import (
     MissingValuesError,

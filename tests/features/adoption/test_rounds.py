@@ -11,7 +11,7 @@ from support.working_copies import Killed, adopted, agreed
 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.adoption.authoring import signing
+from meshnode.features.adoption.authoring import row_changes
 from meshnode.features.adoption.rounds.working_copy import Step, WorkingCopy
 from meshnode.features.adoption.showing import checkout
 from meshnode.features.adoption.state import base_rows
@@ -140,17 +140,18 @@ def test_the_shortcut_for_new_rows_decides_like_the_general_path(is_adopted, tmp
     INSERT INTO person VALUES ('dangling', 9, 'nobody', x'00'), ('infinite', 1, NULL, 9e999),
         ('not UTF-8', 1, NULL, CAST(x'ff' AS TEXT)), ('large', 1, NULL, zeroblob(2000000))
     """
-    decide, shortcut, taken = signing._RowSigner.decide, signing._RowSigner._try_simple_insert, []
+    decide, shortcut, taken = row_changes.decide, row_changes._try_simple_insert, []
 
-    def decide_both_ways(signer, unsigned):
-        general = copy(signer)
-        general._outcome, general._try_simple_insert = deepcopy(signer._outcome), lambda *_: False
-        signer._try_simple_insert = lambda *args: taken.append(shortcut(signer, *args)) or taken[-1]
-        outcome = decide(signer, unsigned)
+    def decide_both_ways(change, unsigned):
+        general = copy(change)
+        general.decision = deepcopy(change.decision)
+        monkeypatch.setattr(row_changes, "_try_simple_insert", lambda *args: taken.append(shortcut(*args)) or taken[-1])
+        outcome = decide(change, unsigned)
+        monkeypatch.setattr(row_changes, "_try_simple_insert", lambda *_: False)
         assert outcome == decide(general, unsigned)
         return outcome
 
-    monkeypatch.setattr(signing._RowSigner, "decide", decide_both_ways)
+    monkeypatch.setattr(row_changes, "decide", decide_both_ways)
     (a,) = adopted(tmp_path, FAMILY, MEMBERS + unusual if is_adopted else "", count=1)
     a.do("" if is_adopted else MEMBERS + unusual)
     a.settle()

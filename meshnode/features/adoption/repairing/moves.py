@@ -20,7 +20,7 @@ from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import UsageError
-from meshnode.features.adoption.authoring.signing import create_row
+from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.row_identity import key_changes
 from meshnode.features.adoption.state import base_rows, references, store_rows
 from meshnode.features.adoption.state.base_rows import Hidden, Role

@@ -33,7 +33,7 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption.authoring import merged_rows, missed_writes
 from meshnode.features.adoption.authoring.comparison import Comparison
 from meshnode.features.adoption.authoring.migration_results import Results
-from meshnode.features.adoption.authoring.signing import create_row
+from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.repairing import moves, renumbering, starter_folding
 from meshnode.features.adoption.row_identity import id_clashes, key_changes
