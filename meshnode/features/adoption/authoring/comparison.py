@@ -16,7 +16,8 @@ from typing import Any
 
 from meshnode.engine.apply.local_writes import is_writer
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
-from meshnode.features.adoption.authoring.cells import Outcome, Source, decide
+from meshnode.features.adoption.authoring import cells as rules
+from meshnode.features.adoption.authoring.cells import Doubt, Outcome, Source, decide
 from meshnode.features.adoption.authoring.migration_results import Results, has_latest_input
 from meshnode.features.adoption.row_identity import key_changes
 from meshnode.features.adoption.state import base_rows, store_rows
@@ -83,27 +84,18 @@ class Comparison:
         """Return whether to sign the file's value for a cell."""
         ours, theirs, rank = self._our_source(unsigned, name, value), self._their_source(name), self._rank(name)
         if rank is None:
-            # An insert omits its nulls, so a value that was only found may have lost to one, or been cleared since.
-            is_null = name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name))
-            can_lose = name not in self._workspace.latest_columns(self._table)  # that rule would keep no conflict
-            if not (ours is Source.FOUND and can_lose and (is_null or self._stored.state.tombstone)):
-                return True
-            rank, theirs = self._stored.state.tombstone or self._stored.newest([]), Source.EDITED
-        if ours is Source.MIGRATED and theirs is Source.SHOWN and self._was_wrong_input(name, rank):
-            theirs = Source.EDITED
-        if theirs is Source.MIGRATED and ours in (Source.MIGRATED, Source.GENERATED):
-            if self._own_block and (outcome := self._decide_generated(name, value, rank)):
-                return self._apply(outcome, {name: value}, rank)
-            is_guessed_filler = self._provenance.seems_filler(name, rank, self._stored.values[name])
-            has_input = has_latest_input(self._workspace, self._row, self._stored, name, self._site)
-            if has_input and not (is_guessed_filler or self._repeats_migration(name, value)):
-                ours = Source.MIGRATED  # it may only look like a filler, and be computed from an edit
-            is_newer = has_input or is_guessed_filler or (not unsigned.watched and self._had_same_input(name, rank))
-            is_newer = is_newer or (self._shows_input(rank) and self._was_used_since(rank))
+            if not self._may_be_cleared(unsigned, name, value):
+                return True  # the store has nothing to compare it with
+            outcome = decide(ours, Doubt.MAYBE_CLEARED, is_newer=False)
+            rank = self._stored.state.tombstone or self._stored.newest([])
+        elif ours is Source.MIGRATED and theirs is Source.SHOWN and self._was_wrong_input(name, rank):
+            outcome = decide(ours, Doubt.WRONG_INPUT, is_newer=False)
+        elif theirs is Source.MIGRATED and ours in (Source.MIGRATED, Source.GENERATED):
+            outcome = rules.decide_migrations(ours, self._migrations(unsigned, name, value, rank))
         else:  # a renamed column's value is as old as the write that it copies
             copied = self._stored.state.columns.get(self._copied_from(unsigned, name, value) or "")
-            is_newer = rank < copied if copied else written_ms(rank) <= self._at_ms
-        return self._apply(decide(ours, theirs, is_newer=is_newer), {name: value}, rank)
+            outcome = decide(ours, theirs, is_newer=rank < copied if copied else written_ms(rank) <= self._at_ms)
+        return self._apply(outcome, {name: value}, rank)
 
     def group_wins(self, unsigned: Unsigned, cells: Values) -> bool:
         """Return whether to sign some cells that form one value, or one cell with a default in the profile."""
@@ -196,6 +188,12 @@ class Comparison:
         inputs = [each.rank for each in self._history if each.rank < rank and name in (each.columns or ())]
         return bool(inputs) and self._is_shown(name, inputs[-1])
 
+    def _may_be_cleared(self, unsigned: Unsigned, name: str, value: Any) -> bool:
+        if name in self._workspace.latest_columns(self._table):
+            return False  # that rule would keep no conflict
+        is_null = name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name))
+        return is_null or self._stored.state.tombstone is not None
+
     def _was_wrong_input(self, name: str, rank: Rank) -> bool:
         """Return whether the file's migration has converted a value that was converted already, or not far enough."""
         is_converted = self._provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
@@ -233,15 +231,19 @@ class Comparison:
         """Return whether a write is a declared migration's, and the file has shown the row's edits before it."""
         return self._results.has_seen_input(rank, lambda name, edit: self.clocks.get(name, b"") >= edit[:CLOCK_BYTES])
 
-    def _decide_generated(self, name: str, value: Any, rank: Rank) -> Outcome | None:
-        """Choose between two migrations' random ids or times. Return None if they may be something else."""
-        results = self._results
-        both = (value, self._workspace.now_ms), (self._stored.values[name], results.migrated_ms(rank))
-        if all(results.is_arbitrary(name, *each) for each in both):
-            return Outcome.YIELDS
-        if all(results.seems_generated(name, *each) for each in both) and self._shows_input(rank):
-            return Outcome.REPLACES  # ours may follow from an edit that theirs has missed, but not the reverse
-        return None
+    def _migrations(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> rules.Migrations:
+        results, theirs = self._results, self._stored.values[name]
+        dated = [(value, self._workspace.now_ms), (theirs, results.migrated_ms(rank))] if self._own_block else []
+        return rules.Migrations(
+            are_arbitrary=bool(dated) and all(results.is_arbitrary(name, *each) for each in dated),
+            seem_generated=bool(dated) and all(results.seems_generated(name, *each) for each in dated),
+            has_their_input=self._shows_input(rank),
+            has_latest_input=has_latest_input(self._workspace, self._row, self._stored, name, self._site),
+            was_used_between=self._was_used_since(rank),
+            seems_typed=not unsigned.watched and self._had_same_input(name, rank),
+            is_repeat=self._repeats_migration(name, value),
+            is_their_filler=self._provenance.seems_filler(name, rank, theirs),
+        )
 
     def _was_used_since(self, rank: Rank) -> bool:
         """Return whether this device wrote anything between another's migration and its own."""
@@ -284,18 +286,21 @@ class Comparison:
         tombstone = stored.state.tombstone
         # The row has also been deleted in the store, no earlier than in the file.
         is_repeated = tombstone is not None and written_ms(tombstone) >= self._at_ms
-        if tombstone and is_repeated and stored.whole and self._is_derivable(tombstone):
-            return False  # the store has a later delete and a new row, so signing in time would have changed nothing
+        # If a new row has followed that delete, signing ours in time would have changed nothing.
+        is_superseded = tombstone and is_repeated and stored.whole and self._is_derivable(tombstone)
         ranks = [each.rank for each in missed.values()]
-        values = without_internal(stored.values) | {name: each.value for name, each in missed.items()}
-        self.conflicts.append((None, None, Version(max(ranks), values)))
-        # Sign it even over later edits, so that every device lists the conflict. Had it been signed in time, no file
-        # would show the row either.
-        if not is_repeated and all(map(self._is_derivable, ranks)):
-            return True
-        # Otherwise it loses only to a later edit by a user, and only if there is a whole row to keep.
-        edits = (rank for rank in ranks if not self._provenance.came_with_migration(rank))
-        return not stored.whole or all(written_ms(rank) <= self._at_ms for rank in edits)
+        edits = [rank for rank in ranks if not self._provenance.came_with_migration(rank)]
+        outcome = rules.decide_delete(
+            Source.GENERATED if is_superseded else Source.EDITED,
+            Source.EDITED if edits else Source.MIGRATED,
+            is_newer=all(written_ms(rank) <= self._at_ms for rank in edits),
+            is_listed=not is_repeated and all(map(self._is_derivable, ranks)),
+            is_whole=stored.whole,
+        )
+        if outcome.is_conflict:
+            values = without_internal(stored.values) | {name: each.value for name, each in missed.items()}
+            self.conflicts.append((None, None, Version(max(ranks), values)))
+        return outcome.is_signed
 
     def _is_derivable(self, rank: Rank) -> bool:
         """Return whether other devices would find a conflict between this write and one that is signed now."""
@@ -313,21 +318,29 @@ class Comparison:
             for name in differing(self._stored.values, row, leftovers):
                 self.record(name, row.get(name))
             return True
-        is_edit = action is Action.UPDATE and not self._workspace.latest_columns(self._table) >= {*unsigned.written}
-        sources = (
-            self._our_source(unsigned, name, row[name]) for name in unsigned.unproven if row.get(name) is not None
-        )
-        # An edit that a migration converts has a conflict of its own, unless it was made to another row.
-        is_result = action is Action.UPDATE and self._own_block and not self._own_block.moves
-        if is_edit or action is Action.FOUND or (Source.MIGRATED in sources and not is_result):
+        ours, is_newer = self._source_of_row(unsigned, row), written_ms(tombstone) <= self._at_ms
+        outcome = rules.decide_deleted_row(ours, is_newer=is_newer, can_return=self._can_return())
+        if outcome.is_conflict:
             self.conflicts.append((None, row, Version(tombstone, None)))
-        # Only a later edit brings the row back, and not without its children, or beside the same row under a new key.
-        if not is_edit or written_ms(tombstone) > self._at_ms or self._has_deleted_children():
-            return False
-        return not isinstance(key_changes.trace(self._workspace, self._table, self._row[1]), bytes)
+        return outcome.is_signed
 
-    def _has_deleted_children(self) -> bool:
+    def _source_of_row(self, unsigned: Unsigned, row: Values) -> Source:
+        if unsigned.action is Action.FOUND:
+            return Source.FOUND
+        if unsigned.action is Action.UPDATE:
+            if not self._workspace.latest_columns(self._table) >= {*unsigned.written}:
+                return Source.EDITED
+            if self._own_block and not self._own_block.moves:
+                return Source.GENERATED  # an edit that the migration has converted has a conflict of its own
+        filled = (name for name in unsigned.unproven if row.get(name) is not None)
+        is_migrated = any(self._our_source(unsigned, name, row[name]) is Source.MIGRATED for name in filled)
+        return Source.MIGRATED if is_migrated else Source.GENERATED
+
+    def _can_return(self) -> bool:
+        """Return whether a deleted row still has all its children, and does not live on under a new key."""
         tx = self._workspace.tx
         children = list(base_rows.linked_to_any(tx, self._row[0], self._base.claims, Role.CHILD, Role.CHILD))
         states = (row_states.get(tx, *child) for child in children if child != self._row)
-        return any(state is not None and not state.exists for state in states)
+        if any(state is not None and not state.exists for state in states):
+            return False
+        return not isinstance(key_changes.trace(self._workspace, self._table, self._row[1]), bytes)
