@@ -11,7 +11,8 @@ from typing import Final
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.causality import Concurrency
-from meshnode.engine.conflicts.conflict_store import TAKEN_BACK, Conflict
+from meshnode.engine.conflicts.conflict_store import TAKEN_BACK
+from meshnode.engine.conflicts.records import EventConflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError
 from meshnode.model.ack_ranges import LIVE, MERGED, ORDERED, RESENT, SENT, AckRange
@@ -124,7 +125,7 @@ def confirm_possible(context: Context, tx: Tx, stream: Stream, acked: Sequence[A
         context.record_notice(tx, "unreadable-state", stream.peer, str(error))
 
 
-def _reevaluate(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
+def _reevaluate(context: Context, tx: Tx, found: Sequence[EventConflict]) -> None:
     """Withdraw the possible conflicts that acks show to be sequential, and confirm the concurrent ones."""
     evidence = Concurrency(context, tx)
     for conflict in found:

@@ -13,15 +13,16 @@ has the sequence number of its last change, from which a subscriber can resume.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, Final, cast
 
 import msgspec
 
 from meshnode.codec import cbor
+from meshnode.engine.conflicts.records import Conflict, Effect, EventConflict, RowConflict
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.limits import CONFLICT_VALUE_BYTES, CONFLICTS, CONFLICTS_PER_SITE
-from meshnode.model.conflict import INCOMPLETE, VALUE, WRITE, Detail, Kind, Side, Status, Version
+from meshnode.model.conflict import Detail, Side, Status
 from meshnode.model.conflict import conflict_id as derive_id
 from meshnode.model.hlc import RANK_BYTES, Rank
 from meshnode.store.blobs import references
@@ -46,123 +47,6 @@ _RESOLVED_KEPT: Final = 10_000  # changes after which a resolved conflict with a
 encode_detail: Final = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 
 
-@dataclass(frozen=True, slots=True)
-class Conflict:
-    """A stored conflict. Both sides may be other devices' writes. If a row is hidden, it is `ours`."""
-
-    id: bytes
-    table_no: int
-    key_bytes: bytes
-    column: str | None  # None for a conflict about a whole row
-    ours: Side
-    theirs: Side
-    status: Status
-    recorded_ms: int
-    change: int = 0  # sequence number of its last change
-    joined: bytes | None = None  # the ID of the conflict that is listed in its place (`repeats.py`)
-    # In a conflict between events:
-    position: int = 0  # of our event in the log
-    their_no: int = 0  # site number of the author of `theirs`
-    certain: bool = True  # False if that author may have seen our write
-    reason: str = ""  # why it was closed
-    watched: bool = False
-    derived: bool = False
-    # In any other:
-    stored_detail: Detail | None = None
-    active: int = 0  # 1 while its row is hidden or invalid, or 2 if a repair of that row has been postponed
-
-    @classmethod
-    def of(cls, conflict_id: bytes, row: RowId, detail: Detail, status: Status, now_ms: int, **more: Any) -> Conflict:
-        """Return the conflict that a detail describes."""
-        first, second = (Side(each.rank, each.value) for each in (detail.first, detail.second))
-        return cls(conflict_id, *row, detail.column, first, second, status, now_ms, stored_detail=detail, **more)
-
-    @property
-    def between_events(self) -> bool:
-        return self.stored_detail is None
-
-    @property
-    def detail(self) -> Detail:
-        ours, theirs = self.sides
-        return self.stored_detail or Detail(
-            WRITE, Version(ours.rank, ours.value), Version(theirs.rank, theirs.value), self.column
-        )
-
-    @property
-    def kind(self) -> Kind:
-        if self.stored_detail is None or self.stored_detail.kind in (VALUE, INCOMPLETE):
-            return Kind.DELETE if self.column is None else Kind.CELL
-        return Kind(self.stored_detail.kind)
-
-    @property
-    def row(self) -> RowId:
-        return self.table_no, self.key_bytes
-
-    @property
-    def rival(self) -> RowId:
-        """The other row in the conflict, such as the one with the same unique value, or else the row itself."""
-        return self.table_no, self.detail.rival or self.key_bytes
-
-    @property
-    def sides(self) -> tuple[Side, Side]:
-        return self.ours, self.theirs
-
-    @property
-    def write(self) -> Side:
-        """The side that is not the delete."""
-        return self.ours if self.ours.is_write else self.theirs
-
-    @property
-    def delete(self) -> Side:
-        """The side that deletes the row, in a conflict between a write and a delete."""
-        return self.theirs if self.ours.is_write else self.ours
-
-    @property
-    def is_open(self) -> bool:
-        return self.status is Status.OPEN
-
-    @property
-    def is_undecided(self) -> bool:
-        """Whether a side can still be chosen: even in a resolved conflict, if it hides a row that is no duplicate."""
-        if self.between_events:
-            return self.watched
-        return self.status is not Status.RESOLVED or (bool(self.active) and self.kind is not Kind.DUPLICATE)
-
-    @property
-    def is_incomplete_row(self) -> bool:
-        return bool(self.active) and self.detail.kind == INCOMPLETE
-
-    @property
-    def is_unconverted(self) -> bool:
-        """Whether it is about a value that a migration has missed. Both sides are then that one write."""
-        return self.kind is Kind.CELL and bool(self.detail.text) and self.ours.rank == self.theirs.rank
-
-    @property
-    def is_suspected_delete(self) -> bool:
-        """Whether a file merely lacked the row. `missed_deletes` stores that supposed delete first, with a text."""
-        return self.kind is Kind.DELETE and not self.ours.is_write and bool(self.detail.text)
-
-    @property
-    def cells(self) -> Mapping[str, Rank]:
-        """The event of each cell in conflict with a delete. Inferred conflicts store these only in place of values."""
-        return self.ours.cells or self.theirs.cells or {}
-
-    @property
-    def is_dismissed(self) -> bool:
-        """Whether this device has decided that the losing value is not needed."""
-        return self.status not in (Status.OPEN, Status.UNLISTED)
-
-    def identifying_ranks(self, entry: TableEntry) -> tuple[Rank, Rank] | None:
-        """Return the two ranks from which the ID was computed, or None if the record is damaged.
-
-        An inferred conflict's ID uses both sides. A derived one's uses one side twice, because the other may change.
-        """
-        ours, theirs = self.ours.rank, self.theirs.rank
-        subject = entry.schema, entry.name, self.key_bytes, self.column
-        pairs = (ours, theirs), (ours, ours), (theirs, theirs)
-        return next((each for each in pairs if derive_id(*subject, *each) == self.id), None)
-
-
 def add(tx: Tx, conflict: Conflict) -> bool:
     """Insert a conflict. Return False, leaving it unchanged, if it already exists."""
     return _insert(tx, conflict, "IGNORE")
@@ -174,37 +58,36 @@ def put(tx: Tx, conflict: Conflict) -> None:
 
 
 def _insert(tx: Tx, conflict: Conflict, if_known: str) -> bool:
-    detail = conflict.stored_detail  # it has the values whole
-    # None if the value is too large or unavailable; `cells` then says which events have the values.
-    our_value, their_value = (None, None) if detail else map(_packed, conflict.sides)
-    cursor = tx.execute(
-        f"INSERT OR {if_known} INTO meshnode_conflicts ({_COLUMNS}) VALUES ({', '.join('?' * 22)})",  # noqa: S608
-        (
-            conflict.id,
-            *conflict.row,
-            conflict.column,
-            conflict.ours.rank,
-            our_value,
-            conflict.position,
-            conflict.theirs.rank,
-            their_value,
-            conflict.their_no,
-            int(conflict.certain),
-            conflict.status.value,
-            conflict.reason,
-            int(conflict.watched),
-            conflict.recorded_ms,
-            _next_change(tx),
-            int(conflict.derived),
-            _packed_cells(conflict.cells) if conflict.derived or our_value is None else None,
-            detail and encode_detail(detail),
-            detail and detail.rival,
-            conflict.active,
-            conflict.joined,
-        ),
-    )
+    own: dict[str, Any]  # the columns that depend on the kind
+    if conflict.between_events:
+        # None if the value is too large or unavailable; `cells` then says which events have the values.
+        our_value, their_value = map(_packed, conflict.sides)
+        own = {"our_value": our_value, "their_value": their_value}
+        own |= {"position": conflict.position, "their_no": conflict.their_no}
+        own["cells"] = _packed_cells(conflict.cells) if conflict.derived or our_value is None else None
+    else:  # its detail has the values whole
+        own = {"detail": encode_detail(conflict.detail), "rival": conflict.detail.rival}
+        own |= {"active": conflict.effect.value, "position": 0, "their_no": 0}
+    row = own | {
+        "id": conflict.id,
+        "table_no": conflict.table_no,
+        "key": conflict.key_bytes,
+        "column_name": conflict.column,
+        "ours": conflict.ours.rank,
+        "theirs": conflict.theirs.rank,
+        "certain": int(conflict.certain),
+        "status": conflict.status.value,
+        "reason": conflict.reason,
+        "watched": int(conflict.watched),
+        "derived": int(conflict.derived),
+        "recorded_ms": conflict.recorded_ms,
+        "change": _next_change(tx),
+        "joined": conflict.joined,
+    }
+    sql = f"INSERT OR {if_known} INTO meshnode_conflicts ({', '.join(row)}) VALUES ({', '.join('?' * len(row))})"  # noqa: S608
+    cursor = tx.execute(sql, tuple(row.values()))
     # An open conflict's attachments are downloaded even on demand, and undoing a delete may need any of the row's.
-    tx.blobs_touched |= references.of_row_exist(tx, *conflict.row, missing=detail is not None)
+    tx.blobs_touched |= references.of_row_exist(tx, *conflict.row, missing=not conflict.between_events)
     return bool(cursor.rowcount > 0)
 
 
@@ -220,9 +103,9 @@ def stop_deriving(tx: Tx, conflict_id: bytes) -> None:
     tx.execute("UPDATE meshnode_conflicts SET derived = 0 WHERE id = ?", (conflict_id,))
 
 
-def derived(tx: Queryable, table_no: int, key_bytes: bytes) -> list[Conflict]:
+def derived(tx: Queryable, table_no: int, key_bytes: bytes) -> list[EventConflict]:
     """Return a row's derived conflicts, including those that are closed on this device only."""
-    return select(tx, "table_no = ? AND key = ? AND derived = 1", table_no, key_bytes)
+    return _event_conflicts(tx, "table_no = ? AND key = ? AND derived = 1", table_no, key_bytes)
 
 
 def end(tx: Tx, conflict: Conflict, status: Status, reason: str) -> None:
@@ -271,8 +154,8 @@ def mark_changed(tx: Tx, conflict_id: bytes) -> None:
     tx.execute("UPDATE meshnode_conflicts SET change = ? WHERE id = ?", (_next_change(tx), conflict_id))
 
 
-def watched(tx: Queryable, table_no: int, key_bytes: bytes) -> list[Conflict]:
-    return select(tx, "table_no = ? AND key = ? AND watched = 1 ORDER BY no", table_no, key_bytes)
+def watched(tx: Queryable, table_no: int, key_bytes: bytes) -> list[EventConflict]:
+    return _event_conflicts(tx, "table_no = ? AND key = ? AND watched = 1 ORDER BY no", table_no, key_bytes)
 
 
 def of_row(tx: Queryable, row: RowId) -> list[Conflict]:
@@ -280,9 +163,9 @@ def of_row(tx: Queryable, row: RowId) -> list[Conflict]:
     return select(tx, f"table_no = ? AND key = ? AND {_OPEN}", *row)
 
 
-def of_file_row(tx: Tx, row: RowId) -> list[Conflict]:
+def of_file_row(tx: Tx, row: RowId) -> list[RowConflict]:
     """Return the conflicts that an adopted file has recorded for a row, closed ones too."""
-    return select(tx, "table_no = ? AND key = ? AND detail NOT NULL ORDER BY +id", *row)
+    return row_conflicts(tx, "table_no = ? AND key = ? AND detail NOT NULL ORDER BY +id", *row)
 
 
 def hides_remainder(tx: Tx, row: RowId) -> bool:
@@ -309,11 +192,11 @@ def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:
     yield from tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE watched = 1 AND NOT derived")
 
 
-def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[Conflict]:
+def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[EventConflict]:
     """Return the unconfirmed conflicts between a site and our events in a range of log positions."""
     of_site = "certain = 0 AND watched = 1 AND their_no = ?"
     exist = fetch_cached(tx, f"SELECT 1 FROM meshnode_conflicts WHERE {of_site} LIMIT 1", (their_no,))  # noqa: S608
-    return select(tx, f"{of_site} AND position BETWEEN ? AND ?", their_no, first, last) if exist else []
+    return _event_conflicts(tx, f"{of_site} AND position BETWEEN ? AND ?", their_no, first, last) if exist else []
 
 
 def get(tx: Queryable, conflict_id: bytes) -> Conflict | None:
@@ -369,7 +252,7 @@ def remove_row(tx: Tx, table_no: int, key_bytes: bytes) -> None:
 
 def rename_column(tx: Tx, entry: TableEntry, old: str, new: str) -> None:
     """Make a table's conflicts refer to a column by its new name. A conflict's ID depends on that name."""
-    for conflict in select(tx, "table_no = ? AND coalesce(column_name = ?, 1) AND detail IS NULL", entry.no, old):
+    for conflict in _event_conflicts(tx, "table_no = ? AND coalesce(column_name = ?, 1)", entry.no, old):
         ours, theirs = _with_column_renamed(conflict.ours, old, new), _with_column_renamed(conflict.theirs, old, new)
         if conflict.column is None and (ours, theirs) == (conflict.ours, conflict.theirs) and old not in conflict.cells:
             continue  # a conflict with a delete, in which this column plays no part
@@ -452,17 +335,26 @@ def select(tx: Queryable, where: str, *values: Any) -> list[Conflict]:
     return [_conflict(row) for row in rows]
 
 
+def _event_conflicts(tx: Queryable, where: str, *values: Any) -> list[EventConflict]:
+    return [each for each in select(tx, where, *values) if each.between_events]
+
+
+def row_conflicts(tx: Queryable, where: str, *values: Any) -> list[RowConflict]:
+    return [each for each in select(tx, where, *values) if not each.between_events]
+
+
 def _conflict(row: Sequence[Any]) -> Conflict:
     """Decode a row of the conflict store. Raises CorruptStateError."""
     conflict_id, table_no, key, column, ours, our_value, position, theirs, their_value, their_no, *rest = row
     certain, status, reason, is_watched, recorded_ms, change, is_derived, cells, packed, _, active, joined = rest
     try:
         if packed is not None:
-            detail, more = msgspec.msgpack.decode(packed, type=Detail), {"change": change, "joined": joined}
-            return Conflict.of(conflict_id, (table_no, key), detail, Status(status), recorded_ms, active=active, **more)
+            detail = msgspec.msgpack.decode(packed, type=Detail)
+            more = {"change": change, "joined": joined, "effect": Effect(active)}
+            return RowConflict.of(conflict_id, (table_no, key), detail, Status(status), recorded_ms, **more)
         ours, theirs = _side(ours, our_value, cells), _side(theirs, their_value, cells)
         of_events = position, their_no, bool(certain), reason, bool(is_watched), bool(is_derived)
-        return Conflict(
+        return EventConflict(
             conflict_id, table_no, key, column, ours, theirs, Status(status), recorded_ms, change, joined, *of_events
         )
     except (CodecError, msgspec.DecodeError, ValueError, TypeError) as error:

@@ -25,8 +25,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from meshnode.engine.conflicts import conflict_store, repeats, revoked_shares
-from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE, Conflict
+from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE
 from meshnode.engine.conflicts.detection import WatchedRows, trim_conflicts
+from meshnode.engine.conflicts.records import EventConflict
 from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
@@ -51,7 +52,7 @@ def id_of(entry: TableEntry, key: bytes, clash: Clash) -> bytes:
     return conflict_id(entry.schema, entry.name, key, clash.column, clash.rank, clash.rank)
 
 
-def claimed_column(table: ReplicatedTable, conflict: Conflict) -> str:
+def claimed_column(table: ReplicatedTable, conflict: EventConflict) -> str:
     """Return the column whose claim must include both sides to resolve an inferred conflict.
 
     That is the column's current name, or KEY_ONLY for a conflict with a delete.
@@ -270,7 +271,7 @@ class Derivation:
         if clashes or stored:
             repeats.join(tx, (self._table.no, key))
 
-    def _end_derived(self, key: bytes, conflicts: Iterable[Conflict], new: Sequence[Event]) -> None:
+    def _end_derived(self, key: bytes, conflicts: Iterable[EventConflict], new: Sequence[Event]) -> None:
         """End conflicts that no longer follow from ancestry after the `new` events.
 
         A write without ancestry counts as including both sides, but in an adopted table it may come from an application
@@ -292,7 +293,7 @@ class Derivation:
             elif each.watched:
                 conflict_store.end(tx, each, *self._closing_status)
 
-    def _conflict(self, key: bytes, clash: Clash) -> Conflict:
+    def _conflict(self, key: bytes, clash: Clash) -> EventConflict:
         """Build the conflict store's record of a clash. If this device wrote exactly one side, that side is `ours`."""
         context = self._context
         column, rival = clash.column, clash.rival
@@ -306,7 +307,7 @@ class Derivation:
             theirs = Side(rival.rank, rival.cells[column], kept=rival.is_logged)
         if theirs.site == context.site != ours.site:
             ours, theirs = theirs, ours
-        return Conflict(
+        return EventConflict(
             id_of(self._entry, key, clash),
             self._table.no,
             key,
@@ -327,5 +328,5 @@ class Derivation:
             trim_conflicts(self._context, self._tx, self._sites_to_trim, {})
 
 
-def _events_of(conflict: Conflict) -> tuple[object, ...]:
+def _events_of(conflict: EventConflict) -> tuple[object, ...]:
     return conflict.ours.rank, conflict.theirs.rank, conflict.cells

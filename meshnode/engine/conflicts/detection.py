@@ -12,7 +12,7 @@ from functools import cached_property
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.causality import Concurrency
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import EventConflict
 from meshnode.engine.conflicts.row_detection import Applied, DetectedConflict, RowConflicts
 from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
@@ -162,7 +162,7 @@ class ConflictDetector:
 
     def _conflict(
         self, entry: TableEntry, table_no: int, key_bytes: bytes, number: int, found: DetectedConflict
-    ) -> Conflict:
+    ) -> EventConflict:
         """Build the conflict store's record of a detected conflict. `number` is the other author's site number."""
         pair: tuple[Rank, Rank] = found.ours.rank, found.theirs.rank
         if found.agreed:  # equal values are only watched, in case the other author's next write differs
@@ -171,7 +171,7 @@ class ConflictDetector:
             status = Status.OPEN
         else:
             status = Status.RESOLVED  # a later event of the same batch has closed it
-        return Conflict(
+        return EventConflict(
             conflict_id(entry.schema, entry.name, key_bytes, found.column, *pair),
             table_no,
             key_bytes,

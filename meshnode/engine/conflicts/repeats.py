@@ -25,7 +25,7 @@ from itertools import permutations
 from typing import Any, Final
 
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.conflict import VALUE, Kind, Side, Status, same_value
 from meshnode.model.tokens import before_token, is_internal, without_internal
@@ -163,7 +163,7 @@ def _is_copy(tx: Tx, listed: Conflict, repeat: Conflict, shown_keys: Mapping[byt
 
 
 def _hides_duplicate(conflict: Conflict) -> bool:
-    return bool(conflict.active) and conflict.kind is Kind.DUPLICATE
+    return conflict.active and conflict.kind is Kind.DUPLICATE
 
 
 def _is_kept_value(conflict: Conflict) -> bool:

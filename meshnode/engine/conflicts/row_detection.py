@@ -20,7 +20,8 @@ from typing import Final, TypeAlias
 import msgspec
 
 from meshnode.engine.conflicts.causality import Concurrency
-from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE, Conflict
+from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE
+from meshnode.engine.conflicts.records import EventConflict
 from meshnode.engine.core.context import Context
 from meshnode.limits import CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowMerge, RowState
@@ -59,7 +60,7 @@ class _Pair(msgspec.Struct):
     ours: Side
     position: int
     theirs: Side
-    stored: Conflict | DetectedConflict
+    stored: EventConflict | DetectedConflict
 
 
 class RowConflicts:
@@ -72,15 +73,15 @@ class RowConflicts:
         entry: TableEntry,
         key_bytes: bytes,
         before: RowState,
-        known: Iterable[Conflict],
+        known: Iterable[EventConflict],
         evidence: Concurrency,
         *,
         local: bool,
         may_be_sql: bool,
     ) -> None:
         self.found: list[DetectedConflict] = []
-        self.ended: list[tuple[Conflict, str]] = []
-        self.still_open: list[Conflict] = []  # still open after a write that replaced the winner
+        self.ended: list[tuple[EventConflict, str]] = []
+        self.still_open: list[EventConflict] = []  # still open after a write that replaced the winner
         self.overflow: list[bytes] = []  # the remote site of each conflict over the limit
         self._context = context
         self._tx = tx
@@ -242,11 +243,11 @@ class RowConflicts:
         loser.
         """
         stored = pair.stored  # a DetectedConflict if this batch found it
-        is_open = stored.status is Status.OPEN if isinstance(stored, Conflict) else not stored.agreed
+        is_open = stored.status is Status.OPEN if isinstance(stored, EventConflict) else not stored.agreed
         saw_only_winner = self._may_be_sql and is_open
         if not saw_only_winner or self._restores_loser(pair, columns or {}):
             self._end(pair, reason)
-        elif isinstance(stored, Conflict):
+        elif isinstance(stored, EventConflict):
             self.still_open.append(stored)
 
     def _restores_loser(self, pair: _Pair, columns: Columns) -> bool:
@@ -325,7 +326,7 @@ class RowConflicts:
     def _end(self, pair: _Pair, reason: str) -> None:
         """Stop watching a conflict and close it, whether it is in the conflict store or was found in this batch."""
         self._pairs[pair.column].remove(pair)
-        if isinstance(pair.stored, Conflict):
+        if isinstance(pair.stored, EventConflict):
             self.ended.append((pair.stored, reason))
         elif pair.stored.agreed or reason is CONTINUED:  # not worth storing: equal values, or replaced by a newer pair
             self.found.remove(pair.stored)

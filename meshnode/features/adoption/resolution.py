@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption.authoring import cycles, merged_rows
 from meshnode.features.adoption.authoring.row_changes import create_row

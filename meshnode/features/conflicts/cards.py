@@ -14,7 +14,7 @@ from meshnode.api.views.common import Value, Values
 from meshnode.api.views.conflicts import CardChoice, CardSide, ConflictCard, SettleReceipt
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.apply.local_writes import may_write
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.rows import base_of

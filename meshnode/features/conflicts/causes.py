@@ -15,7 +15,7 @@ import msgspec
 
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
 from meshnode.features.conflicts import versions
 from meshnode.features.conflicts.value_display import brief

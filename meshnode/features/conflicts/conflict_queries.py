@@ -16,7 +16,7 @@ from meshnode.api.views.common import Values, parse_table
 from meshnode.api.views.conflicts import ConflictView, SideView, VersionView
 from meshnode.codec import cbor
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
 from meshnode.features.conflicts import grouping, versions
 from meshnode.features.conflicts.causes import Causes

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.features.conflicts.causes import Causes, Group, text_id
 from meshnode.features.history import transactions
 from meshnode.model.conflict import SITE_OF_RANK, Kind

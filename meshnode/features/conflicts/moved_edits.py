@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.errors import UsageError
 from meshnode.features.adoption.resolution import mark_key_change, trace_key, write_version

@@ -18,7 +18,7 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.conflicts import conflict_store, repeats
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.features.adoption import resolution as file_resolution

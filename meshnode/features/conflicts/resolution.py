@@ -14,7 +14,7 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write, require_table
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context, log_sums
 from meshnode.errors import UsageError

@@ -6,7 +6,7 @@ from functools import partial
 
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError

@@ -15,7 +15,7 @@ from meshnode.api.interface import CARDS_PER_CALL, CONFLICTS_PER_PAGE
 from meshnode.api.views.common import Value, Values
 from meshnode.api.views.conflicts import ConflictCard, ConflictReceipt, SettleReceipt
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption.rows import Workspace

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from meshnode.api.views.common import Values
 from meshnode.api.views.conflicts import CardField, CardSide, TextPart
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.features.conflicts import value_display
 from meshnode.features.conflicts.causes import Causes, Group
 from meshnode.features.conflicts.conflict_queries import is_incomplete, shown_side

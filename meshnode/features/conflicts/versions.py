@@ -18,7 +18,7 @@ import msgspec
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict, RowConflict
 from meshnode.errors import UsageError
 from meshnode.model.conflict import ID_BYTES, Detail, Kind, Status, Version
 from meshnode.model.hlc import hlc_of_rank
@@ -100,7 +100,9 @@ class RowVersions:
         """Describe two versions as a conflict on the first one's row, dated by the later write."""
         detail = Detail(Kind.ORIGIN, first.version, second.version, rival=second.key_bytes)
         written_ms = hlc_of_rank(max(first.version.rank, second.version.rank)).physical
-        return Conflict.of(self._pair_id(first, second), (self.table.no, first.key_bytes), detail, status, written_ms)
+        return RowConflict.of(
+            self._pair_id(first, second), (self.table.no, first.key_bytes), detail, status, written_ms
+        )
 
     def _pair_id(self, one: OriginRow, other: OriginRow) -> bytes:
         """Return a conflict ID that depends on both versions' values, so that a choice lapses when either changes."""

@@ -29,7 +29,7 @@ from msgspec.structs import replace
 
 from meshnode.api.views.common import Key, Values
 from meshnode.api.views.history import RevertedRow
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import BusyError
 from meshnode.features.adoption.rows import base_of
 from meshnode.features.definitions.mesh_schema import MeshSchema

@@ -15,7 +15,7 @@ from meshnode.codec import cbor
 from meshnode.codec.cose import check_signature
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict, EventConflict
 from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import CodecError, CorruptStateError, EnvelopeError
 from meshnode.features.integrity.findings import Findings
@@ -179,7 +179,7 @@ def _conflict_faults(tx: Tx, sites: SiteNumbers, entry: TableEntry, conflict: Co
             yield f"{whose} event is not in the log, and its removal was not recorded"
 
 
-def _is_accounted_for(tx: Tx, sites: SiteNumbers, conflict: Conflict, side: Side) -> bool:
+def _is_accounted_for(tx: Tx, sites: SiteNumbers, conflict: EventConflict, side: Side) -> bool:
     """Return whether one side's event is in the log, or may have been removed deliberately."""
     site_no = sites.find(tx, side.site)
     if site_no is not None and event_log.contains(tx, site_no, hlc_of_rank(side.rank), side.event_id):

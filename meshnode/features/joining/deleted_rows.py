@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from meshnode.engine.apply.rebuild import key_values
 from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.merge.rows import RowMerge, RowState

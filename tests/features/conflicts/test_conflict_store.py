@@ -13,7 +13,7 @@ from support.records import site_key
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store, detection
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.errors import UsageError
 from meshnode.features.conflicts.resolution import acknowledge

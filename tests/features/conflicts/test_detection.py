@@ -12,7 +12,7 @@ from support.records import site_key, vouch
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.delivery import incarnation
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.conflicts.resolution import acknowledge

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.ancestry_periods import periods
 from meshnode.errors import UsageError
 from meshnode.features.adoption.authoring.signing_queue import SigningPage

@@ -14,7 +14,7 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import is_writer, may_write
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.features.adoption.first_contact import missed_deletes
 from meshnode.features.adoption.state import base_rows, store_rows
 from meshnode.features.adoption.state.bindings import BoundTable, FormerKey

@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.features.adoption.authoring.cells import Source, decide
 from meshnode.features.adoption.authoring.migration_results import Results, has_latest_input
 from meshnode.features.adoption.showing import unique_choices

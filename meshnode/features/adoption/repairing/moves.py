@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import UsageError
 from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.row_identity import key_changes
@@ -165,7 +165,7 @@ def _has_conflict(workspace: Workspace, row: RowId) -> bool:
     # A duplicate leaves nothing to decide: an equal or merged row stands for it.
     found = (each for each in conflict_store.of_file_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
     # An open conflict that hides the row does not count, because the move is what ends it.
-    return any((each.status is Status.OPEN) != bool(each.active) for each in found)
+    return any((each.status is Status.OPEN) != each.active for each in found)
 
 
 def _open_conflicts(workspace: Workspace, row: RowId) -> list[Conflict]:

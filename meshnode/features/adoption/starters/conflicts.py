@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.features.adoption.row_identity.originals import digests_of
 from meshnode.features.adoption.row_identity.starter_lists import StarterRows
 from meshnode.features.adoption.starters.yielding import Yielding

@@ -6,22 +6,20 @@ The queries here leave out the conflicts between events. This module does not lo
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store, repeats
-from meshnode.engine.conflicts.conflict_store import Conflict, encode_detail
+from meshnode.engine.conflicts.conflict_store import encode_detail
+from meshnode.engine.conflicts.records import Effect, RowConflict
 from meshnode.model.conflict import ID_BYTES, VALUE, Detail, Status, Version
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.pending_rows import RowId
 
 __all__ = ["VALUE", "Detail", "Version"]
-
-_ACTIVE: Final = 1
-_AWAITS_REPAIR: Final = 2
 
 
 def keep_value(
@@ -35,7 +33,7 @@ def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any, status:
     """Record a conflict that hides no row, unless the row has one of this kind and identity already. Return its ID."""
     conflict_id = _id(tx, row, detail.kind, *identity)
     if conflict_store.get(tx, conflict_id) is None:
-        conflict_store.put(tx, Conflict.of(conflict_id, row, detail, status, now_ms))
+        conflict_store.put(tx, RowConflict.of(conflict_id, row, detail, status, now_ms))
         repeats.join(tx, row)
     return conflict_id
 
@@ -54,7 +52,7 @@ def keep_hidden_rows(tx: Tx, table_no: int, successor_no: int, now_ms: int) -> N
 
     `successor_no` is the replicated table with that key, which may be the same.
     """
-    for each in conflict_store.select(tx, "table_no = ? AND active AND status = 'open'", table_no):
+    for each in conflict_store.row_conflicts(tx, "table_no = ? AND active AND status = 'open'", table_no):
         if each.column is None:
             left_out = Version.local(meta.read_bytes(tx, meta.SITE), now_ms, None)
             text = "hidden when a migration changed the primary key"
@@ -66,19 +64,19 @@ def set_problem(
     tx: Tx, row: RowId, detail: Detail | None, now_ms: int, *, status: Status = Status.OPEN, awaits_repair: bool = False
 ) -> None:
     """Record why a row is hidden or invalid, or with None that it no longer is. A user's decision on it is kept."""
-    known = {each.id: each for each in conflict_store.select(tx, "table_no = ? AND key = ? AND active", *row)}
+    known = {each.id: each for each in conflict_store.row_conflicts(tx, "table_no = ? AND key = ? AND active", *row)}
     if detail is not None:
-        active = _AWAITS_REPAIR if awaits_repair else _ACTIVE
-        conflict = Conflict.of(_id(tx, row, detail.kind, detail.rival), row, detail, status, now_ms, active=active)
+        effect = Effect.AWAITS_REPAIR if awaits_repair else Effect.HIDES
+        conflict = RowConflict.of(_id(tx, row, detail.kind, detail.rival), row, detail, status, now_ms, effect=effect)
         _update_problem(tx, known.pop(conflict.id, None), conflict)
     for each in known.values():  # that reason no longer holds
-        conflict_store.put(tx, replace(each, status=Status.RESOLVED, active=0, joined=None))
+        conflict_store.put(tx, replace(each, status=Status.RESOLVED, effect=Effect.NONE, joined=None))
         conflict_store.release_repeats(tx, each.id)
     if known or detail is not None:
         repeats.join(tx, row)
 
 
-def _update_problem(tx: Tx, before: Conflict | None, new: Conflict) -> None:
+def _update_problem(tx: Tx, before: RowConflict | None, new: RowConflict) -> None:
     """Store the conflict of a hidden row. `before` is the one that it had for the same reason."""
     was_resolved = before is not None and before.status is Status.RESOLVED
     # A row that is edited after the user's decision is asked about again.
@@ -90,33 +88,35 @@ def _update_problem(tx: Tx, before: Conflict | None, new: Conflict) -> None:
         new.detail
     ):
         conflict_store.put(tx, replace(new, status=before.status, recorded_ms=before.recorded_ms))
-    elif (before.active, before.detail.clashing) != (new.active, new.detail.clashing):  # no news for subscribers
+    elif (before.effect, before.detail.clashing) != (new.effect, new.detail.clashing):  # no news for subscribers
         sql = "UPDATE meshnode_conflicts SET active = ?, detail = ? WHERE id = ?"
-        tx.execute(sql, (new.active, encode_detail(new.detail), new.id))
+        tx.execute(sql, (new.effect.value, encode_detail(new.detail), new.id))
 
 
-def _subject(conflict: Conflict) -> bytes:
+def _subject(conflict: RowConflict) -> bytes:
     return encode_detail([conflict.column, conflict.ours.value])
 
 
 def reopen(tx: Tx, row: RowId) -> None:
-    for each in conflict_store.select(tx, "table_no = ? AND key = ? AND active AND status = 'resolved'", *row):
+    for each in conflict_store.row_conflicts(tx, "table_no = ? AND key = ? AND active AND status = 'resolved'", *row):
         conflict_store.set_status(tx, each.id, Status.OPEN)
 
 
 def remove_table(tx: Tx, table_no: int, *, keep_values: bool) -> None:
     """Delete a table's conflicts. `keep_values` spares those that may have the only copy of a value."""
-    found = conflict_store.select(tx, "table_no = ? AND detail NOT NULL", table_no)
+    found = conflict_store.row_conflicts(tx, "table_no = ? AND detail NOT NULL", table_no)
     ids = [(each.id,) for each in found if not (keep_values and each.detail.kind == VALUE)]
     tx.executemany("DELETE FROM meshnode_conflicts WHERE id = ?", ids)
 
 
-def undecided(tx: Tx, table_no: int, kind: str) -> list[Conflict]:
+def undecided(tx: Tx, table_no: int, kind: str) -> list[RowConflict]:
     """Return a table's open and acknowledged conflicts of one kind."""
     # `instr` only saves decoding most of the others.
     where = "table_no = ? AND status <> 'resolved' AND instr(detail, ?)"
     return [
-        each for each in conflict_store.select(tx, where, table_no, encode_detail(kind)) if each.detail.kind == kind
+        each
+        for each in conflict_store.row_conflicts(tx, where, table_no, encode_detail(kind))
+        if each.detail.kind == kind
     ]
 
 
@@ -132,11 +132,11 @@ def active_rows(tx: Tx) -> list[RowId]:
 def hidden_keys(tx: Tx, table_no: int) -> dict[bytes, bool]:
     """Return the encoded keys of a table's rows that its file does not show, and whether each conflict is resolved."""
     sql = "SELECT key, status = 'resolved' FROM meshnode_conflicts WHERE table_no = ? AND active AND active = ?"
-    return dict(tx.execute(sql, (table_no, _ACTIVE)))
+    return dict(tx.execute(sql, (table_no, Effect.HIDES.value)))
 
 
 def awaiting_repair(tx: Tx) -> list[RowId]:
-    return list(tx.execute(f"SELECT table_no, key FROM meshnode_conflicts WHERE active = {_AWAITS_REPAIR}"))  # noqa: S608
+    return list(tx.execute(f"SELECT table_no, key FROM meshnode_conflicts WHERE active = {Effect.AWAITS_REPAIR}"))  # noqa: S608
 
 
 def _id(tx: Tx, row: RowId, *parts: Any) -> bytes:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.records import EventConflict
 from meshnode.features.adoption.state import store_rows
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.workspace import Workspace
@@ -80,7 +81,7 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
 def settle_conflicts(
     table: BoundTable,
     heads: RowHeads,
-    conflicts: list[conflict_store.Conflict],
+    conflicts: list[EventConflict],
     site: bytes,
     is_default: Callable[[str, Write, Write], bool],
 ) -> tuple[Values, set[bytes]]:
