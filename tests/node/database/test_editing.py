@@ -86,6 +86,13 @@ def test_a_save_follows_a_row_that_pairing_has_renumbered(mesh, desk, tmp_path):
         editors.append((db, *db.query("SELECT * FROM cards WHERE id = 1")))
     lap.join(desk.invite().invite)
     mesh.wait_synced()
+    refusals = []
+    for db, _ in editors:  # both rows had id 1 and no votes
+        try:
+            db.save("cards", {"id": 1, "votes": 5}, base={"id": 1, "votes": None})
+        except UsageError as error:
+            refusals.append(str(error))
+    assert ["whole row" in each for each in refusals] == [True]
     for db, card in editors:
         db.save("cards", {**card, "body": card["title"].lower()}, base=card)
     mesh.wait_synced()

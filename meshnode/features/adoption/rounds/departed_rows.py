@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple
 
+from meshnode.errors import UsageError
 from meshnode.features.app_files.app_file import Key
 from meshnode.features.app_files.tables import AppTable, Values
 from meshnode.features.app_files.writer import Edit
@@ -37,5 +38,7 @@ class DepartedRows:
             return key
         cells = {name: read[name] for name in table.columns if name in read and isinstance(read[name], Hashable)}
         like_departed = sum(hash(value) == departed.hashes.get(name) for name, value in cells.items())
-        is_holder = holder and sum(value == holder[name] for name, value in cells.items()) >= like_departed
-        return key if is_holder else departed.new_key
+        like_holder = sum(value == holder[name] for name, value in cells.items()) if holder else -1
+        if like_holder == like_departed and not read.keys() >= table.columns.keys():
+            raise UsageError(f"two rows of {table.name!r} have had the key {table.named(key)}: pass the whole row")
+        return key if like_holder >= like_departed else departed.new_key
