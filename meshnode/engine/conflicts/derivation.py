@@ -27,7 +27,7 @@ from dataclasses import replace
 from meshnode.engine.conflicts import conflict_store, repeats, revoked_shares
 from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE
 from meshnode.engine.conflicts.detection import WatchedRows, trim_conflicts
-from meshnode.engine.conflicts.records import EventConflict
+from meshnode.engine.conflicts.records import Conflict, EventConflict
 from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
@@ -52,7 +52,7 @@ def id_of(entry: TableEntry, key: bytes, clash: Clash) -> bytes:
     return conflict_id(entry.schema, entry.name, key, clash.column, clash.rank, clash.rank)
 
 
-def claimed_column(table: ReplicatedTable, conflict: EventConflict) -> str:
+def claimed_column(table: ReplicatedTable, conflict: Conflict) -> str:
     """Return the column whose claim must include both sides to resolve an inferred conflict.
 
     That is the column's current name, or KEY_ONLY for a conflict with a delete.

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.records import Conflict
+from meshnode.engine.conflicts.records import EventConflict
 from meshnode.features.adoption.row_identity.originals import digests_of
 from meshnode.features.adoption.row_identity.starter_lists import StarterRows
 from meshnode.features.adoption.starters.yielding import Yielding
@@ -56,7 +56,7 @@ class _ContestedRow:
         self._heads = heads
         self._payloads = {each.rank: each.columns or {} for each in whole_rows.history(workspace.tx, *row)}
 
-    def settle_cells(self, conflicts: list[Conflict]) -> dict[RowId, list[LocalChange]]:
+    def settle_cells(self, conflicts: list[EventConflict]) -> dict[RowId, list[LocalChange]]:
         """End the conflicts that this device has lost. An edit that lost to an untouched cell is written again."""
         table, site = self._table, self._starters.site
         of_cells = [each for each in conflicts if each.column in table.app.columns and self._stored.whole]
@@ -65,7 +65,7 @@ class _ContestedRow:
         return {self._row: [change]} if settled else {}
 
     def settle_delete(
-        self, conflicts: list[Conflict], restore: Callable[[RowId], list[LocalChange]]
+        self, conflicts: list[EventConflict], restore: Callable[[RowId], list[LocalChange]]
     ) -> dict[RowId, list[LocalChange]]:
         """End a conflict between a delete and this device's insert of an untouched row, or its folding of one."""
         row, stored, site = self._row, self._stored, self._starters.site
