@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+import math
+from collections.abc import Collection, Container, Iterable, Iterator
 from typing import Final, TypeAlias
 
 from meshnode.store.log import schema_records
@@ -75,21 +76,50 @@ def of_file(tx: Tx, file_no: int) -> Iterable[RowId]:
     yield from tx.execute(sql, (file_no,))
 
 
+class QueueReader:
+    """Reads a file's queue round after round, without rereading the rows of a changeset that is still arriving."""
+
+    def __init__(self) -> None:
+        # For each run of consecutive entries with such rows: the last `seq`, by the changeset and the first.
+        self._runs: dict[tuple[bytes, int], int] = {}
+
+    def rows(self, tx: Tx, file_no: int, arriving: Collection[bytes]) -> Iterator[RowId]:
+        """Like `of_file`, but skip the rows of the `arriving` changesets."""
+        self._runs = {run: last for run, last in self._runs.items() if run[0] in arriving}
+        sql = f"SELECT seq, table_no, key FROM meshnode_pending NOT INDEXED WHERE {OF_FILE} AND seq > ? ORDER BY seq"  # noqa: S608
+        entries = tx.execute(sql, (file_no, -math.inf))
+        while entry := entries.fetchone():
+            seq, row = entry[0], entry[1:]
+            if arriving and (changeset := next((each for each in changesets_of(tx, row) if each in arriving), None)):
+                last = self._runs[changeset, seq] = _end_of_run(tx, changeset, self._runs.get((changeset, seq), seq))
+                entries = tx.execute(sql, (file_no, last))
+            else:
+                yield row
+
+
+def _end_of_run(tx: Tx, changeset: bytes, seq: int) -> int:
+    """Return the last entry up to which all entries from `seq` on have a row of this changeset."""
+    other = """
+        SELECT seq FROM meshnode_pending AS entry WHERE seq > ? AND NOT EXISTS (
+            SELECT 1 FROM meshnode_pending WHERE table_no = entry.table_no AND key = entry.key AND changeset = ?
+        ) ORDER BY seq LIMIT 1"""
+    sql = f"SELECT max(seq) FROM meshnode_pending WHERE seq < coalesce(({other}), ?)"  # noqa: S608
+    return int(tx.execute(sql, (seq, changeset, math.inf)).fetchone()[0])
+
+
 def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:
     # The second condition lets SQLite use the partial index on `changeset`.
     sql = "SELECT table_no, key FROM meshnode_pending WHERE changeset = ? AND changeset <> x''"
     return list(tx.execute(sql, (changeset,)))
 
 
+def any_row_of(tx: Tx, changeset: bytes, tables: Container[int]) -> RowId | None:
+    sql = "SELECT table_no, key FROM meshnode_pending WHERE changeset = ? AND changeset <> x''"
+    return next((row for row in tx.execute(sql, (changeset,)) if row[0] in tables), None)
+
+
 def exist(tx: Tx, file_no: int) -> bool:
     return tx.execute(f"SELECT 1 FROM meshnode_pending WHERE {OF_FILE} LIMIT 1", (file_no,)).fetchone() is not None  # noqa: S608
-
-
-def all_belong_to(tx: Tx, changesets: Collection[bytes]) -> bool:
-    """Return whether every queued row is in one of these changesets."""
-    belongs = f"max(changeset IN ({','.join('?' * len(changesets))}))"
-    sql = f"SELECT 1 FROM meshnode_pending GROUP BY table_no, key HAVING NOT {belongs} LIMIT 1"  # noqa: S608
-    return tx.execute(sql, tuple(changesets)).fetchone() is None
 
 
 def any_changeset(tx: Tx) -> bool:

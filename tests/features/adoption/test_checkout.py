@@ -9,7 +9,7 @@ from meshnode.engine.apply.changesets import GIVE_UP_MS
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.features.adoption.rounds.working_copy import WAIT_TEXTS
-from meshnode.features.adoption.showing import batches
+from meshnode.features.adoption.showing import batches, checkout
 from meshnode.features.adoption.showing.edits import EditPages
 from meshnode.model.changeset import ChangesetClock, mark_of, without_mark
 from meshnode.model.hlc import Hlc, observe, tick
@@ -50,6 +50,28 @@ def test_a_changeset_is_shown_whole_in_any_order_and_delays_only_what_shares_its
     while b.query(IDS) == [("ef",)]:
         b.copy.step()
     assert (b.query(IDS), b.settle()) == ([("abcdef",)], "")
+
+
+@pytest.mark.parametrize("meanwhile", ["", "INSERT INTO t VALUES ('other', 0)", "UPDATE t SET v = 1 WHERE id = '0'"])
+def test_a_round_does_not_read_the_rows_of_an_arriving_changeset_again(meanwhile, tmp_path, monkeypatch):
+    a, b = adopted(tmp_path, TABLE)
+    events = commit(a, "INSERT INTO t VALUES " + ", ".join(f"('{n}', 0)" for n in range(401)))
+    later, costs = commit(a, meanwhile), []
+
+    def counted(workspace, *arguments):
+        instructions = []
+        connection = workspace.tx.execute("SELECT 1").connection
+        connection.set_progress_handler(lambda: instructions.append(1), 1)
+        batch = batches.next_batch(workspace, *arguments)
+        connection.set_progress_handler(None, 0)
+        costs.append(len(instructions))
+        return batch
+
+    monkeypatch.setattr(checkout, "next_batch", counted)
+    for at in range(0, 400, 20):
+        assert deliver(b, events[at : at + 20] + later) in (None, "other")
+    assert costs[-1] <= costs[0] * 1.5
+    assert deliver(b, events[400:]) == a.query(IDS)[0][0]
 
 
 def test_a_transaction_of_the_node_is_a_changeset(tmp_path):

@@ -207,7 +207,7 @@ def test_a_chain_of_rows_is_followed_once(tmp_path, monkeypatch, last):
     monkeypatch.setattr(store_rows, "load", lambda *row: loaded.append(row) or load(*row))
     session = b.copy.session
     batch = session.run(
-        lambda workspace: next_batch(workspace, TableWaits(workspace, session.options, session.present))
+        lambda workspace: next_batch(workspace, TableWaits(workspace, session.options, session.present), b.copy._queue)
     )
     assert len(batch.rows) == (101 if last == "NULL" else 2)
     assert len(loaded) <= 101

@@ -149,6 +149,7 @@ class WorkingCopy:
         self.written: set[str] = set()  # the tables that captures and checkouts have changed; the caller clears it
         self.undo_stack = UndoStack()
         self.departed = DepartedRows()
+        self._queue = pending_rows.QueueReader()
         self.has_signed_writes = False  # the last round got as far as checkout
         self._path = path
         self.session = Session(file_no, path, host)
@@ -460,7 +461,7 @@ class WorkingCopy:
                 return signed, Plan(), {}  # the last round left no repair or changeset waiting either
             self._runtime_tables.verify(workspace, state)
             waits = TableWaits(workspace, session.options, session.present | self._runtime_tables.gone)
-            plan = checkout.plan(workspace, self._rejected, waits, state.gap)
+            plan = checkout.plan(workspace, self._rejected, waits, state.gap, self._queue)
             state.waiting = sorted({*state.waiting, *plan.unmigrated})
             hidden = undeclared_references.hidden_keys(workspace, plan)
             if not all(keys <= checked.get(table, set()) for table, keys in hidden.items()):

@@ -9,7 +9,7 @@ the file would show the child with a null reference, or hide it, as if another d
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Final, NamedTuple
 
 from meshnode.engine.apply.changesets import end_hopeless
@@ -20,8 +20,9 @@ from meshnode.features.adoption.state.base_rows import Role
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.limits import MIB
 from meshnode.store.blobs import references, waiting_rows
+from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows, row_states
-from meshnode.store.tables.pending_rows import BATCH_ROWS, FIRST, RowId
+from meshnode.store.tables.pending_rows import BATCH_ROWS, FIRST, QueueReader, RowId
 from meshnode.store.tables.withholding import Cause
 
 BATCH_BYTES: Final = 32 * MIB  # like BATCH_ROWS, for large values, which a checkout holds in memory
@@ -33,32 +34,26 @@ class Batch(NamedTuple):
     delayed: bool  # other rows wait for the rest of a changeset
 
 
-def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
+def next_batch(workspace: Workspace, tables: TableWaits, queue: QueueReader) -> Batch:
     """Take the oldest ready rows off the queue, with every row that shares a changeset with them."""
     tx = workspace.tx
-    visited_changesets: set[bytes] = set()
-    incomplete = end_hopeless(workspace.context, tx)
-    # While one large changeset arrives, no round needs to load its rows.
-    if 0 < len(incomplete) <= BATCH_ROWS and pending_rows.all_belong_to(tx, incomplete):
-        delayed_tables = (table_no for table_no, _ in pending_rows.of_file(tx, workspace.file_no))
-        return Batch([], more=False, delayed=any(table_no in workspace.tables for table_no in delayed_tables))
-    delayed = _connected(workspace, waiting_rows.in_transit(tx), incomplete, visited_changesets)
-    if FIRST in visited_changesets:
+    incomplete = set(end_hopeless(workspace.context, tx))
+    groups = _Groups(tx, incomplete)
+    first = pending_rows.any_row_of(tx, FIRST, workspace.tables)
+    if first is not None and _Groups(tx, incomplete).take(first) is None:
         return Batch([], more=False, delayed=True)
     has_blobs = references.exist(tx)
-    has_changesets = pending_rows.any_changeset(tx)
     waits = _ContentWaits(workspace, tables)
     rows: dict[RowId, None] = {}  # an ordered set
     awaiting_table = set[RowId]()  # their changeset also writes a table that the file does not have yet
     size = 0
     is_full = False
-    for row in pending_rows.of_file(tx, workspace.file_no):
-        if row in delayed or row in rows or row in awaiting_table or waits.delays(row):
+    for row in queue.rows(tx, workspace.file_no, incomplete):
+        if row in rows or row in awaiting_table or waits.delays(row) or (group := groups.take(row)) is None:
             continue
         is_full = len(rows) >= BATCH_ROWS or size >= BATCH_BYTES
         if is_full:
             break
-        group = _connected(workspace, [row], [], visited_changesets) if has_changesets else {row: None}
         if tables.delays_changeset(group) and FIRST not in pending_rows.changesets_of(tx, row):
             awaiting_table.update(group)
             continue
@@ -68,7 +63,7 @@ def next_batch(workspace: Workspace, tables: TableWaits) -> Batch:
     _dequeue(workspace, rows)
     stalled = _without_content(workspace) if has_blobs else ()
     ready = [row for row in rows if row[0] in workspace.tables and row not in stalled]
-    return Batch(ready, more=is_full, delayed=any(table_no in workspace.tables for table_no, _ in delayed))
+    return Batch(ready, more=is_full, delayed=groups.delays_any(workspace.tables))
 
 
 def pages(workspace: Workspace, rows: list[RowId]) -> list[list[RowId]]:
@@ -99,21 +94,37 @@ def _without_content(workspace: Workspace) -> set[RowId]:
     }
 
 
-def _connected(
-    workspace: Workspace, rows: Iterable[RowId], changesets: Iterable[bytes], seen: set[bytes]
-) -> dict[RowId, None]:
-    """Return the given rows, those of the given changesets, and those of every changeset that shares one with them.
+class _Groups:
+    """Finds the groups of one checkout. It loads no row of a changeset that is known to wait."""
 
-    The result is an ordered set. The changesets in `seen` are skipped, and those visited are added to it.
-    """
-    tx, found = workspace.tx, dict.fromkeys(rows)
-    todo = [*changesets, *(each for row in found for each in pending_rows.changesets_of(tx, row))]
-    while todo:
-        if (changeset := todo.pop()) not in seen:
-            seen.add(changeset)
-            found.update(dict.fromkeys(pending_rows.rows_of(tx, changeset)))
-            todo += [each for each in pending_rows.overlapping(tx, changeset) if each not in seen]
-    return found
+    def __init__(self, tx: Tx, incomplete: set[bytes]) -> None:
+        self._tx = tx
+        self._has_changesets = pending_rows.any_changeset(tx)
+        self._in_transit = set(waiting_rows.in_transit(tx))
+        self._delayed = incomplete.union(*map(self._changesets_of, self._in_transit))
+        self._taken: set[bytes] = set()
+
+    def take(self, row: RowId) -> dict[RowId, None] | None:
+        """Return a row's group as an ordered set, or None if it waits for events or a large value."""
+        todo = [each for each in self._changesets_of(row) if each not in self._taken]
+        found, group = set(todo), {row: None}
+        is_delayed = row in self._in_transit or not self._delayed.isdisjoint(todo)
+        while todo and not is_delayed:
+            group.update(dict.fromkeys(pending_rows.rows_of(self._tx, changeset := todo.pop())))
+            others = [each for each in pending_rows.overlapping(self._tx, changeset) if each not in found]
+            is_delayed = not self._delayed.isdisjoint(others)
+            found.update(others)
+            todo += others
+        (self._delayed if is_delayed else self._taken).update(found)
+        return None if is_delayed else group
+
+    def delays_any(self, tables: Container[int]) -> bool:
+        """Return whether a row of these tables is known to wait."""
+        in_changesets = (pending_rows.any_row_of(self._tx, each, tables) for each in self._delayed)
+        return any(table_no in tables for table_no, _ in self._in_transit) or any(in_changesets)
+
+    def _changesets_of(self, row: RowId) -> list[bytes]:
+        return pending_rows.changesets_of(self._tx, row) if self._has_changesets else []
 
 
 # --- Rows that depend on a waiting row

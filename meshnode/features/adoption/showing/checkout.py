@@ -43,7 +43,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.tables import pending_rows, queries, whole_rows
 from meshnode.store.tables.adopted_files import CaptureGap, FileState
-from meshnode.store.tables.pending_rows import OF_FILE, RowId
+from meshnode.store.tables.pending_rows import OF_FILE, QueueReader, RowId
 
 _UNDONE: Final = b"undone"  # the changeset that keeps the rows of an undone checkout together
 _OUTDATED: Final = "not shown: the edit is from an older version, and appears once its device has been upgraded"
@@ -73,14 +73,16 @@ class Plan(msgspec.Struct):
     provisional: set[RowId] = set()  # hidden rows whose parents may be in a later batch
 
 
-def plan(workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits, gap: CaptureGap | None) -> Plan:
+def plan(
+    workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits, gap: CaptureGap | None, queue: QueueReader
+) -> Plan:
     """Move the base to the store's state for the next batch of rows, and return the edits that the file needs."""
     tx = workspace.tx
     # After an upgrade, decide hidden rows again, so that all devices come to hide the same ones.
     if meta.read(tx, meta.VISIBILITY_RULES) != visibility.RULES:
         pending_rows.add(tx, file_conflicts.active_rows(tx))
         meta.write(tx, meta.VISIBILITY_RULES, visibility.RULES)
-    batch = next_batch(workspace, tables)
+    batch = next_batch(workspace, tables, queue)
     former_keys.correct_copies(workspace, batch.rows)
     incoming = Incoming(workspace, rejected)
     postponed = [row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables]
