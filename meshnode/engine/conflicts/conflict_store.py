@@ -105,7 +105,7 @@ def stop_deriving(tx: Tx, conflict_id: bytes) -> None:
 
 def derived(tx: Queryable, table_no: int, key_bytes: bytes) -> list[EventConflict]:
     """Return a row's derived conflicts, including those that are closed on this device only."""
-    return _event_conflicts(tx, "table_no = ? AND key = ? AND derived = 1", table_no, key_bytes)
+    return event_conflicts(tx, "table_no = ? AND key = ? AND derived = 1", table_no, key_bytes)
 
 
 def end(tx: Tx, conflict: Conflict, status: Status, reason: str) -> None:
@@ -155,7 +155,7 @@ def mark_changed(tx: Tx, conflict_id: bytes) -> None:
 
 
 def watched(tx: Queryable, table_no: int, key_bytes: bytes) -> list[EventConflict]:
-    return _event_conflicts(tx, "table_no = ? AND key = ? AND watched = 1 ORDER BY no", table_no, key_bytes)
+    return event_conflicts(tx, "table_no = ? AND key = ? AND watched = 1 ORDER BY no", table_no, key_bytes)
 
 
 def of_row(tx: Queryable, row: RowId) -> list[Conflict]:
@@ -196,7 +196,7 @@ def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[EventC
     """Return the unconfirmed conflicts between a site and our events in a range of log positions."""
     of_site = "certain = 0 AND watched = 1 AND their_no = ?"
     exist = fetch_cached(tx, f"SELECT 1 FROM meshnode_conflicts WHERE {of_site} LIMIT 1", (their_no,))  # noqa: S608
-    return _event_conflicts(tx, f"{of_site} AND position BETWEEN ? AND ?", their_no, first, last) if exist else []
+    return event_conflicts(tx, f"{of_site} AND position BETWEEN ? AND ?", their_no, first, last) if exist else []
 
 
 def get(tx: Queryable, conflict_id: bytes) -> Conflict | None:
@@ -252,7 +252,7 @@ def remove_row(tx: Tx, table_no: int, key_bytes: bytes) -> None:
 
 def rename_column(tx: Tx, entry: TableEntry, old: str, new: str) -> None:
     """Make a table's conflicts refer to a column by its new name. A conflict's ID depends on that name."""
-    for conflict in _event_conflicts(tx, "table_no = ? AND coalesce(column_name = ?, 1)", entry.no, old):
+    for conflict in event_conflicts(tx, "table_no = ? AND coalesce(column_name = ?, 1)", entry.no, old):
         ours, theirs = _with_column_renamed(conflict.ours, old, new), _with_column_renamed(conflict.theirs, old, new)
         if conflict.column is None and (ours, theirs) == (conflict.ours, conflict.theirs) and old not in conflict.cells:
             continue  # a conflict with a delete, in which this column plays no part
@@ -335,7 +335,7 @@ def select(tx: Queryable, where: str, *values: Any) -> list[Conflict]:
     return [_conflict(row) for row in rows]
 
 
-def _event_conflicts(tx: Queryable, where: str, *values: Any) -> list[EventConflict]:
+def event_conflicts(tx: Queryable, where: str, *values: Any) -> list[EventConflict]:
     return [each for each in select(tx, where, *values) if each.between_events]
 
 

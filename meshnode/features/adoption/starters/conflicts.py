@@ -31,7 +31,7 @@ def settle(
 ) -> dict[RowId, list[LocalChange]]:
     """Return the changes that end such conflicts, by row. `restore` returns those that bring a deleted row back."""
     by_row, changes = defaultdict(list), {}
-    for conflict in conflict_store.select(workspace.tx, "derived = 1 AND status = 'open'"):
+    for conflict in conflict_store.event_conflicts(workspace.tx, "derived = 1 AND status = 'open'"):
         if table := workspace.tables.get(conflict.table_no):
             is_reference = any(conflict.column in each.columns for each in table.app.references)
             if is_reference or starters.of_row(conflict.row):
