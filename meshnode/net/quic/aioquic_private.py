@@ -7,6 +7,7 @@ aioquic has no public API for the following:
 - Choosing the server's certificate by ALPN.
 - Back-pressure. aioquic grows its flow-control windows as bytes arrive in order, whether or not they are read. Here the
   windows of the connection and of side streams advance as bytes are consumed.
+- The round trip and the bytes in flight, from which the windows of side streams are sized.
 - Prompt close detection. `ConnectionTerminated` is emitted three probe timeouts after the close.
 - Restarting path MTU discovery after a local network change.
 - Delayed acks and pacing. aioquic sends an ack in its own datagram after 1 ms, even if a reply could soon carry it. Its
@@ -19,15 +20,18 @@ import logging
 import ssl
 
 from aioquic.quic.configuration import QuicConfiguration
+from aioquic.quic.congestion.cubic import CubicCongestionControl
 from aioquic.quic.connection import Limit, NetworkAddress, QuicConnection, QuicConnectionState
 from aioquic.quic.events import ConnectionTerminated
 from aioquic.quic.packet import QuicFrameType, QuicProtocolVersion
+from aioquic.quic.packet_builder import QuicSentPacket
 from aioquic.quic.recovery import QuicPacketPacer
 from aioquic.quic.stream import QuicStream
 from aioquic.tls import Epoch
 
 from meshnode.limits import DATAGRAM_BYTES, LARGEST_DATAGRAM_BYTES, PEER_STREAMS, SIDE_STREAM_WINDOW_BYTES
 from meshnode.net.quic.certificates import EndpointIdentity
+from meshnode.net.quic.path_windows import PathWindows
 
 _ACK_S = 0.01  # how long an ack waits for outgoing data; peers allow 25 ms
 _ACK_PACKETS = 8  # acknowledge immediately after this many packets
@@ -68,11 +72,12 @@ class ReceiveWindow(Limit):
         self._consumed = 0
         super().__init__(frame_type=QuicFrameType.MAX_DATA, name="max_data", value=window)
 
-    def consume(self, size: int) -> bool:
+    def consume(self, size: int, least_window: int = 0) -> bool:
         """Mark bytes as consumed. Return whether a window update should be sent."""
         self._consumed += size
-        increase = self._consumed + self._window - self.value
-        if increase < self._window // 2:  # update in large steps, to save frames
+        window = max(self._window, least_window)
+        increase = self._consumed + window - self.value
+        if increase < window // 2:  # update in large steps, to save frames
             return False
         self.value += increase
         return True
@@ -107,6 +112,28 @@ class _LanPacer(QuicPacketPacer):
         self.bucket_max = max(self.bucket_max, min(burst_s, smoothed_rtt / _PACE))
 
 
+class _Cubic(CubicCongestionControl):
+    """CUBIC (RFC 9438). Reno, aioquic's default, takes minutes to fill a long path again after one loss."""
+
+    _used_window = 0
+
+    def on_packet_sent(self, *, packet: QuicSentPacket) -> None:
+        super().on_packet_sent(packet=packet)
+        self._used_window = self.bytes_in_flight
+
+    def on_packet_acked(self, *, now: float, packet: QuicSentPacket) -> None:
+        """Grow the window only while it is used (RFC 9002 §7.8). An inflated one would turn pacing off."""
+        if self.congestion_window < 2 * self._used_window:
+            super().on_packet_acked(now=now, packet=packet)
+        else:
+            self.bytes_in_flight -= packet.sent_bytes
+        self.last_ack = now  # aioquic takes the time of sending, so that a slow path seems idle
+
+    def on_rtt_measurement(self, *, now: float, rtt: float) -> None:
+        """Use plain slow start. aioquic's HyStart mistakes delayed acks for a queue, and ends it at ten packets."""
+        self.rtt = rtt
+
+
 class MutualConnection(QuicConnection):
     """A QUIC connection with mutual TLS and bounded receive buffers."""
 
@@ -132,8 +159,11 @@ class MutualConnection(QuicConnection):
         # More than the one in use, so that a second event stream gets an application close code.
         self._local_max_streams_uni.value = self._local_max_streams_uni.sent = PEER_STREAMS
         self._local_max_stream_data_bidi_local = self._local_max_stream_data_bidi_remote = SIDE_STREAM_WINDOW_BYTES
+        self._loss._cc = _Cubic(DATAGRAM_BYTES)
         self._loss._pacer = _LanPacer(max_datagram_size=DATAGRAM_BYTES)
         self.unanswered_since: float | None = None  # since when an acknowledgement has been outstanding
+        self.path_windows = PathWindows()
+        self._sent_bytes = 0
         self._largest_acked = 0
         self._packets_to_ack = 0  # received packets not yet acknowledged
 
@@ -189,6 +219,16 @@ class MutualConnection(QuicConnection):
         stream = self._streams.get(stream_id)
         return 0 if stream is None else len(stream.sender._buffer)
 
+    def in_flight(self, stream: QuicStream) -> int:
+        """Estimate the bytes of a stream that are in the network or about to enter it."""
+        unsent = stream.sender._buffer_stop - stream.sender.highest_offset
+        # After a loss, the buffer also holds what has arrived beyond the gap.
+        return min(len(stream.sender._buffer), unsent + self._loss.bytes_in_flight)
+
+    def measure_path(self, now: float) -> None:
+        rtt = self._loss._rtt_smoothed or self.configuration.initial_rtt
+        self.path_windows.update(now, rtt, self._sent_bytes - self._loss.bytes_in_flight, self.datagram_bytes)
+
     @property
     def proven_address(self) -> NetworkAddress | None:
         """The peer's current address, or None until the path is validated (RFC 9000 §8.2)."""
@@ -234,6 +274,7 @@ class MutualConnection(QuicConnection):
         if space.ack_at is not None and self._has_pending_data:
             space.ack_at = min(space.ack_at, now - _TICK_S)
         flight = super().datagrams_to_send(now)
+        self._sent_bytes += sum(len(data) for data, _ in flight)
         if space.ack_at is None:  # the ack has been sent
             self._packets_to_ack = 0
         if not space.ack_eliciting_in_flight:

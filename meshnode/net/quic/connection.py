@@ -92,6 +92,7 @@ class Connection:
         self._driver.receive_untrusted(data, address)
 
     def process(self) -> None:
+        self.quic.measure_path(self._loop.time())
         self._process_events_untrusted()
         if self.ending is None and self.quic.ending is not None:
             self._end_from_event(self.quic.ending)  # without waiting for aioquic's closing period

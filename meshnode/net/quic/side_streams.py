@@ -12,12 +12,10 @@ from aioquic.quic import events
 from aioquic.quic.stream import QuicStream
 
 from meshnode.errors import TransportError
-from meshnode.limits import SIDE_STREAM_WINDOW_BYTES
+from meshnode.limits import LARGEST_SIDE_STREAM_WINDOW_BYTES, SIDE_STREAM_WINDOW_BYTES
 from meshnode.net.quic.aioquic_private import MutualConnection
 from meshnode.net.transport.interface import STREAM_ABORTED, STREAM_CLOSED, STREAM_STOPPED, CloseInfo, closed_error
 from meshnode.util.tasks import ChangeNotifier
-
-_UNACKNOWLEDGED_BYTES = SIDE_STREAM_WINDOW_BYTES // 2  # send buffer per stream
 
 StreamEvent = events.StreamDataReceived | events.StreamReset | events.StopSendingReceived
 
@@ -51,7 +49,7 @@ class QuicSideStream:
         data = bytes(self._unread[:most])
         del self._unread[:most]
         self._read_bytes += len(data)
-        limit = self._read_bytes + SIDE_STREAM_WINDOW_BYTES
+        limit = self._read_bytes + self._quic.path_windows.receive_bytes
         # In large steps, to save frames.
         if limit - self._stream.max_stream_data_local >= SIDE_STREAM_WINDOW_BYTES // 4:
             self._quic.set_stream_limit(self._stream, limit)
@@ -118,12 +116,18 @@ class QuicSideStream:
             case events.StopSendingReceived():
                 self._write_error = self._write_error or TransportError(STREAM_STOPPED)
         received = self._stream.receiver.highest_offset  # after a reset, this includes bytes that never arrived
-        self._quic.receive_window.consume(received - self._credited)
+        # On a long path, the connection's window must be as large as the stream's.
+        self._quic.receive_window.consume(received - self._credited, self._stream.max_stream_data_local - received)
         self._credited = received
 
     def refill(self) -> None:
         """Fill the send buffer. Waking the writer for this would cost a second transmission for every ack."""
-        room = _UNACKNOWLEDGED_BYTES - self._quic.unacknowledged(self._id) if self._unsent else 0
+        if not self._unsent:
+            return
+        room = min(
+            self._quic.path_windows.send_bytes - self._quic.in_flight(self._stream),
+            LARGEST_SIDE_STREAM_WINDOW_BYTES - self._quic.unacknowledged(self._id),
+        )
         if room > 0 and self._write_error is None:
             self._quic.send_stream_data(self._id, self._unsent[:room])  # type: ignore[arg-type]  # copies any buffer
             self._unsent = self._unsent[room:]
