@@ -66,6 +66,9 @@ def test_the_private_attributes_exist() -> None:
     for name in ("_network_paths", "_streams_queue", "_queue_stream", "_promote_network_path", "_max_datagram_size"):
         assert hasattr(made, name), name
     assert hasattr(QuicStream().sender, "_buffer")
+    assert hasattr(QuicStream().sender, "_buffer_stop")
+    assert made._loss._rtt_smoothed == 0
+    assert "self._cc.on_packet_acked" in inspect.getsource(type(made._loss))
     assert hasattr(QuicPacketSpace(), "ack_eliciting_in_flight")
     assert {"FIRSTFLIGHT", "DRAINING"} <= set(QuicConnectionState.__members__)
     assert not made.confirmed
