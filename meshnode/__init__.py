@@ -52,6 +52,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.api.views.common import TableDetails as TableDetails
     from meshnode.api.views.common import TableDigest as TableDigest
     from meshnode.api.views.common import TableView as TableView
+    from meshnode.api.views.common import TransferView as TransferView
     from meshnode.api.views.common import WaitResult as WaitResult
     from meshnode.api.views.conflicts import CardChoice as CardChoice
     from meshnode.api.views.conflicts import CardField as CardField
@@ -190,7 +191,7 @@ _MODULES = {
         "CheckReport ClockView ColumnView ConflictCounts DeviceStateView DifferenceView ForgetReport GroupView "
         "HistoryRequest IdentityView ImportReport LaggingView NoticeView PeerView PolicyView Receipt RetentionReport "
         "RetirementPreview RowChange RowExplanation RowView Status SuspectView TableDetails TableDigest TableView "
-        "WaitResult"
+        "TransferView WaitResult"
     ),
     "api.views.conflicts": (
         "CardChoice CardField CardSide ConflictCard ConflictReceipt ConflictView SettleReceipt SideView TextPart "

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshnode.api.views.common import AdoptedFileView, LaggingView, PeerView, WaitResult
-from meshnode.model.formatting import pluralize
+from meshnode.api.views.common import AdoptedFileView, LaggingView, PeerView, TransferView, WaitResult
+from meshnode.model.formatting import pluralize, size_text, span
 from meshnode.model.problems import LACKS_ROWS
 
 UP_TO_DATE: Final = "up to date"
@@ -88,6 +88,13 @@ def wait_text(result: WaitResult) -> str:
     """Say why a wait is incomplete: this device's own reason, then that of each peer."""
     peers = (f"{each.name or each.short}: {each.reason}" for each in result.behind)
     return "; ".join(filter(None, [result.reason, *peers]))
+
+
+def transfer_text(transfer: TransferView) -> str:
+    """Describe a transfer: `Receiving: 12 MiB of 80 MiB, 2.0 MiB/s, 34 s left`."""
+    what = f"Sending to {transfer.to}" if transfer.to else "Receiving"
+    done, total, rate = map(size_text, (transfer.bytes, transfer.total_bytes, transfer.bytes_per_s))
+    return f"{what}: {done} of {total}, {rate}/s, {span(transfer.remaining_s * 1000)} left"
 
 
 def lag_reason(lag: LaggingView) -> str:

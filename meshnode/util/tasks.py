@@ -37,6 +37,15 @@ async def racing(one: Awaitable[T], other: Awaitable[U]) -> AsyncIterator[tuple[
         await cancel_and_wait(*futures)
 
 
+async def run_together(*stages: Coroutine[Any, Any, None]) -> None:
+    """Run the stages of a pipeline until one raises. Unlike a TaskGroup, this raises that exception itself."""
+    tasks = [asyncio.create_task(each) for each in stages]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        await cancel_and_wait(*tasks)
+
+
 def start_tracked(work: Coroutine[Any, Any, T], running: set[asyncio.Task[T]]) -> asyncio.Task[T]:
     """Start a task and keep it in `running` until it ends, because the event loop holds only a weak reference."""
     task = asyncio.create_task(work)

@@ -1,4 +1,4 @@
-"""The requests on a blob stream, and the flags in their answers (protocol §24.3)."""
+"""The requests on a blob stream, and their answers (protocol §24.3)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from enum import IntFlag
 from typing import Any, Final, NamedTuple
 
-from meshnode.codec import cbor
+from meshnode.codec import cbor, deltas
 from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.errors import CodecError, ProtocolError
 from meshnode.limits import ATTACHMENT_BYTES, BLOBS_PER_QUESTION, KIB, PARTS_PER_REQUEST
@@ -47,6 +47,20 @@ class Get(NamedTuple):
 
     def encode(self) -> bytes:
         return cbor.encode({"t": "blob-get", "blob": pack_addresses([self.blob]), "parts": list(self.parts)})
+
+
+def part_size(blob: Blob, part: int) -> int:
+    return blob.chunks * DIGEST_BYTES if part == DIGESTS else blob.chunk_size(part - 1)
+
+
+def compress_part(data: bytes) -> bytes:
+    """Return a part as a zstd frame if that is shorter. The receiver tells the two apart by their length."""
+    return min(data, deltas.encode(data, b""), key=len)
+
+
+def expand_part_untrusted(answer: bytes, size: int) -> bytes:
+    """Undo `compress_part`, within the part's `size`. An invalid frame is returned as it is, and fails verification."""
+    return (deltas.decode(answer, b"", size) or answer) if 0 < len(answer) < size else answer
 
 
 def pack_addresses(blobs: Iterable[Blob]) -> bytes:

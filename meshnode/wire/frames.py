@@ -43,6 +43,7 @@ FEATURE_CHECKSUMS: Final = "checksums"
 FEATURE_ANCESTRY: Final = "ancestry"
 FEATURE_DELETED: Final = "deleted"  # the last values of deleted rows may be requested
 FEATURE_CHANGESETS: Final = "changesets"  # a sender says when the rest of a changeset will not come
+FEATURE_ZSTD: Final = "zstd"  # the parts of blobs may be compressed
 FEATURES: Final = (
     FEATURE_DEFLATE,
     FEATURE_COVERING,
@@ -60,6 +61,7 @@ FEATURES: Final = (
     FEATURE_ANCESTRY,
     FEATURE_DELETED,
     FEATURE_CHANGESETS,
+    FEATURE_ZSTD,
 )
 """The features that this implementation lists in its hello."""
 

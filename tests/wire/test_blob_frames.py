@@ -1,13 +1,14 @@
 """References in events, and the requests on a blob stream (protocol §24)."""
 
 import pytest
+import zstandard
 from blake3 import blake3
 
 from meshnode.codec import cbor
 from meshnode.errors import ProtocolError
 from meshnode.limits import MIB, VALUE_BYTES
 from meshnode.model.blobs import Attachment, Blob, LargeValue, decode_references_untrusted, encode_references
-from meshnode.wire.blob_frames import Ask, Get, decode_request_untrusted
+from meshnode.wire.blob_frames import Ask, Get, compress_part, decode_request_untrusted, expand_part_untrusted
 
 BLOB = Blob(bytes(32), MIB + 1)
 ADDRESS = bytes(32) + (MIB + 1).to_bytes(8)
@@ -66,3 +67,17 @@ def test_requests_round_trip():
 def test_a_malformed_request_is_a_protocol_error(value):
     with pytest.raises(ProtocolError):
         decode_request_untrusted(cbor.encode(value))
+
+
+def test_a_part_is_compressed_only_if_it_shrinks():
+    text, noise = b"text " * 1000, bytes(range(256))
+    assert len(compress_part(text)) < 100
+    assert compress_part(noise) == noise
+    for part in (text, noise, compress_part(text)):
+        assert expand_part_untrusted(compress_part(part), len(part)) == part
+
+
+@pytest.mark.parametrize("states_size", [True, False])
+def test_an_answer_is_not_expanded_beyond_its_part(states_size):
+    frame = zstandard.ZstdCompressor(write_content_size=states_size).compress(bytes(5001))
+    assert expand_part_untrusted(frame, 5000) == frame

@@ -250,6 +250,16 @@ class BlobsView(View, frozen=True, kw_only=True):
     on_demand: int = 0  # attachments that stay on other devices until they are read, and are not relayed meanwhile
 
 
+class TransferView(View, frozen=True, kw_only=True):
+    """The progress of a long transfer of attachments, large values or whole files, in uncompressed bytes."""
+
+    to: str = ""  # the name of the receiving device; empty if this device receives
+    bytes: int
+    total_bytes: int
+    bytes_per_s: int  # over about the last ten seconds
+    remaining_s: int
+
+
 class CatchUpView(View, frozen=True, kw_only=True):
     """The progress of catching up from one peer, which sends the current rows first and then their history."""
 
@@ -326,6 +336,7 @@ class Status(View, frozen=True, kw_only=True):
     hidden_rows: int = 0  # those of the rows that an adopted file does not show
     hyperswarm: str = ""  # "on", "connecting", or a problem and its remedy; empty if it is not in use
     disk_full: bool = False  # a write to the store has failed, and there is still no room
+    transfers: list[TransferView] = []
     network_problem: str = ""  # why the network failed to start, which leaves an embedded node offline
 
     @property

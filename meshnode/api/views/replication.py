@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from meshnode.api.views.common import TransferView
 from meshnode.api.views.table_warnings import TableWarning
 from meshnode.model.problems import Problem
 
@@ -91,3 +92,4 @@ class SyncStatus(Struct, frozen=True, kw_only=True):
     conflicts: int = 0  # unresolved; those that share a card count as one
     warnings: list[TableWarning] = []  # about the tables of the files from `node.database`
     problems: list[Problem] = []  # what needs attention, most urgent first
+    transfers: list[TransferView] = []  # those that take over a second, starting with the download

@@ -10,7 +10,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from meshnode.api.states import wait_text
+from meshnode.api.interface import Operations
+from meshnode.api.states import transfer_text, wait_text
 from meshnode.api.views.common import WaitResult
 from meshnode.api.views.metrics import MetricView, Sample, exposition
 from meshnode.api.views.replication import SyncStateView
@@ -28,12 +29,15 @@ from meshnode.cli.output import (
     print_warnings,
     printable,
 )
+from meshnode.cli.progress import status_line
 from meshnode.home.lock import holder_of
 from meshnode.model.formatting import pluralize
+from meshnode.util.tasks import cancel_and_wait
 
 _PEER_COLUMNS = ("id", "name", "state", "role", "connection", "address", "behind", "ahead", "via", "note")
 BEHIND = 2  # exit code
 _POLL_S = 0.2  # polling interval while the node starts
+_PROGRESS_S = 1.0
 _START_S = 3.0  # how long a node that was started together with this command may need to take its lock
 _PEER = argument("--peer", metavar="DEVICE", help="show only this device, given by name, id or public key")
 
@@ -99,7 +103,12 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
     started_by, lock = clock() + _START_S, connect.home_without_config(options).lock_path
     while True:
         async with connect.open_for_reading(options) as operations:
-            result = await operations.wait(timeout_s=max(0.0, end - clock()), live_only=options.live, sent=options.sent)
+            showing = asyncio.create_task(_show_transfers(operations))
+            try:
+                timeout_s = max(0.0, end - clock())
+                result = await operations.wait(timeout_s=timeout_s, live_only=options.live, sent=options.sent)
+            finally:
+                await cancel_and_wait(showing)
             running = not isinstance(operations, ReadOnlyNode)
         # A stopped node cannot know what is new elsewhere, so its answer counts only if no node is about to run.
         if not running and result.complete and result.unreached and not options.sent:
@@ -115,6 +124,16 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
             print_note("meshnode: waiting for a node to start; run `meshnode up` if needed")
             announced = True
         await asyncio.sleep(min(_POLL_S, max(0.0, end - clock())))
+
+
+async def _show_transfers(node: Operations) -> None:
+    """On a terminal, show the transfer that will end last, until cancelled."""
+    await asyncio.sleep(_PROGRESS_S)
+    with status_line() as show:
+        while sys.stderr.isatty():
+            last = max((await node.status()).transfers, key=lambda each: each.remaining_s, default=None)
+            show(printable(transfer_text(last)) if last else "")
+            await asyncio.sleep(_PROGRESS_S)
 
 
 @_PEER

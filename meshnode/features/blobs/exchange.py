@@ -4,23 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final, TypeAlias
 
+from meshnode.api.views.common import TransferView
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import MeshError, ProtocolError, TransportError
-from meshnode.features.blobs import outgoing, parts, streams
-from meshnode.features.blobs.damage import discard_damaged
+from meshnode.features.blobs.downloader import Downloader
 from meshnode.features.blobs.fetcher import BlobFetcher
 from meshnode.features.blobs.outgoing import Outgoing, unconfirmed
+from meshnode.features.blobs.progress import TransferProgress
+from meshnode.features.blobs.server import BlobServer
 from meshnode.features.blobs.streams import Pacer, Requester
 from meshnode.features.blobs.wanted import only_for_conflicts, wanted_blobs
 from meshnode.limits import BLOBS_PER_QUESTION
 from meshnode.model.blobs import Blob
-from meshnode.net.transport.interface import SideStream
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.blobs import content, holders
@@ -29,9 +30,9 @@ from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import BackgroundTasks, ChangeNotifier, cancel_and_wait
-from meshnode.wire.blob_frames import REQUEST_BYTES, Ask, Get, Holding, decode_request_untrusted
-from meshnode.wire.frames import FEATURE_BLOBS
+from meshnode.util.tasks import BackgroundTasks, ChangeNotifier
+from meshnode.wire.blob_frames import Holding
+from meshnode.wire.frames import FEATURE_BLOBS, FEATURE_ZSTD
 
 UNSUPPORTED: Final = "blob-unsupported"
 CONFLICT_VALUE_LOST: Final = "blob-lost"
@@ -39,7 +40,9 @@ UNAVAILABLE_AFTER_S: Final = 5.0  # how long a blob may have no source before it
 FIRST_RETRY_S: Final = 0.02
 LONGEST_RETRY_S: Final = 2.0
 _RETRY_GROWTH: Final = 1.5
+_REST_PER_BLOB_S: Final = 0.001  # listing the remaining blobs after every commit would take quadratic time
 
+_Work: TypeAlias = Callable[[], Awaitable[int | None]]  # returns the number of blobs that it still waits for
 _Links: TypeAlias = Callable[[], frozenset[bytes]]  # returns the sites that a peer is connected to
 
 logger = logging.getLogger("meshnode.network")
@@ -51,7 +54,9 @@ class BlobExchange:
         self._tasks = BackgroundTasks()
         self._changed = ChangeNotifier()
         self._fetchers: list[BlobFetcher] = []
-        self._downloading: set[Blob] = set()
+        self._claimed: set[Blob] = set()
+        self._receiving = TransferProgress(storage.meter.now, storage.changed.notify)
+        self._sending: dict[Link, TransferProgress] = {}
         self._no_source_since: dict[Blob, float] = {}  # since this time of the event loop
 
     def start(self) -> None:
@@ -60,6 +65,11 @@ class BlobExchange:
 
     async def stop(self) -> None:
         await self._tasks.stop()
+
+    def transfers(self, names: Mapping[bytes, str]) -> list[TransferView]:
+        """Return the progress of long transfers, starting with the download. `names` has the peers by site."""
+        sending = (progress.view(names[link.site]) for link, progress in self._sending.items() if link.site in names)
+        return [each for each in (self._receiving.view(), *sending) if each and self._fetchers]
 
     def connected(self, link: Link, offered: PeerFilter, sends_rows: Callable[[], bool], peer_links: _Links) -> None:
         """Start the tasks of a link whose hello has arrived. They end with the link.
@@ -73,15 +83,18 @@ class BlobExchange:
         self._tasks.spawn(self._run_link(link, offered, pacer, peer_links))
 
     async def _run_link(self, link: Link, offered: PeerFilter, pacer: Pacer, peer_links: _Links) -> None:
-        tasks = BackgroundTasks()
-        fetching = Requester(link, pacer)
-        confirming = Requester(link)
-        server = BlobServer(self._storage, link, offered, pacer, partial(self._who_lacks, asker=link.site))
-        fetcher = BlobFetcher(self._storage, link.site, fetching, self._downloading, peer_links)
+        storage, tasks = self._storage, BackgroundTasks()
+        asking, confirming = Requester(link), Requester(link)
+        downloading = Requester(link, pacer, zstd=FEATURE_ZSTD in offered.features)
+        server = BlobServer(storage, link, offered, pacer, partial(self._who_lacks, asker=link.site))
+        self._sending[link] = server.progress
+        downloader = Downloader(storage, link.site, downloading, self._claimed, self._receiving)
+        fetcher = BlobFetcher(storage, asking, downloader, peer_links)
         self._fetchers.append(fetcher)
         if FEATURE_BLOBS in offered.features:
-            confirm = partial(confirm_blobs, self._storage, link.site, offered, confirming)
-            tasks.spawn(self._repeat(partial(_run_with_recovery, link, fetching, fetcher.round)))
+            confirm = partial(confirm_blobs, storage, link.site, offered, confirming, server.progress)
+            tasks.spawn(self._repeat(partial(_run_with_recovery, link, asking, fetcher.plan)))
+            tasks.spawn(self._repeat(partial(_run_with_recovery, link, downloading, downloader.run)))
             tasks.spawn(self._repeat(partial(_run_with_recovery, link, confirming, confirm)))
         else:
             tasks.spawn(self._warn_unsupported(link.site, offered))
@@ -91,20 +104,23 @@ class BlobExchange:
                     tasks.spawn(server.serve(await link.accept_stream()))
         finally:
             self._fetchers.remove(fetcher)
+            del self._sending[link]
             await tasks.stop()
 
-    async def _repeat(self, work: Callable[[], Awaitable[bool]]) -> None:
-        """Run `work` whenever the blobs change, and at growing intervals while it returns True."""
+    async def _repeat(self, work: _Work) -> None:
+        """Run `work` whenever the blobs change, and at growing intervals while it waits for any."""
         retry_s = FIRST_RETRY_S
         while True:
             version = self._version()
             try:
-                unfinished = await work()
+                remaining = await work() or 0
             except MeshError as error:
                 log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="transferring blobs", reason=str(error))
-                unfinished, retry_s = True, LONGEST_RETRY_S
-            await asyncio.sleep(FIRST_RETRY_S)  # lets changes accumulate
-            await self._changed.until_or_timeout(partial(self._differs_from, version), retry_s if unfinished else None)
+                remaining, retry_s = 1, LONGEST_RETRY_S
+            rest_s = min(remaining * _REST_PER_BLOB_S, LONGEST_RETRY_S)
+            await asyncio.sleep(max(rest_s, FIRST_RETRY_S))  # lets changes accumulate
+            timeout_s = retry_s - rest_s if remaining else None
+            await self._changed.until_or_timeout(partial(self._differs_from, version), timeout_s)
             retry_s = min(retry_s * _RETRY_GROWTH, LONGEST_RETRY_S) if version == self._version() else FIRST_RETRY_S
 
     def _version(self) -> tuple[int, int]:
@@ -122,21 +138,26 @@ class BlobExchange:
             self._changed.notify()
             await self._storage.changed.until(partial(self._differs_from, version))
 
-    async def _mark_unavailable(self) -> bool:
-        """Record which blobs no connected peer can supply. Return whether any are still wanted."""
+    async def _mark_unavailable(self) -> int:
+        """Record which blobs no connected peer can supply. Return how many are still wanted."""
         wanted = [each for each in await self._storage.read(wanted_blobs) if each.problem is not Problem.LOST]
+        self._receiving.expect({each.blob: each.missing_bytes for each in wanted if self._can_arrive(each)})
         await self._mark_lost([each for each in wanted if each.problem])
         not_yet_marked = [each.blob for each in wanted if each.problem is not Problem.UNAVAILABLE]
         now = asyncio.get_running_loop().time()
         # A blob is marked only after some time without a source, since a peer that has it may be about to answer.
         self._no_source_since = {
-            blob: self._no_source_since.get(blob, now)
-            for blob in not_yet_marked
-            if not any(blob in fetcher.available for fetcher in self._fetchers)
+            blob: self._no_source_since.get(blob, now) for blob in not_yet_marked if not self._has_source(blob)
         }
         if overdue := [blob for blob, since in self._no_source_since.items() if now - since >= UNAVAILABLE_AFTER_S]:
             await self._storage.transact(lambda _context, tx: content.set_problem(tx, overdue, Problem.UNAVAILABLE))
-        return bool(wanted)
+        return len(wanted)
+
+    def _has_source(self, blob: Blob) -> bool:
+        return any(blob in fetcher.available for fetcher in self._fetchers)
+
+    def _can_arrive(self, stored: StoredBlob) -> bool:
+        return self._has_source(stored.blob) if stored.problem is Problem.UNAVAILABLE else not stored.problem
 
     async def _mark_lost(self, stalled: list[StoredBlob]) -> None:
         """Give up the blobs of conflicts that every member lacks, so that `wait` ends."""
@@ -180,10 +201,10 @@ def _record_lost(blobs: list[Blob], context: Context, tx: Tx) -> None:
         tx.blobs_touched = True  # wakes the blob tasks after the commit
 
 
-async def _run_with_recovery(link: Link, requester: Requester, work: Callable[[], Awaitable[bool]]) -> bool:
+async def _run_with_recovery(link: Link, requester: Requester, work: _Work) -> int | None:
     """Run `work`. After a failure, start again on a new stream, or close the link if the peer broke the protocol.
 
-    Return whether work remains, which is True after such a failure. Local errors, such as the store's, are raised.
+    Such a failure counts as one remaining blob, so that it is retried. Errors of the store are raised.
     """
     try:
         return await work()
@@ -193,11 +214,13 @@ async def _run_with_recovery(link: Link, requester: Requester, work: Callable[[]
             link.close(error.code, str(error))
         elif not isinstance(error, TransportError):
             raise
-        return True
+        return 1
 
 
-async def confirm_blobs(storage: Storage, peer: bytes, offered: PeerFilter, requester: Requester) -> bool:
-    """Ask about the blobs that the peer has not confirmed. Return whether any remain.
+async def confirm_blobs(
+    storage: Storage, peer: bytes, offered: PeerFilter, requester: Requester, progress: TransferProgress
+) -> int:
+    """Ask about the blobs that the peer has not confirmed. Return how many remain.
 
     `wait` needs the answers, because it must not return while the peer still depends on this node for content.
     """
@@ -207,11 +230,12 @@ async def confirm_blobs(storage: Storage, peer: bytes, offered: PeerFilter, requ
         page = asked[start : start + BLOBS_PER_QUESTION]
         answers = await requester.ask([each.stored.blob for each in page])
         done.update(each for each, holding in zip(page, answers, strict=True) if Holding.NEEDS not in holding)
+    progress.expect({each.stored.blob: each.stored.blob.size for each in asked if each not in done})
     if done:
         remaining -= await storage.transact(
             lambda context, tx: _record_confirmations(context, tx, peer, offered, done), peer
         )
-    return remaining > 0
+    return remaining
 
 
 def _confirmable_blobs(tx: Tx, peer: bytes, offered: PeerFilter) -> tuple[list[Outgoing], int]:
@@ -234,67 +258,3 @@ def _record_confirmations(context: Context, tx: Tx, peer: bytes, offered: PeerFi
     unchanged = done.intersection(_confirmable_blobs(tx, peer, offered)[0])
     holders.add(tx, context.sites.number(tx, peer), (each.stored.no for each in unchanged))
     return len(unchanged)
-
-
-class BlobServer:
-    """Serves one peer. Scope and policy are applied to every part, so a change also stops a transfer in progress."""
-
-    def __init__(
-        self, storage: Storage, link: Link, offered: PeerFilter, pacer: Pacer, who_lacks: Callable[[Blob], Holding]
-    ) -> None:
-        self._who_lacks = who_lacks  # whether all of this node's peers, or all members, lack a blob
-        self._storage = storage
-        self._link = link
-        self._offered = offered
-        self._pacer = pacer
-
-    async def serve(self, stream: SideStream) -> None:
-        try:
-            with suppress(TransportError):
-                await self._answer_all(stream)
-        finally:
-            if not self._link.closed:
-                stream.abort()
-
-    async def _answer_all(self, stream: SideStream) -> None:
-        try:
-            while True:
-                request = decode_request_untrusted(await streams.receive_untrusted(stream, REQUEST_BYTES))
-                if isinstance(request, Ask):
-                    await streams.send(stream, await self._holdings(request))
-                else:
-                    await self._send_parts(stream, request)
-        except ProtocolError as error:
-            self._link.close(error.code, str(error))
-
-    async def _holdings(self, request: Ask) -> bytes:
-        stored = await self._storage.read(lambda tx: outgoing.holdings(tx, request.blobs, self._table_filter(tx)))
-        return bytes(flags | self._who_lacks(blob) for blob, flags in zip(request.blobs, stored, strict=True))
-
-    async def _send_parts(self, stream: SideStream, request: Get) -> None:
-        """Send each part while the next is read."""
-        reads = (asyncio.ensure_future(self._read_part(request.blob, part)) for part in request.parts)
-        reading = next(reads, None)
-        try:
-            while reading is not None:
-                data = await reading
-                reading = next(reads, None)
-                self._storage.meter.blob_bytes_sent += len(data)
-                await streams.send(stream, data, self._pacer)
-        finally:
-            await cancel_and_wait(reading)
-
-    async def _read_part(self, blob: Blob, part: int) -> bytes:
-        """Return a part, or no bytes if it cannot be served. A damaged blob is discarded, to be fetched again."""
-
-        def read(tx: Tx) -> bytes | None:
-            stored = outgoing.servable(tx, blob, self._table_filter(tx))
-            return b"" if stored is None else parts.read_part(tx, stored, part)
-
-        data = await self._storage.read(read)
-        if data is None:  # the stored part is missing or damaged
-            await self._storage.transact(lambda context, tx: discard_damaged(context, tx, blob), self._link.site)
-        return data or b""
-
-    def _table_filter(self, tx: Tx) -> TableFilter:
-        return TableFilter.read(tx, self._offered, wall_ms())

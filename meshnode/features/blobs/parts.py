@@ -6,8 +6,8 @@ A blob's address verifies the digests in part 0, and they verify the chunks.
 from __future__ import annotations
 
 import shutil
-from collections.abc import Collection
-from typing import TYPE_CHECKING, Final
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.errors import MalformedError, NoRoomError
@@ -25,6 +25,12 @@ if TYPE_CHECKING:  # read-only commands do not load the engine
 NO_ROOM: Final = "blob-no-room"
 WRONG_CONTENT: Final = "blob-invalid"
 _VALUE_COPIES: Final = 4  # the blob and its table cell, and for an adopted file also the base row and the file
+
+
+class Part(NamedTuple):
+    blob: Blob
+    number: int
+    data: bytes
 
 
 def check_disk(context: Context, size: int) -> None:
@@ -61,10 +67,17 @@ def _check_quota(tx: Tx, stored: StoredBlob, reserved_bytes: int = 0) -> None:
         settings.check_quota(tx, stored.blob.size + reserved_bytes)
 
 
-def may_complete(tx: Tx, *, blob: Blob, part: int) -> bool:
-    """Return whether storing a part could complete its blob. Digests can, if only they were damaged."""
-    stored = content.find(tx, blob)
-    return part == DIGESTS or (stored is not None and stored.missing == 1)
+def may_complete(group: Sequence[Part], tx: Tx) -> bool:
+    """Return whether storing these parts could complete a blob. Digests can, if only they were damaged."""
+    blobs = filter(None, (content.find(tx, part.blob) for part in group))
+    return any(part.number == DIGESTS for part in group) or any(each.missing <= len(group) for each in blobs)
+
+
+def store_parts_untrusted(peer: bytes, group: Sequence[Part], context: Context, tx: Tx) -> None:
+    for part in group:
+        store_part_untrusted(peer, *part, context, tx)
+    if any(content.has(tx, part.blob) for part in group) and not content.any_problem(tx):
+        notices.end(tx, NO_ROOM)
 
 
 def store_part_untrusted(peer: bytes, blob: Blob, part: int, data: bytes, context: Context, tx: Tx) -> None:
@@ -88,8 +101,6 @@ def store_part_untrusted(peer: bytes, blob: Blob, part: int, data: bytes, contex
         raise MalformedError(f"part {part} of blob {blob.hash.hex()[:16]} does not match its hash")
     # The sender has the blob, so it need not be asked to confirm that.
     holders.add(tx, context.sites.number(tx, peer), [stored.no])
-    if content.has(tx, blob) and not content.any_problem(tx):
-        notices.end(tx, NO_ROOM)
 
 
 def read_part(tx: Tx, stored: StoredBlob, part: int) -> bytes | None:

@@ -8,12 +8,12 @@ from typing import Final
 
 from meshnode.codec.framing import PREFIX_BYTES
 from meshnode.errors import CloseCode, ProtocolError, TransportError
-from meshnode.limits import BLOB_SILENCE_S, KIB
+from meshnode.limits import BLOB_CHUNK_BYTES, BLOB_SILENCE_S, KIB
 from meshnode.model.blobs import Blob
 from meshnode.net.transport.interface import SideStream
 from meshnode.net.transport.link import Link
 from meshnode.util.tasks import ChangeNotifier
-from meshnode.wire.blob_frames import Ask, Get, Holding
+from meshnode.wire.blob_frames import Ask, Get, Holding, expand_part_untrusted
 
 _PIECE_BYTES: Final = 32 * KIB  # a pause begins between two pieces
 _KNOWN_FLAGS: Final = Holding.SERVES | Holding.NEEDS | Holding.PEERS_LACK | Holding.ALL_LACK
@@ -61,24 +61,30 @@ async def _read_exactly(
 class Requester:
     """Sends requests to a peer, on a stream that is opened when needed. Methods raise TransportError."""
 
-    def __init__(self, link: Link, pacer: Pacer | None = None) -> None:
+    def __init__(self, link: Link, pacer: Pacer | None = None, *, zstd: bool = False) -> None:
         self._link = link
+        self._zstd = zstd  # whether the peer may compress parts
         self._pacer = pacer
         self._stream: SideStream | None = None
 
     async def ask(self, blobs: Sequence[Blob]) -> list[Holding]:
         await self.request(Ask(blobs))
-        answer = await self.answer_untrusted(len(blobs))
+        answer = await self._answer_untrusted(len(blobs))
         if len(answer) != len(blobs):
             raise ProtocolError("the answer to blob-ask has the wrong length")
         return [Holding(flags & _KNOWN_FLAGS.value) for flags in answer]
 
     async def request(self, request: Ask | Get) -> None:
-        """Send a request. All its answers must be read, or `reset` called, before the next."""
+        """Send a request. Its answers follow those of earlier requests."""
         self._stream = self._stream or await self._link.open_stream()
         await send(self._stream, request.encode())
 
-    async def answer_untrusted(self, most: int) -> bytes:
+    async def part_untrusted(self, size: int) -> bytes:
+        """Return the next part, which should have this size, or no bytes if the peer does not serve it."""
+        answer = await self._answer_untrusted(BLOB_CHUNK_BYTES)
+        return expand_part_untrusted(answer, size) if self._zstd else answer
+
+    async def _answer_untrusted(self, most: int) -> bytes:
         """Return the next answer. A silent peer must not keep a blob from being fetched elsewhere."""
         assert self._stream is not None
         try:
@@ -88,7 +94,7 @@ class Requester:
             raise TransportError("the other device does not answer on its blob stream") from None
 
     def reset(self) -> None:
-        """Abandon the current request. The next one opens a new stream."""
+        """Abandon the pending requests. The next one opens a new stream."""
         stream, self._stream = self._stream, None
         if stream is not None and not self._link.closed:
             stream.abort()

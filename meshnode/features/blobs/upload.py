@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar, cast
@@ -146,7 +146,11 @@ async def write_chunk(
     return result
 
 
+async def write_parts_untrusted(storage: Storage, peer: bytes, group: Sequence[parts.Part]) -> None:
+    """Verify and store parts that a peer sent, all or none. Raises MalformedError if one does not match its address."""
+    job = partial(parts.store_parts_untrusted, peer, group)
+    await write_chunk(storage, job, sum(len(part.data) for part in group), partial(parts.may_complete, group))
+
+
 async def write_part_untrusted(storage: Storage, peer: bytes, blob: Blob, part: int, data: bytes) -> None:
-    """Verify and store a part that a peer sent. Raises MalformedError if it does not match the address."""
-    job = partial(parts.store_part_untrusted, peer, blob, part, data)
-    await write_chunk(storage, job, len(data), partial(parts.may_complete, blob=blob, part=part))
+    await write_parts_untrusted(storage, peer, [parts.Part(blob, part, data)])

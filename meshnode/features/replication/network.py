@@ -95,6 +95,7 @@ class Network:
         self._pairing = pairing
         self._reports = ReportExchange(storage, lambda: self.publishing)
         self._blobs = BlobExchange(storage)
+        self.transfers = self._blobs.transfers
         self._drivers: dict[Link, SessionDriver] = {}
         self._closing: set[SessionDriver] = set()  # disconnected, but their jobs may still be running
         self._peer_states: dict[bytes, PeerState] = {}

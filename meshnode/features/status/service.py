@@ -111,6 +111,7 @@ class StatusService:
             )
         config = await self._config()
         network, settings = self._mesh.network, self._mesh.settings
+        names = {bytes.fromhex(peer.site): peer.name or peer.short for peer in stored.peers}
         return msgspec.structs.replace(
             stored,
             running=True,
@@ -129,6 +130,7 @@ class StatusService:
             skipped_interfaces=dict(network.finder.selection.skipped) if network else {},
             restart_required=list(config.pending),
             disk_full=bool(runtime.storage.full_since_ms()),
+            transfers=network.transfers(names) if network else [],
             sync_folder=settings.config.sync_folder,
             network_problem=self._mesh.network_problem,
             folder_problem=self._mesh.folder_problem,

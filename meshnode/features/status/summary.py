@@ -33,7 +33,7 @@ def with_states(status: Status) -> Status:
     offline = [peer for peer in status.peers if peer.state == states.OFFLINE and status.reachable]
     caveat = f", apart from any new changes on {_names(offline)} (offline)" if offline else ""
     caveat += f"; {other.text}" if (other := _first(status, Effect.CAVEAT)) else ""
-    return replace(status, state=states.UP_TO_DATE, summary=f"Up to date{caveat}.")
+    return replace(status, state=states.UP_TO_DATE, summary=f"Up to date{caveat}.", transfers=[])
 
 
 def in_brief(status: Status) -> SyncStatus:
@@ -44,7 +44,7 @@ def in_brief(status: Status) -> SyncStatus:
         label = "update this application" if is_outdated else label_of(problem)
         text = label[0].upper() + label[1:]
     elif work := _first(status, Effect.SYNCING):
-        text = f"Syncing: {work.text}"
+        text = states.transfer_text(status.transfers[0]) if status.transfers else f"Syncing: {work.text}"
     else:
         text = status.summary.removesuffix(".") if peers else "Only on this device"
     return SyncStatus(
@@ -55,6 +55,7 @@ def in_brief(status: Status) -> SyncStatus:
         conflicts=status.conflicts.to_decide,
         warnings=[each for file in status.files for each in file.warnings],
         problems=list(problems(status)),
+        transfers=status.transfers,
     )
 
 
@@ -221,7 +222,9 @@ def download_text(status: Status) -> str:
 
 
 def progress_lines(status: Status, most_gaps: int) -> Iterator[str]:
-    """Yield a sentence for each running catch-up, then for the largest gaps in what this device has applied."""
+    """Yield a sentence for each transfer and catch-up, then for the largest gaps in what this device has applied."""
+    for transfer in status.transfers:
+        yield f"{states.transfer_text(transfer)}."
     for each in status.catching_up:
         done = f"the current rows ({each.done:,} of {pluralize(each.total, 'change')})"
         part = done if each.phase == "state" else "history; the rows are current"

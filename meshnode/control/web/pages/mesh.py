@@ -75,7 +75,7 @@ def attention_of(status: Status) -> Iterator[State]:
             yield State("info", sentence(warning))
     if status.retired:  # a retired device no longer syncs, so it has no progress to show
         return
-    if status.blobs.missing and not status.blobs.problem:
+    if status.blobs.missing and not (status.blobs.problem or status.transfers):
         yield State("info", f"{download_text(status)}.")
     for line in progress_lines(status, LINES):
         yield State("info", line)
