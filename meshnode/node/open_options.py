@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, TypedDict
 
@@ -11,10 +12,12 @@ import msgspec
 from meshnode.errors import ConfigError, StoreError, TransportError, UsageError
 from meshnode.home.config import Config, validate_config, with_settings
 from meshnode.home.config_file import change_settings
-from meshnode.home.database_file import adopted_paths, is_encrypted
+from meshnode.home.database_file import adopted_paths, database_of, is_encrypted, read_adopted_files
 from meshnode.home.directory import Home
 from meshnode.home.iroh_settings import require_extra
 from meshnode.home.network_settings import DialFilter
+from meshnode.store.sqlite import meta, migrations
+from meshnode.store.tables import adopted_files
 
 
 class Settings(TypedDict, total=False):
@@ -84,7 +87,7 @@ class OpenOptions(msgspec.Struct, frozen=True):
 
 
 def use_database(home: Home, database: Path | None) -> None:
-    """Set the database of a new home, or check that of an existing home. Blocks on disk access.
+    """Set the database of a new home, or check that of an existing home, and follow it if it has moved. Blocks.
 
     Raises ConfigError if the home uses another database, and StoreError if this file is unusable.
     """
@@ -95,10 +98,31 @@ def use_database(home: Home, database: Path | None) -> None:
         home.config = change_settings(home.config_path, {"database": str(database)}).after.config
     # An adopted file is accepted too, although the node's own tables are elsewhere.
     elif home.database_path.resolve() != database.resolve() and database.resolve() not in adopted_paths(home):
+        _follow_move(home, database)
+
+
+def _follow_move(home: Home, database: Path) -> None:
+    """Record the new path of the home's database or of an adopted file. Raises ConfigError if it is neither."""
+    from meshnode.features.adoption.embedding import moved_to  # loads adoption
+
+    files = read_adopted_files(database_of(home)) if adopted_paths(home) else []
+    if _is_database_of(home, database):
+        home.change_setting("database", str(database))
+    elif moved := moved_to(database, files, home.path):
+        with closing(database_of(home).writer()) as store, store.transaction() as tx:
+            adopted_files.set_path(tx, moved.no, str(database))
+    else:
         raise ConfigError(
             f"the node in {home.path} keeps its tables in {home.database_path}, not in {database}: open it with that "
             "database, or use another home"
         )
+
+
+def _is_database_of(home: Home, database: Path) -> bool:
+    with_database = Home(home.path, Config(database=str(database)), passphrase=home.passphrase)
+    with suppress(StoreError), closing(database_of(with_database).reader()) as reader, reader.snapshot() as tx:
+        return migrations.is_present(tx) and meta.read(tx, meta.SITE) == home.site_key().site
+    return False
 
 
 def _check_usable(home: Home, database: Path) -> None:

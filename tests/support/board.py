@@ -56,13 +56,13 @@ def installations(tmp_path):
     """Yield a function that starts the application in a named folder. With `declares`, it uses a migration block."""
     started = []
 
-    def start(name: str, *, declares: bool = False, **options) -> Board:
+    def start(name: str, *, declares: bool = False, first=(), **options) -> Board:
         started.append(board := Board(tmp_path / name, **options))
         if declares:
             with board.db.migration(1):
                 board.sql(*SCHEMA)
         else:
-            board.sql(*SCHEMA)
+            board.sql("BEGIN IMMEDIATE", *SCHEMA, *first)
         return board
 
     yield start

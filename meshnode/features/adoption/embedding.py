@@ -1,5 +1,6 @@
 """What the embedded node needs in order to open an application's own file, declare it, and follow its rounds."""
 
+from meshnode.features.adoption.adopting.moved_files import moved_to
 from meshnode.features.adoption.adopting.store_move import move_store_out
 from meshnode.features.adoption.declarations import arguments, findings
 from meshnode.features.adoption.declarations.sections import with_sections
@@ -17,5 +18,6 @@ __all__ = [
     "has_events",
     "mesh_name",
     "move_store_out",
+    "moved_to",
     "with_sections",
 ]

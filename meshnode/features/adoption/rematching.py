@@ -2,6 +2,8 @@
 
 Two files that were used apart give the same ids to unrelated rows. Such tables are not signed again from the store.
 They are adopted afresh, as with `adopt --existing merge`, which gives colliding rows new ids.
+
+A file that returns to its former mesh after a reinstall is matched as a copy instead, with all its tables.
 """
 
 from __future__ import annotations
@@ -65,23 +67,26 @@ def check_files_complete(context: Context, tx: Tx, table_nos: Collection[int]) -
                 raise UsageError(f"cannot merge, because the adopted table {name!r} has {problem}")
 
 
-def start_over(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
+def start_over(context: Context, tx: Tx, table_nos: Collection[int], mesh_id: bytes) -> None:
     """Empty these tables in the store, and have their files matched with the new mesh once it has been received."""
-    check_files_complete(context, tx, table_nos)
     for file in adopted_files.read_all(tx):
-        numbers = [number for number in bindings.read_bindings(tx, file.no) if number in table_nos]
+        state, bound = file.state, bindings.read_bindings(tx, file.no)
+        is_copy = state.former_mesh == mesh_id
+        numbers = [no for no in bound if no in table_nos or (is_copy and bound[no].name not in file.options.created)]
+        check_files_complete(context, tx, numbers)
         for number in numbers:
             # Forget how the file's rows correspond to the store's, so that the next scan matches them again.
             file_rows.clear_base(tx, number)
             bindings.set_scan(tx, file.no, Scan.MATCH, only=number)
             former_births.save(tx, number, _later_inserts(context, tx, number))
-            _empty_table(context, tx, number)
+            _empty_table(context, tx, number, keep_deletes=not is_copy)  # a copy's notes have its deletes
         if numbers:
-            state = file.state
-            state.existing = Existing.MERGE
+            state.existing = Existing.COPY if is_copy else Existing.MERGE
+            state.was_ahead |= is_copy
             state.awaits_peer = True
             state.modified_ms = context.env.wall_ms()  # the latest time at which its rows can have been written
-            adopted_files.save_state(tx, file.no, state)
+        state.former_mesh = b""
+        adopted_files.save_state(tx, file.no, state)
 
 
 def switch_id_blocks(tx: Tx) -> None:
@@ -115,16 +120,18 @@ def _later_inserts(context: Context, tx: Tx, number: int) -> dict[int, int]:
     }
 
 
-def _empty_table(context: Context, tx: Tx, number: int) -> None:
+def _empty_table(context: Context, tx: Tx, number: int, *, keep_deletes: bool) -> None:
     """Remove a table's rows, events and conflicts from the store.
 
-    Tombstones with a token stay, because they cannot delete an unrelated row of the other mesh.
+    With `keep_deletes`, tombstones with a token stay, because they cannot delete an unrelated row of the other mesh.
     """
     entry = context.tables.numbered(tx, number)
     table, after = context.destination(tx, entry), b""
     while page := row_states.page(tx, number, after, ROWS_LOOKED_AT):
         after = page[-1][0]
-        dropped = [key for key, state, _ in page if state.exists or not _is_unique_delete(tx, table, key)]
+        dropped = [
+            key for key, state, _ in page if state.exists or not (keep_deletes and _is_unique_delete(tx, table, key))
+        ]
         row_states.remove(tx, number, dropped)
     tx.execute(f"DELETE FROM main.{quote(entry.text)}")  # noqa: S608
     changes.inline_all(tx)  # the change feed must not point to the events deleted below

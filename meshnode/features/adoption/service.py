@@ -8,6 +8,7 @@ import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -20,7 +21,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, set_class
 from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
 from meshnode.features.adoption import status
-from meshnode.features.adoption.adopting import backups, lifecycle, preview, store_move
+from meshnode.features.adoption.adopting import backups, lifecycle, moved_files, preview, store_move
 from meshnode.features.adoption.adopting.lifecycle import Request
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.rounds.follower import Follower, LoopHost, SharedState
@@ -208,11 +209,29 @@ class AdoptionService:
             await self._runtime.storage.transact(job)
         await follower.sign_writes()
 
+    async def find_own(self, path: Path, schema: str | None) -> AdoptedFile | None:
+        """Return the record of a program's own file, and follow it to `path` if it has moved. None if it is new."""
+        storage, home = self._runtime.storage, self._runtime.home.path
+        find = partial(storage.read, lambda tx: adopted_files.find(tx, home, path))
+        async with self._changing:
+            if known := await find():
+                return known
+            own = (each for each in await storage.read(adopted_files.read_all) if each.options.own)
+            unopened = (each for each in own if self.shared[each.no].warned is None)
+            candidates = [each for each in unopened if schema in (None, each.options.schema)]
+            if moved := await asyncio.to_thread(moved_files.moved_to, path, candidates, home):
+                await self._set_path(moved, path)
+                await self._refresh()
+            return await find()
+
     async def start(self) -> None:
         """Sign what was written while the node was stopped, before the clock observes a peer's events."""
+        files, home = await self._runtime.storage.read(adopted_files.read_all), self._runtime.home.path
+        # This comes first, or a copy of the home would write to the original's files.
+        for file, path in await asyncio.to_thread(list, moved_files.moved_with_home(files, home)):
+            await self._set_path(file, path)
         await self._refresh()
         # A file that the store has just left has no base yet, so a peer's edits would look like its own writes.
-        files = await self._runtime.storage.read(adopted_files.read_all)
         just_moved = any(file.state.existing is Existing.CURRENT for file in files)
         can_finish_in_background = self._runtime.running and not just_moved
         await self.flush(0 if can_finish_in_background else math.inf)  # even with 0, each file gets one round
@@ -381,6 +400,10 @@ class AdoptionService:
             path = self._runtime.home.path / file.path
             self._followers[file.no] = Follower(self._runtime, file.no, path, self._host(), self.shared[file.no])
         return self._followers[file.no]
+
+    async def _set_path(self, file: AdoptedFile, path: Path) -> None:
+        await self._stop_following(file.no)
+        await self._runtime.storage.transact(lambda _, tx: adopted_files.set_path(tx, file.no, str(path)))
 
     async def _stop_following(self, file_no: int) -> None:
         follower = self._followers.pop(file_no, None)

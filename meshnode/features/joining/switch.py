@@ -75,7 +75,7 @@ def switch_mesh(
     `rematched` are the numbers of the adopted tables whose rows come from their file again.
     """
     brings_rows = has_rows(tx)
-    rematching.start_over(context, tx, rematched)
+    rematching.start_over(context, tx, rematched, mesh.mesh_id)
     schema = resign.own_schema(context, tx)
     if key.site != context.site:
         switch_site(context, tx, key, context.env.random_bytes(INCARNATION_BYTES))

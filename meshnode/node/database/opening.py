@@ -36,7 +36,7 @@ async def adopt(
     storage, home, adoption = runtime.storage, runtime.home.path, services.adoption
     source = profile if profile is None or isinstance(profile, str) else Path(profile)
     passed = None if source is None else (await asyncio.to_thread(catalog.load, source))[0]
-    known = await storage.read(lambda tx: adopted_files.find(tx, home, path))
+    known = await adoption.find_own(path, name)
     if name is None:
         name = known.options.schema if known else "main"
     arguments.check_name(name, known)
@@ -55,9 +55,13 @@ async def adopt(
     file = await storage.read(lambda tx: adopted_files.find(tx, home, path))
     if file is None:
         raise NotFoundError(f"{path} was released meanwhile")
+    tables = await asyncio.to_thread(table_names, path)
     if follower := adoption.follower_of(file.no):
+        # A file that was moved or deleted must be prepared before the program writes to it.
+        if known and not (tables and follower.copy.session.tables):
+            await follower.sign_writes()
         follower.warn()
-    return OwnFile(runtime, adoption, file.no, path, await asyncio.to_thread(table_names, path))
+    return OwnFile(runtime, adoption, file.no, path, tables)
 
 
 def _released_profile(tx: Tx, file_no: int) -> Profile | None:

@@ -199,6 +199,7 @@ class FileState(msgspec.Struct, kw_only=True):
 
     position: Position = Position()
     inode: int = 0  # it changes if another file is moved to the path
+    home: str = ""  # where the node's home was, so that a file which moves with it is found
     planned: Position | None = None  # a checkout that the store has recorded and the file may not have committed
     note: tuple[int, float] | None = None  # number and time of the last captured note
     note_before_match: tuple[int, float] | None = None  # `note` from before the file was matched again
@@ -207,6 +208,7 @@ class FileState(msgspec.Struct, kw_only=True):
     profile_rules: dict[int, dict[str, str]] = {}  # the merge rules that the profile has declared, by table
     awaits_peer: bool = False  # existing rows are not signed until the store has caught up with a peer
     was_ahead: bool = False  # the file has synced rows that this store may lack, so one peer may not be enough
+    former_mesh: bytes = b""  # where it synced before a reinstall; its notes are kept until the device rejoins
     modified_ms: int = 0  # when the existing rows were last written, at the latest
     pristine: bool = False  # the file had never been adopted when its rows were found
     gap: CaptureGap | None = None  # the one before the rows were last matched

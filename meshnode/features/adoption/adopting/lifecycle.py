@@ -191,7 +191,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         if added or not tables:  # an empty file gets its tables later
             _expect_matching(context, tx, state, path, [entries[name] for name in added])
         if active is None:
-            _note_origin(state, known, file, context.mesh_id)
+            _note_origin(state, known, file, context)
         _record_answers(state, request, has_unmatched=not tables or not matched.issuperset(names))
         state.local = local
 
@@ -446,8 +446,9 @@ def _may_be_behind(context: Context, tx: Tx, entries: Sequence[TableEntry]) -> b
     return is_shared or any(member.site != context.site for member in members[:1])  # the first member created the mesh
 
 
-def _note_origin(state: FileState, known: AdoptedFile | None, file: _FileFacts, mesh_id: bytes) -> None:
+def _note_origin(state: FileState, known: AdoptedFile | None, file: _FileFacts, context: Context) -> None:
     """Record what is known about a file that may have been in this mesh before, so that the user need not be asked."""
+    mesh_id = context.mesh_id
     if mesh_id in (file.store_mesh, file.stamp_mesh):  # it contains an old store of this mesh, or was adopted in it
         state.existing, state.awaits_peer = Existing.COPY, True
         state.was_ahead = file.stamp_mesh == mesh_id  # it has synced elsewhere, and may have rows that we lack
@@ -457,6 +458,10 @@ def _note_origin(state: FileState, known: AdoptedFile | None, file: _FileFacts, 
         state.version, state.gap = released.state.version, released.state.gap
     elif known is not None:  # a file was released at this path, but this may be another one
         state.existing = Existing.UNIDENTIFIED
+    elif (
+        file.stamp_mesh and len(context.membership.by_site) == 1
+    ):  # as after a reinstall that has removed only the home
+        state.former_mesh = file.stamp_mesh
 
 
 def _record_answers(state: FileState, request: Request, *, has_unmatched: bool) -> None:

@@ -172,7 +172,9 @@ class Preparation:
             self._prepared = (catalog, session.options)
             self._just_raised_sequences = False
             return
-        new_stamp = Stamp(session.mesh_id, session.state.position, stamp.at_ms if stamp else session.state.released_ms)
+        new_stamp = Stamp(
+            session.stamped_mesh, session.state.position, stamp.at_ms if stamp else session.state.released_ms
+        )
         self._install(db, catalog, numbered, None if has_base else new_stamp)
         raise FileChangedError  # describe the tables again, as installed
 
@@ -356,7 +358,7 @@ class Preparation:
         if state.inode not in (0, self._session.inode):  # 0 if none has been recorded
             for no in (no for no, binding in workspace.bindings.items() if binding.only_grew or not binding.scan):
                 bindings.set_scan(workspace.tx, workspace.file_no, Scan.COMPARE, only=no)
-        state.inode = self._session.inode
+        state.inode, state.home = self._session.inode, str(self._session.host.home)
 
     def _missing_tables(self, workspace: Workspace, present: set[str]) -> list[str]:
         """Return the CREATE statements of the tables that the file should show and lacks.
@@ -405,6 +407,8 @@ class Preparation:
                 state.awaits_peer = state.was_ahead = True
             state.modified_ms = state.released_ms = state.released_mark = 0
             state.gap = None
+            if state.existing is not Existing.COPY:
+                state.former_mesh = b""
             # Matching must ignore the notes that were captured under the old base.
             state.note_before_match = state.note_before_match if matching else state.note
         state.modified_ms = state.modified_ms or app_file.modified_ms(session.path)
@@ -429,7 +433,7 @@ class Preparation:
             position = stamp.position
             if (position.file_id, position.count) == (known.file_id, known.count) and position != known:
                 return True  # a repair has changed the position on purpose, and may have left out the triggers
-            if stamp.mesh_id != self._session.mesh_id:
+            if stamp.mesh_id != self._session.stamped_mesh:
                 return False
         return setup.has_traces(catalog) and all(setup.is_watched(catalog, table) for table in tables)
 

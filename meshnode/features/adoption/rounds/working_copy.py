@@ -255,6 +255,8 @@ class WorkingCopy:
         session, runtime_tables = self.session, self._runtime_tables
         if not only_writes:
             runtime_tables.follow(db)
+            if (stamp := app_file.read_stamp(db)) and stamp.mesh_id != session.stamped_mesh:
+                force = True  # the device has joined another mesh
         force = force or runtime_tables.needs_new_position or self._must_clear_notes()
         plan = self._check_out(db, force=force or self._overtaken > 0, only_writes=only_writes)
         self._overtaken = self._overtaken if plan.more else 0
@@ -468,6 +470,8 @@ class WorkingCopy:
                 raise _UncheckedReferencesError(plan, hidden)
             if not (plan.edits or force):
                 return signed, plan, {}
+            if state.former_mesh and (len(workspace.context.membership.by_site) > 1 or self._must_clear_notes()):
+                state.former_mesh = b""  # the notes no longer cover all that has changed since
             state.planned = session.next_position(workspace, state.position)
             return signed, plan, session.largest_ids(workspace)
 
@@ -506,13 +510,17 @@ class WorkingCopy:
             id_blocks.raise_sequence(db, table.app, session.blocks, largest[table.no])
             if largest[table.no] == id_blocks.LAST_ID:
                 setup.remove_autoincrement(db, table.app)  # or every insert would fail
-        db.execute("DELETE FROM meshnode_notes")
-        if session.has_boundaries:
-            db.execute("DELETE FROM meshnode_commits")
+        if session.state.former_mesh and (stamp := app_file.read_stamp(db)):
+            synced_ms = stamp.at_ms
+        else:
+            synced_ms = session.now_ms
+            db.execute("DELETE FROM meshnode_notes")
+            if session.has_boundaries:
+                db.execute("DELETE FROM meshnode_commits")
         # If a key repeats in the file, only its first row syncs. Once that is removed, the next must be captured.
         for page in plan.edits.pages():
             plan.more |= repeated_keys.note_successors(db, page, session.now_ms)
-        app_file.write_stamp(db, Stamp(session.mesh_id, session.state.planned, session.now_ms))
+        app_file.write_stamp(db, Stamp(session.stamped_mesh, session.state.planned, synced_ms))
         return True
 
     def _write_page(self, db: sqlite3.Connection, page: list[writer.Edit], tables: list[AppTable]) -> bool:

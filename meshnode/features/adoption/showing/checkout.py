@@ -173,7 +173,9 @@ def resolve_plan(session: Session, *, committed: bool) -> None:
     def job(workspace: Workspace, state: FileState) -> None:
         if committed and state.planned is not None:
             confirm(workspace.tx, workspace.file_no)
-            state.position, state.note = state.planned, None  # a checkout clears the file's notes
+            state.position = state.planned
+            if not state.former_mesh:  # the checkout has cleared the file's notes
+                state.note = None
         else:
             undo(workspace)
         state.planned = None

@@ -134,6 +134,11 @@ class Session:
         }
 
     @property
+    def stamped_mesh(self) -> bytes:
+        """The mesh that the file's stamp names. Apart from its noted writes, the file is a copy of that one's rows."""
+        return self.state.former_mesh or self.mesh_id
+
+    @property
     def has_boundaries(self) -> bool:
         return app_file.COMMITS in self.present
 

@@ -1,0 +1,37 @@
+"""Recognize an adopted file at another path, by the id in its stamp. This code blocks."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from meshnode.errors import MeshError
+from meshnode.features.app_files import app_file
+from meshnode.store.tables.adopted_files import AdoptedFile
+
+
+def moved_with_home(files: Iterable[AdoptedFile], home: Path) -> Iterator[tuple[AdoptedFile, Path]]:
+    """Yield the files that were moved or copied together with the home, each with its new path."""
+    for file in files:
+        if file.state.home not in ("", str(home)) and os.path.isabs(file.path):
+            with suppress(ValueError):  # on Windows, they were on different drives
+                path = Path(os.path.normpath(home / os.path.relpath(file.path, file.state.home)))
+                if path != Path(file.path) and _file_id(path) == file.state.position.file_id:
+                    yield file, path
+
+
+def moved_to(path: Path, files: Sequence[AdoptedFile], home: Path) -> AdoptedFile | None:
+    """Return the file that an application now keeps at `path`: the one that is there, or a lost one of that name."""
+    file_id = _file_id(path)
+    recognized = [file for file in files if file.state.position.file_id == file_id]
+    lost = [file for file in files if Path(file.path).name == path.name and not (home / file.path).exists()]
+    return next(iter(recognized or lost), None)
+
+
+def _file_id(path: Path) -> bytes | None:
+    with suppress(MeshError), app_file.open_file(path) as db:
+        if stamp := app_file.read_stamp(db):
+            return stamp.position.file_id
+    return None
