@@ -174,6 +174,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.node.database.blocking import BlockingDatabase as BlockingDatabase
     from meshnode.node.database.database import Database as Database
     from meshnode.node.node import Node as Node
+    from meshnode.node.offline_repair import repair as repair
     from meshnode.node.open_options import Settings as Settings
     from meshnode.node.pairing import Pairing as Pairing
     from meshnode.node.threaded import BlockingIterator as BlockingIterator
@@ -244,6 +245,7 @@ _MODULES = {
     "node.database.blocking": "BlockingDatabase",
     "node.database.database": "Database",
     "node.node": "Node",
+    "node.offline_repair": "repair",
     "node.open_options": "Settings",
     "node.pairing": "Pairing",
     "node.threaded": "BlockingIterator",

@@ -177,7 +177,7 @@ class Home:
         if begun == JOINING:
             raise UsageError(
                 f"{self.path} has an unfinished join; run `meshnode join INVITE` with the same or a new invite, or "
-                "create a new mesh with `meshnode init`"
+                "create a new mesh with `meshnode init`. In Python, pass `invite` again, or use a new home"
             )
 
     def begin(self, making: bytes = b"") -> None:

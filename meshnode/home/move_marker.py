@@ -34,7 +34,7 @@ def moved_text(mark: MoveMarker) -> str:
     return (
         f"this device was moved on {mark.day or 'an unknown day'}: its keys and rows were exported to {mark.file}. If "
         "the exported copy has never run and never will, undo the move with `meshnode identity resume`. Otherwise, "
-        "run `meshnode identity renew INVITE` to rejoin as a new device"
+        "run `meshnode identity renew INVITE` to rejoin as a new device. In Python, use a new home"
     )
 
 

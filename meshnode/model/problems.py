@@ -34,6 +34,7 @@ class Problem(Struct, frozen=True):
     data: dict[str, str | int] = {}  # what it is about, such as "database", "table", "device" or "count"
     detail: str = ""  # the underlying error's message, which may name commands
     is_severe: bool = False
+    call: str = ""  # in a `SyncStatus`, the Python call that ends the problem, if one does
 
     @property
     def description(self) -> str:

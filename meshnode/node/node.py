@@ -24,7 +24,7 @@ from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
 from meshnode.api.views.pairing import PairingState
 from meshnode.api.views.replication import SyncStatus
 from meshnode.engine.core import ancestry_periods
-from meshnode.errors import CloseCode, ClosedError, UsageError
+from meshnode.errors import CloseCode, ClosedError, CorruptStateError, DamagedError, UsageError
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.features.pairing.invite_join import join
@@ -47,11 +47,12 @@ from meshnode.model.site import SiteKey
 from meshnode.node.callbacks import ErrorCallback, Subscription, report_error, subscribe_on_loop
 from meshnode.node.control_socket import serve_control
 from meshnode.node.local import LocalNode, open_storage
-from meshnode.node.open_options import OpenOptions, Settings, use_database
+from meshnode.node.open_options import OpenOptions, Settings, has_outlived_home, use_database
 from meshnode.node.pairing import Pairing
 from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.site_lookup import store_own_name
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.paths import database_path, path_of
 from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
@@ -152,7 +153,9 @@ class Node(LocalNode):
             await self._merge_if_invited()
             if self._options.control:
                 await self._servers.enter_async_context(serve_control(self, self.home, self._mesh.settings.config))
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, DamagedError | CorruptStateError) and self._is_embedded:
+                error.args = (f"{error}. In Python, call `meshnode.repair(home)`",)
             await self._shutdown()
             raise
         if self._freeze and not gc.get_freeze_count():  # a later node would freeze earlier nodes' garbage
@@ -276,6 +279,8 @@ class Node(LocalNode):
         """Make a new home a member of the invite's mesh. Of this run's overrides, pairing needs only the network's."""
         config = self._options.settings_of(self.home) or self.home.config
         require_enabled(config)
+        if await asyncio.to_thread(has_outlived_home, self.home, self._options.database):
+            return  # it joins with those rows, once it is open
         await asyncio.to_thread(self.home.prepare)
         await run_in_thread_shielded(lambda: use_database(self.home, self._options.database))
         name = self._options.settings.get("name", self.home.config.name)
@@ -347,6 +352,8 @@ class Node(LocalNode):
         await store_policy(self._runtime, self._mesh.settings.config)
         name = self._mesh.settings.name
         await self.storage.transact(lambda context, tx: store_own_name(tx, context.membership, name))
+        if self._options.database:  # see `has_outlived_home`
+            await self.storage.transact(lambda _, tx: meta.write(tx, meta.HOME, os.fsencode(self.home.path)))
         self._runtime.started_ms = wall_ms()
         # Tell the members from when this site's events record what they replace, before the files' writes are signed.
         await self.storage.transact(ancestry_periods.announce)

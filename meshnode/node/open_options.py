@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from pathlib import Path
@@ -9,7 +10,7 @@ from typing import Any, TypedDict
 
 import msgspec
 
-from meshnode.errors import ConfigError, StoreError, TransportError, UsageError
+from meshnode.errors import ConfigError, MeshError, StoreError, TransportError, UsageError
 from meshnode.home.config import Config, validate_config, with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import adopted_paths, database_of, is_encrypted, read_adopted_files
@@ -95,34 +96,46 @@ def use_database(home: Home, database: Path | None) -> None:
         return
     if not home.founded:
         _check_usable(home, database)
-        home.config = change_settings(home.config_path, {"database": str(database)}).after.config
+        if not has_outlived_home(home, database):  # otherwise it is taken over once the home has a mesh
+            home.config = change_settings(home.config_path, {"database": str(database)}).after.config
     # An adopted file is accepted too, although the node's own tables are elsewhere.
     elif home.database_path.resolve() != database.resolve() and database.resolve() not in adopted_paths(home):
         _follow_move(home, database)
 
 
 def _follow_move(home: Home, database: Path) -> None:
-    """Record the new path of the home's database or of an adopted file. Raises ConfigError if it is neither."""
-    from meshnode.features.adoption.embedding import moved_to  # loads adoption
+    """Use the home's database, an adopted file or a former home's database at this path, or raise ConfigError."""
+    from meshnode.features.adoption.embedding import moved_to  # these load adoption
+    from meshnode.features.joining.reinstalled import take_over
 
     files = read_adopted_files(database_of(home)) if adopted_paths(home) else []
-    if _is_database_of(home, database):
+    if _read_meta(home, database, meta.SITE) == home.site_key().site:
         home.change_setting("database", str(database))
     elif moved := moved_to(database, files, home.path):
         with closing(database_of(home).writer()) as store, store.transaction() as tx:
             adopted_files.set_path(tx, moved.no, str(database))
-    else:
+    elif not (has_outlived_home(home, database) and take_over(home, database)):
         raise ConfigError(
             f"the node in {home.path} keeps its tables in {home.database_path}, not in {database}: open it with that "
             "database, or use another home"
         )
 
 
-def _is_database_of(home: Home, database: Path) -> bool:
+def has_outlived_home(home: Home, database: Path | None) -> bool:
+    """Return whether a database that is not this home's was last used by one at the same path. Blocks."""
+    return (
+        database is not None
+        and not is_encrypted(database)
+        and _read_meta(home, database, meta.HOME) == os.fsencode(home.path)
+    )
+
+
+def _read_meta(home: Home, database: Path, name: str) -> object:
+    """Return a value from the node's tables in a file, or None if it has none."""
     with_database = Home(home.path, Config(database=str(database)), passphrase=home.passphrase)
-    with suppress(StoreError), closing(database_of(with_database).reader()) as reader, reader.snapshot() as tx:
-        return migrations.is_present(tx) and meta.read(tx, meta.SITE) == home.site_key().site
-    return False
+    with suppress(MeshError), closing(database_of(with_database).reader()) as reader, reader.snapshot() as tx:
+        return meta.read(tx, name) if migrations.is_present(tx) else None
+    return None
 
 
 def _check_usable(home: Home, database: Path) -> None:

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.engine.core.environment import Environment
-from meshnode.errors import ClosedError, MeshError, NoRoomError, StoreError, UsageError
+from meshnode.errors import ClosedError, DamagedError, MeshError, NoRoomError, UsageError
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.format_upgrade import in_current_format
 from meshnode.limits import JOIN_S
@@ -100,7 +100,7 @@ class Storage:
     ) -> Storage:
         """Open a node's database, read-only if `key` is None. Raises StoreError if it is unusable."""
         if not file.path.exists():
-            raise StoreError(
+            raise DamagedError(
                 f"the database {file.path} is missing: if it was moved, set `database` in config.toml to its path; "
                 "otherwise run `meshnode check --repair`, or `meshnode restore FILE`"
             )

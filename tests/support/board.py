@@ -8,6 +8,7 @@ from itertools import permutations
 from pathlib import Path
 
 from meshnode import BlockingNode
+from support.ports import free_port
 
 SCHEMA = (
     "CREATE TABLE IF NOT EXISTS cards (id INTEGER PRIMARY KEY, title TEXT, votes INTEGER DEFAULT 0)",
@@ -22,7 +23,13 @@ class Board:
     def __init__(self, folder: Path, home: str = "home", file: str = "board.db", **options) -> None:
         self.folder = folder
         self.node = BlockingNode.open(
-            folder / home, name=folder.name, listen="127.0.0.1", mdns_enabled=False, freeze=False, **options
+            folder / home,
+            name=folder.name,
+            listen="127.0.0.1",
+            port=free_port(),
+            mdns_enabled=False,
+            freeze=False,
+            **options,
         )
         self.db = self.node.database(folder / file, merge={"cards.votes": "sum"})
 

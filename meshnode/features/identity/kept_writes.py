@@ -105,8 +105,9 @@ class KeptWrites:
             moved = ranges.moved(self._former, self._context.site, lambda each: reading(self._new_hlc(each)))
             return ranges.until(last_accepted, self._former) | moved
 
-        has_claims = write.ancestry not in (None, _BARE_ANNOTATION)
-        claims = dict(ancestry.decode_untrusted(write.ancestry or b"")) if has_claims else {None: Claim(start or 0)}
+        claims: dict[str | None, Claim] = {None: Claim(start or 0)}
+        if write.ancestry and write.ancestry != _BARE_ANNOTATION:
+            claims.update(ancestry.decode_untrusted(write.ancestry))
         for column, claim in claims.items():
             own_accepted = Ranges.up_to(clock, claim.own_after).until(last_accepted)
             claims[column] = replace(

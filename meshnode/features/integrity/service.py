@@ -43,7 +43,7 @@ class IntegrityService:
         if findings.needs_rebuild:
             raise DamagedError(
                 f"the database {storage.file.path} must be rebuilt ({findings.differences[0].what}): stop the program "
-                f"that runs this node, then {REPAIR_ADVICE}"
+                f"that runs this node, then {REPAIR_ADVICE}. In Python, close it and call `meshnode.repair(home)`"
             )
         for _ in range(ROUNDS):
             if not findings.repairable:

@@ -28,7 +28,7 @@ from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.model.problems import Problem
 from meshnode.model.site import SiteKey
-from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, join_view
+from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, join_view, store_admission
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.sqlite.meta import may_publish
@@ -161,6 +161,9 @@ class JoinService:
             if mesh.mesh_id != self._context.mesh_id:
                 await self._check_ready(key.site, confirmed)  # pairing can take minutes
             elif key.site == self._context.site:
+                # The inviter has vouched for it again if the device that admitted it was retired by then.
+                async with self._adoption.suspended():  # the restarted network dials the inviter
+                    await runtime.storage.transact(partial(store_admission, mesh=mesh))
                 return self._already_member(mesh.inviter, merge=confirmed.merge)
             switch = asyncio.ensure_future(self._switch(key, mesh, name, confirmed))
             try:

@@ -19,6 +19,22 @@ from meshnode.model.notice_kinds import DISK_FULL, DISK_FULL_TEXT
 from meshnode.model.problems import Problem, Remedy, as_problem
 
 _LABELS: Final = {"retired": "this device is retired", "not-a-member": "this device is not a member"}
+_CALLS: Final = {  # by the code of a problem, or of its cause
+    "retired": "node.join(invite)",
+    "not-a-member": "node.join(invite)",
+    "sending-paused": "node.resume() on one copy, and node.join(invite) on the other",
+    "offline": "node.set_online(True)",
+    "network-failed": "node.set_online(True)",
+    "join-request": "node.decide(device, approve=...)",
+    "clock-problem": "node.repair_clock()",
+    "stalled": "node.check(repair=True)",
+    "conflict": "node.explain_conflicts(), then node.settle_conflicts(...)",
+    "question-existing": "node.adopt_file(database, existing=...)",
+    "question-root": "node.adopt_file(database, existing='replace')",
+    "question-references": "node.adopt_file(database, references=...)",
+    "question-missing": "node.adopt_file(database, missing=...)",
+    "unfinished-migration": "db.migration()",
+}
 
 
 def with_states(status: Status) -> Status:
@@ -54,9 +70,13 @@ def in_brief(status: Status) -> SyncStatus:
         offline=sorted(peer.name or peer.short for peer in peers if not peer.linked),
         conflicts=status.conflicts.to_decide,
         warnings=[each for file in status.files for each in file.warnings],
-        problems=list(problems(status)),
+        problems=[_with_call(each) for each in problems(status)],
         transfers=status.transfers,
     )
+
+
+def _with_call(problem: Problem) -> Problem:
+    return replace(problem, call=_CALLS.get(str(problem.data.get("cause", problem.code)), ""))
 
 
 def peers_with_states(status: Status) -> list[PeerView]:

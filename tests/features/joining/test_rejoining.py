@@ -200,3 +200,48 @@ def test_leaving_strands_no_write_by_accident(desk, lap):
     lap.node.set_online(True)
     sync(desk, lap)
     assert "unsent" in desk.titles()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("knows", [False, True])
+def test_a_key_change_and_a_migration_keep_their_meaning(desk, lap, knows):
+    def upgrade(board):
+        with board.db.migration(2):
+            board.sql("ALTER TABLE cards ADD COLUMN code TEXT", "UPDATE cards SET code = upper(title)")
+
+    for board in desk, lap:
+        with board.db.migration(1):
+            board.sql("CREATE TABLE pins (id INTEGER PRIMARY KEY, tag REFERENCES tags ON UPDATE CASCADE)")
+    sync(desk, lap)
+    remove_while_away(desk.node, lap.node)
+    if knows:
+        come_back(lap.node)
+    lap.sql("UPDATE tags SET id = 'moved' WHERE title = 'lap 1'")
+    desk.sql("INSERT INTO pins (tag) SELECT id FROM tags WHERE title = 'lap 1'")
+    lap.rename("lap 2", "lap 2b")
+    for board in desk, lap:
+        upgrade(board)
+    lap.sql("UPDATE cards SET code = 'typed' WHERE title = 'lap 1'")
+    lap.flush()
+    lap.node.join(desk.invite())
+    lap.node.set_online(True)
+    sync(desk, lap)
+    for board in desk, lap:
+        assert board.sql("SELECT tag FROM pins") == [("moved",)]
+        assert board.sql("SELECT code FROM cards WHERE title LIKE 'lap%' ORDER BY title") == [("typed",), ("LAP 2B",)]
+
+
+@pytest.mark.full
+def test_a_device_that_a_removed_one_admitted_keeps_its_work(launch, desk):
+    lap = launch("lap", invite=desk.invite(role="authority"))
+    sync(desk, lap)
+    desk.node.set_online(False)
+    desk.node.retire("lap")
+    pad = launch("pad", invite=lap.invite())
+    pad.add("pad")
+    sync(lap, pad)
+    lap.node.close()
+    desk.node.set_online(True)
+    pad.node.join(desk.invite())
+    sync(desk, pad)
+    assert desk.titles() == pad.titles() == ["desk 1", "desk 2", "desk 3", "desk 4", "pad"]
