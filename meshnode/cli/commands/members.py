@@ -163,10 +163,10 @@ def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *, alon
 
 @YES
 def run_leave(options: argparse.Namespace) -> None:
-    """Retire this device permanently. Its rows remain readable, but it can no longer write and its key is revoked.
+    """Retire this device permanently. It keeps its rows, but they no longer sync, and commands cannot change them.
 
     A running node first delivers its pending writes to connected devices, then waits until they acknowledge the
-    retirement.
+    retirement. The command refuses while no other device has this one's changes.
     """
     is_last = is_only_authority(connect.read(options, lambda node: node.members()))
     warning = f" {LAST_AUTHORITY_WARNING}" if is_last else ""

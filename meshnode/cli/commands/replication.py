@@ -72,7 +72,7 @@ def run_wait(options: argparse.Namespace) -> int:
     Connected devices must also show the same rows. A difference is repaired, or reported with exit code 2.
     On timeout, list the devices that are behind. If the node is not running yet, wait for it to start.
     Devices that do not answer are named, and fail the wait only if something is known to be missing.
-    Differences between the devices' table definitions are listed too, but do not change the exit code.
+    Differing table definitions and changes that await an upgrade are listed too, but do not change the exit code.
     """
     result = connect.run(_wait(options))
     if options.as_json:
