@@ -1,4 +1,4 @@
-"""Generates the valid and invalid certificate fixtures for the handshake tests (profile §7).
+"""Generates the valid and invalid certificate fixtures for the handshake tests (protocol §7).
 
     python certs/make_certs.py
 

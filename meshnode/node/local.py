@@ -129,7 +129,7 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
         node = LocalNode(home, storage)
         if writing:  # the startup steps of a running node that writes depend on
             await maintenance.finish_erasure(storage)  # in case erasing a forgotten row was interrupted
-            # Tell members from when this device's events name the writes that they replace (profile §27).
+            # Tell members from when this device's events name the writes that they replace (protocol §27).
             await storage.transact(ancestry_periods.announce)
             await node._services.start_adoption()
             node._services.definitions.attach()  # registering a table now also publishes its definition

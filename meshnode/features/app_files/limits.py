@@ -1,4 +1,4 @@
-"""What an event can carry of an application's row (profile §4).
+"""What an event can carry of an application's row (protocol §4).
 
 A value that is too large for an event travels as a blob, and the event has only a *reference* to it.
 """

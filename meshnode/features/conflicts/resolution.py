@@ -1,7 +1,7 @@
 """Resolve a conflict between events at the user's request (`conflicts resolve`), or acknowledge any conflict.
 
 Resolving writes the preferred value as an ordinary event that includes both sides, which ends the conflict on every
-device. Without ancestry (profile §27), a value that is already current is not written. The stored conflict keeps both
+device. Without ancestry (protocol §27), a value that is already current is not written. The stored conflict keeps both
 values.
 """
 

@@ -1,4 +1,4 @@
-"""Operations that explain, resolve and acknowledge conflicts (profile §5.9)."""
+"""Operations that explain, resolve and acknowledge conflicts (protocol §5.9)."""
 
 from __future__ import annotations
 
@@ -351,7 +351,7 @@ def _receipt(tx: Tx, conflict_id: bytes, preferred: str | None, event: str | Non
     """Report a conflict's state after a decision: its status, and the side that is now in effect."""
     receipt = partial(ConflictReceipt, id=conflict_id.hex(), preferred=preferred, event=event)
     found = conflict_store.get(tx, conflict_id)
-    if found is None:  # dropped because the ledger is full
+    if found is None:  # dropped because the conflict store is full
         return receipt(status=Status.RESOLVED, shown="neither")
     shown, _ = shown_side(
         tx, found, *(lookup_side(tx, SiteNumbers(), x, found.column) for x in listed_sides(tx, found))

@@ -1,4 +1,4 @@
-"""Give a copied or retired home a new site identity in the same mesh (profile §8).
+"""Give a copied or retired home a new site identity in the same mesh (protocol §8).
 
 Like joining, this needs an invite, and the new key is vouched for before the database changes. The key is kept as
 `site.key.new` until the database has switched, so a crash leaves one identity or the other and the invite can be

@@ -62,7 +62,7 @@ def deleted_and_edited(folder):
     return members
 
 
-def ledger(device):
+def stored(device):
     found = device.bench.read(lambda tx: list(conflict_store.read_all(tx)))
     return {each.id: (each.status, each.detail, each.active, each.joined, each.recorded_ms) for each in found}
 
@@ -97,11 +97,11 @@ def test_format_13_keeps_ids_statuses_and_sequence_numbers(tmp_path):
     a, _ = deleted_and_edited(tmp_path)
     dismissed = a.conflicts()[0]
     a.transact(lambda _, tx: conflict_store.set_status(tx, dismissed.id, Status.ACKNOWLEDGED))
-    before, cursor = ledger(a), a.bench.read(conflict_store.last_change)
+    before, cursor = stored(a), a.bench.read(conflict_store.last_change)
     with closing(sqlite3.connect(a.bench.path)) as db:
         db.executescript(";".join([*BACK_TO_FORMAT_13, "UPDATE meshnode_meta SET value = 13 WHERE name = 'format'"]))
     a.restart()
-    assert (ledger(a), a.bench.read(count_open)) == (before, (2, 0))
+    assert (stored(a), a.bench.read(count_open)) == (before, (2, 0))
     changed = a.bench.read(lambda tx: conflict_store.changed_after(tx, cursor - 1, 9, listed=True))
     assert [(each.id, each.change) for each in changed] == [(dismissed.id, cursor)]
 
