@@ -15,7 +15,7 @@ class SideView(View, frozen=True, kw_only=True):
     value: Value = None
     hlc: tuple[int, int]
     event: str  # event id
-    kept: bool = True  # False if the value has left the log and was too large for the ledger
+    kept: bool = True  # False if the value has left the log and was too large for the conflict store
     left_out: bool = False  # the value was omitted to limit the listing's size; see `meshnode events`
 
 
