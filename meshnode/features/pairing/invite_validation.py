@@ -60,7 +60,7 @@ def create_invite(
         raise UsageError(f"invite TTL must be positive, got {ttl_ms} ms")
     check_role(role)
     if not may_admit(context):
-        raise MembershipError(no_authority_message(context))
+        raise MembershipError(no_authority_problem(context))
     if is_ahead(context):
         raise MembershipError(f"this device dates its changes in the future, so no device could join. {HOW_TO_REPAIR}")
     invite_store.remove_expired(tx, now_ms)
@@ -164,12 +164,12 @@ def may_admit(context: Context) -> bool:
     return context.membership.may_sign(own_key(context).site, issued)
 
 
-def no_authority_message(context: Context) -> str:
+def no_authority_problem(context: Context) -> Problem:
     if context.membership.retired(context.site) is not None:
-        return RETIRED_HERE
+        return Problem("retired", "a retired device cannot invite others", detail=RETIRED_HERE)
     able = [site_label(context.membership, each.site) for each in authorities(context.membership)]
     where = f"add devices from {', '.join(able[:MAX_NAMED])}" if able else "the mesh currently has none"
-    return f"this device is not an authority of the mesh: {where}"
+    return Problem("not-an-authority", f"this device is not an authority of the mesh: {where}")
 
 
 def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...]:

@@ -161,10 +161,10 @@ def stored_iroh_address(engine: Engine, config: Config) -> IrohAddress:
 
 def founder_public_key(engine: Engine) -> bytes:
     """Return the founder's public key for nearby pairing. Raises MembershipError on a non-authority."""
-    from meshnode.features.pairing.invite_validation import may_admit, no_authority_message  # loads the engine
+    from meshnode.features.pairing.invite_validation import may_admit, no_authority_problem  # loads the engine
 
     if not may_admit(engine.context):
-        raise MembershipError(no_authority_message(engine.context))
+        raise MembershipError(no_authority_problem(engine.context))
     return engine.context.founder
 
 

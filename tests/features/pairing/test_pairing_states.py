@@ -102,6 +102,19 @@ async def test_an_authority_admitted_by_digits_invites_and_removes_a_third_devic
     assert await lap.members() == [("desk", "authority"), ("lap", "authority")]
 
 
+async def test_an_unpaired_device_cannot_invite_but_rejoins_by_digits(desk, lap):
+    await use_invite(desk, lap)
+    await both_show("paired", desk, lap)
+    await linked(desk.node, lap.node)
+    await lap.node.leave()
+    lap.pairing.invite()
+    assert "retired" in (await lap.shows("failed")).text
+    await show_digits(desk, lap)
+    desk.pairing.answer(True)
+    lap.pairing.answer(True)
+    await both_show("paired", desk, lap)
+
+
 async def test_a_refusal_is_shown_on_both_devices(desk, lap):
     for declining in desk, lap:
         await show_digits(desk, lap)
