@@ -48,6 +48,7 @@ from meshnode import (
     Settings,
     SettleReceipt,
     SyncStatus,
+    as_problem,
 )
 
 COLORS = {"up to date": "seagreen", "syncing": "steelblue", "needs attention": "darkorange"}
@@ -165,7 +166,8 @@ class Window(QMainWindow):
             try:
                 result = future.result()
             except (LedgerError, MeshError, DBAPIError) as error:
-                (failed or self.tell)(str(error.orig if isinstance(error, DBAPIError) else error))
+                message = str(error.orig if isinstance(error, DBAPIError) else error)
+                (failed or self.tell)(as_problem(error).text or message)
             else:
                 done(result)
 

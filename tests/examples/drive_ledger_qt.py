@@ -212,9 +212,13 @@ def fail(_kind, error, _trace):
     os._exit(1)
 
 
-def main():
+def start_qt():
     platformdirs.user_data_path = lambda name, appauthor: FOLDER / name
     sys.excepthook = fail
+    return QApplication([])
+
+
+def main():
     desk, lap = launch("desk"), launch("lap")
     for step in write_separately, pair, delete_and_undo, change_one_transfer_twice, change_a_deleted_transfer:
         step(desk, lap)
@@ -226,5 +230,5 @@ def main():
 
 
 if __name__ == "__main__":
-    application = QApplication([])
+    application = start_qt()
     main()

@@ -75,14 +75,23 @@ def reported(subscribe, condition):
     return value
 
 
-def test_two_windows_pair_late_undo_and_resolve_conflicts(tmp_path):
+def drive(script, folder):
     pytest.importorskip("PySide6.QtWidgets", exc_type=ImportError)  # it needs system libraries
     path = os.pathsep.join(map(str, (EXAMPLES.parent, EXAMPLES)))
     environment = os.environ | {"QT_QPA_PLATFORM": "offscreen", "PYTHONPATH": path}
-    command = [sys.executable, str(HERE / "drive_ledger_qt.py"), str(tmp_path)]
+    command = [sys.executable, str(HERE / script), str(folder)]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=300)
     assert result.returncode == 0, result.stderr
     assert "Traceback" not in result.stderr
+
+
+@pytest.mark.full
+def test_the_window_recovers_from_moving_unpairing_removal_reinstalling_deleting_and_a_kill(tmp_path):
+    drive("drive_ledger_accidents.py", tmp_path)
+
+
+def test_two_windows_pair_late_undo_and_resolve_conflicts(tmp_path):
+    drive("drive_ledger_qt.py", tmp_path)
     screenshots = {path.stem for path in tmp_path.glob("*.png")}
     assert screenshots == {"first-launch", "transfer", "pairing", "window", "conflict", "deleted"}
 

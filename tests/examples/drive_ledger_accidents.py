@@ -1,0 +1,168 @@
+"""Takes the Qt example through the accidents of an installed application, using only its window and the file system."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+
+from drive_ledger_qt import (
+    FOLDER,
+    add_account,
+    add_transfer,
+    change_amount,
+    dialog,
+    lines,
+    open_card,
+    start_qt,
+    submit,
+    until,
+    use,
+)
+from ledger_qt import Window
+
+from meshnode import app_home
+
+
+class Computer:
+    def __init__(self, name, app=None):
+        self.name, self.app = name, app or name
+        self.launch()
+
+    def launch(self):
+        self.window = Window(self.app, name=self.name, listen="127.0.0.1", mdns_enabled=False)
+        self.window.show()
+
+    def quit(self):
+        """Close the window, and return the files of the database and the rest of the data folder."""
+        self.window.close()
+        home = self.window.node.home.path
+        database = set(home.glob("ledger.db*"))
+        return database, set(home.iterdir()) - database
+
+    def spend(self, memo):
+        until(lambda: len(self.window.accounts) >= 2)
+        add_transfer(self.window, memo, "Bank", "Food", 1)
+
+    def manage(self, action):
+        use(self.window, "Devices…")
+        assert submit(until(lambda: dialog(self.window)), action) is None
+
+    def memos(self):
+        return sorted(line[0] for line in lines(self.window))
+
+
+def pair(desk, lap, *, replacing=False):
+    inviting, joining = use(desk.window, "Pair…"), use(lap.window, "Pair…")
+    submit(inviting, "Create an invite")
+    joining.invite.setText(inviting.invite.text())
+    assert submit(joining, "Join with this invite") is None
+    if replacing:
+        until(lambda: "replace the earlier device called lap" in inviting.message.text())
+        assert submit(inviting, "Yes") is None
+    until(lambda: not dialog(desk.window))
+
+
+def both_show(desk, lap, memos):
+    until(lambda: desk.memos() == sorted(memos) and lines(desk.window) == lines(lap.window))
+    until(lambda: desk.window.sync.text() == lap.window.sync.text() == "Up to date")
+
+
+def move_the_folder(desk, lap):
+    lap.quit()
+    shutil.move(app_home(lap.app), app_home("moved"))
+    lap.app = "moved"
+    lap.launch()
+
+
+def unpair_work_and_pair_again(desk, lap):
+    before = desk.memos()
+    lap.manage("Unpair this computer")
+    lap.spend("unpaired")
+    pair(desk, lap)
+    both_show(desk, lap, [*before, "unpaired"])
+
+
+def work_while_removed(desk, lap):
+    before = desk.memos()
+    lap.window.node.set_online(False)
+    desk.manage("Remove lap")
+    lap.spend("removed")
+    lap.window.node.set_online(True)
+    until(lambda: lap.window.sync.text() == "This device is retired" and "removed" in lap.memos())
+    assert desk.memos() == before
+    pair(desk, lap)
+    both_show(desk, lap, [*before, "removed"])
+
+
+def reinstall_keeping_the_database(desk, lap):
+    _, rest = lap.quit()
+    for path in rest:
+        (shutil.rmtree if path.is_dir() else os.remove)(path)
+    use(desk.window, "Delete", "unpaired")
+    change_amount(desk.window, "removed", 7)
+    until(lambda: ("removed", "Bank", "Food", "7.00", "") in lines(desk.window))
+    expected = lines(desk.window)
+    lap.launch()
+    pair(desk, lap, replacing=True)
+    until(lambda: lines(lap.window) == expected)
+    for status in "3 conflicts", "2 conflicts", "1 conflict":  # the outdated values are kept until the user decides
+        until(lambda status=status: lap.window.sync.text() == status)
+        assert submit(open_card(lap.window), "Dismiss") is None
+    both_show(desk, lap, [line[0] for line in expected])
+    assert lines(lap.window) == expected
+
+
+def delete_the_database(desk, lap):
+    before = desk.memos()
+    database, _ = lap.quit()
+    for path in database:
+        path.unlink()
+    lap.launch()
+    add_account(lap.window, "Cash")
+    until(lambda: desk.window.accounts == lap.window.accounts == ["Bank", "Cash", "Food"])
+    both_show(desk, lap, before)
+
+
+def kill_the_application(desk, lap):
+    lap.quit()
+    with subprocess.Popen([sys.executable, __file__, FOLDER, lap.app], stdin=subprocess.PIPE) as killed:
+        assert killed.wait() == -signal.SIGKILL
+        lap.launch()
+
+
+def die_leaving_a_worker(app):
+    Computer("lap", app)
+    if os.fork():
+        os.kill(os.getpid(), signal.SIGKILL)
+    sys.stdin.read()  # the worker lives until the application has started again
+    os._exit(0)
+
+
+def main():
+    desk, lap = Computer("desk"), Computer("lap")
+    for name in "Bank", "Food":
+        add_account(desk.window, name)
+    pair(desk, lap)
+    both_show(desk, lap, [])
+    for accident in (
+        move_the_folder,
+        unpair_work_and_pair_again,
+        work_while_removed,
+        reinstall_keeping_the_database,
+        delete_the_database,
+        kill_the_application,
+    ):
+        accident(desk, lap)
+        before = desk.memos()
+        lap.spend(accident.__name__)  # it still syncs
+        both_show(desk, lap, [*before, accident.__name__])
+    desk.quit()
+    lap.quit()
+
+
+if __name__ == "__main__":
+    application = start_qt()
+    if sys.argv[2:]:
+        die_leaving_a_worker(sys.argv[2])
+    main()
