@@ -173,8 +173,8 @@ async def test_an_invite_is_valid_as_soon_as_the_restarted_inviter_listens(tmp_p
     async with Node(tmp_path / "desk", config=config) as desk:
         invite = (await desk.invite()).invite
 
-    async def listen_and_join(network, bound):
-        await listen(network, bound)
+    async def listen_and_join(network):
+        await listen(network)
         await join(tmp_path / "lap", invite, name="lap")
 
     monkeypatch.setattr(Network, "_listen", listen_and_join)
