@@ -62,6 +62,7 @@ class Scene:
     reachable: bool = True
     enabled: bool = True
     online: bool = True
+    network_problem: str = ""
     retired: bool = False
     discovery: str = "on"
     iroh_relay: str | None = None
