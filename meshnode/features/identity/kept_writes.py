@@ -21,6 +21,7 @@ from meshnode.engine.members.reissue import OwnWrite, commit_reissued, own_write
 from meshnode.engine.schema.publishing import publish
 from meshnode.errors import MembershipError
 from meshnode.features.adoption import rematching
+from meshnode.features.whole_files.retention import unpublish_kept
 from meshnode.model import ancestry
 from meshnode.model.ancestry import Claim, Ranges, Reading, reading, reading_of
 from meshnode.model.changeset import ChangesetClock, mark_of
@@ -51,6 +52,7 @@ class KeptWrites:
         commit_reissued(self._context, self._tx, self._events())
         self._publish_schema()
         rematching.follow_new_clocks(self._tx, self._last_accepted, self._new_clock)
+        unpublish_kept(self._tx, self._former, self._context.membership)
 
     def _events(self) -> Iterator[Event]:
         context, former = self._context, self._former

@@ -12,8 +12,9 @@ from itertools import chain, pairwise
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from meshnode.features.whole_files import version_table
+from meshnode.features.whole_files import state, version_table
 from meshnode.features.whole_files.versions import Graph, Stored, Version, before_plain_edits, common_ancestor, line_of
 from meshnode.limits import MIB
 from meshnode.model.blobs import Blob
@@ -72,6 +73,16 @@ def pin(tx: Tx, schema: str, in_use: Iterable[Version | None], membership: Membe
         meta.remove(tx, key)
     for key in after.keys() - before.keys():
         meta.write(tx, key, msgspec.msgpack.encode(after[key]))
+
+
+def unpublish_kept(tx: Tx, former: bytes, membership: Membership) -> None:
+    """Turn the versions that this device wrote as the retired site `former` back into edits of their files."""
+    for file in whole_files.read_all(tx):
+        known = state.load(tx, file)
+        if (base := known.base) and base.site == former and membership.is_kept_by_author(former, Hlc(*base.hlc)):
+            versions = (each.version for each in kept(tx, version_table.read(tx, file.schema)).values())
+            accepted = (each for each in versions if base.descends_from(each) and not is_revoked(each, membership))
+            state.save(tx, file, replace(known, base=next(accepted, None)))
 
 
 def is_revoked(version: Version, membership: Membership) -> bool:

@@ -256,3 +256,21 @@ async def test_a_home_that_was_copied_back_cannot_overwrite_its_later_versions(m
     await b.write("fork again")
     await eventually(b.node.conflicts)
     assert (a.notes, b.notes) == (["one", "two"], ["one", "fork", "fork again"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("both_work", [False, True])
+async def test_a_removed_device_brings_its_work_back_when_it_rejoins(pair, both_work):
+    a, b = pair
+    await b.node.set_online(False)
+    await a.node.retire("b")
+    await b.write("while removed")
+    if both_work:
+        await a.write("meanwhile")
+    await b.node.set_online(True)
+    await b.node.join((await a.node.invite()).invite)
+    if both_work:
+        await a.conflict()
+    else:
+        await sync(b, a)
+    assert (a.notes, b.notes) == (["meanwhile" if both_work else "while removed"], ["while removed"])
