@@ -1,6 +1,6 @@
 """Take an edit or a delete along to the new key of a row that was renumbered before it arrived.
 
-Renumbering copies a row and deletes its old key. A write that the copy missed is concurrent with that delete (profile
+Renumbering copies a row and deletes its old key. A write that the copy missed is concurrent with that delete (protocol
 §27), and its author repeats it on the copy. Without ancestry, an edit stays a conflict about the old key.
 
 After any other key change it is not certain that the row is still the same, so a missed delete becomes a conflict.

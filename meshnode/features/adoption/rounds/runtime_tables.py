@@ -1,4 +1,4 @@
-"""Create and drop the tables of a profile's `create` as the application does on other devices (profile §21.6).
+"""Create and drop the tables of a profile's `create` as the application does on other devices (protocol §21.6).
 
 A name does not identify such a table: two devices may each make a `field_1`, and one may drop it and make another. So
 each gets a random *origin* where the application creates it, and its copies share that.

@@ -1,4 +1,4 @@
-"""Tell other devices that a row's key changed, and recognize it when they say so (profile §4.7).
+"""Tell other devices that a row's key changed, and recognize it when they say so (protocol §4.7).
 
 A key change replicates as a delete and an insert. Synced children carry their own events, but the rows of a local table
 must be told apart from those of a deleted parent. So the author *marks* it, by signing the delete again right after the

@@ -1,4 +1,4 @@
-"""The lists of starter rows that members publish in their table definitions (profile §21.8).
+"""The lists of starter rows that members publish in their table definitions (protocol §21.8).
 
 A definition precedes the events that are signed after it, and is never compacted.
 """

@@ -386,7 +386,7 @@ class _Attempt:
 def _in_order(rows: Iterable[_Row]) -> list[_Row]:
     """Sort rows by precedence: unsigned ones, which only the file has, and then by the time of their claims.
 
-    Of rows with one id the oldest must come first (profile §5.10), so a younger one's time is raised to the older's.
+    Of rows with one id the oldest must come first (protocol §5.10), so a younger one's time is raised to the older's.
     """
     latest_by_id: dict[_Claim, bytes] = {}
     sort_keys = {}

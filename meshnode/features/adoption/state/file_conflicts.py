@@ -1,4 +1,4 @@
-"""Record an adopted file's conflicts in the ledger: rows that it hides, and values that it could not keep.
+"""Record an adopted file's conflicts: rows that it hides, and values that it could not keep.
 
 The queries here leave out the conflicts between events. This module does not load the engine.
 """

@@ -1,4 +1,4 @@
-"""The cell beside each foreign key, which says which row it refers to (profile §5.10).
+"""The cell beside each foreign key, which says which row it refers to (protocol §5.10).
 
 Two devices may give one id to different rows, so an id alone may not identify the parent. Its token does.
 

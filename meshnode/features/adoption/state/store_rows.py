@@ -116,7 +116,7 @@ def load_all(tx: Tx, table: BoundTable, keys: Sequence[bytes]) -> dict[bytes, St
 
 
 def _has_moved(tx: Tx, row: RowId, state: RowState) -> bool:
-    """Return whether a row's last delete ended a key change (profile §4.7)."""
+    """Return whether a row's last delete ended a key change (protocol §4.7)."""
     if state.tombstone is None or not (last := mark_of_rank(state.tombstone)):
         return False
     marks = (mark_of(each.site, each.hlc) for _, each in event_log.of_row(tx, *row) if each.columns is None)
