@@ -330,8 +330,11 @@ def test_a_long_list_is_cut_to_fit_in_a_record():
         ((RANDOM, RANDOM), "secret", "ALTER TABLE account DROP COLUMN secret"),
         ((RANDOM, RANDOM), "upper(secret)", "DELETE FROM account"),
         (("datetime('now', '1 hour')", "datetime('now', '2 hours')"), "unixepoch(secret)", "DROP TABLE account"),
+        ((RANDOM, RANDOM), "secret", "UPDATE account SET secret = NULL"),
+        ((RANDOM, RANDOM), "secret || 'ff'", "DELETE FROM account"),
+        (("unixepoch() + 100", "unixepoch() + 200"), "secret + 7200", "UPDATE account SET secret = 0"),
     ],
-    ids=["column", "row", "table"],
+    ids=["column", "row", "table", "cell", "changed id", "changed time"],
 )
 def test_a_users_value_that_a_migration_moves_does_not_count_as_generated(devices, values, copy, removal):
     first = "CREATE TABLE account (id INTEGER PRIMARY KEY, secret TEXT)"
@@ -345,3 +348,15 @@ def test_a_users_value_that_a_migration_moves_does_not_count_as_generated(device
         secrets += app.rows(f"SELECT {copy} FROM account")
         app.migrate(second)
     devices.meet({"SELECT secret FROM vault": sorted(secrets)})
+
+
+@pytest.mark.parametrize("devices", ["apart"], indirect=True)
+def test_the_time_of_a_migration_counts_as_generated_although_it_removes_users_times(devices):
+    first = "CREATE TABLE visit (id INTEGER PRIMARY KEY, at)"
+    apps = devices.desk.migrate(first), devices.install(first)
+    for seconds, app in enumerate(apps):
+        app.run("INSERT INTO visit (at) VALUES (datetime('now', '-1 hour'))")
+        app.migrate(f"""
+            CREATE TABLE folder (id INTEGER PRIMARY KEY, name, at); DELETE FROM visit;
+            INSERT INTO folder (name, at) VALUES ('Inbox', unixepoch() - {seconds * 30})""")
+    devices.meet({"SELECT name FROM folder": ["Inbox"]})

@@ -6,12 +6,11 @@ So it is dropped only for a device that has seen the row's edits, or if it is a 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from functools import cached_property
-from typing import Any, Final
+from typing import Any
 
-from meshnode.features.adoption.row_identity.originals import generated_columns
+from meshnode.features.adoption.row_identity.originals import generated_columns, is_uuid4
 from meshnode.features.adoption.state import store_rows
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
@@ -21,8 +20,6 @@ from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
-
-_UUID4: Final = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}", re.IGNORECASE)
 
 
 class Results:
@@ -68,7 +65,7 @@ class Results:
         if not self.seems_generated(name, value, migrated_ms):
             return False
         is_unedited = not (self._workspace.cuts(self._table) or any(map(self._is_by_user, self._history[1:])))
-        return is_unedited or (isinstance(value, str) and _UUID4.fullmatch(value) is not None)
+        return is_unedited or is_uuid4(value)
 
     @property
     def is_whole_row(self) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final, TypeAlias
@@ -24,9 +24,11 @@ Digests: TypeAlias = dict[str, bytes]  # by column
 _DIGEST_BYTES: Final = 6
 _DAY_S: Final = 86_400
 _RECENT_S: Final = 2 * _DAY_S  # allows for a date without a time, in any time zone
+_MIGRATION_S: Final = 600  # how long before its capture a migration may have read the clock
 _JULIAN_1970: Final = 2_440_587.5
 _RANDOM_INTEGER: Final = 2**52  # more than any count, or time in microseconds
 _UUID_BYTES: Final = 16
+_UUID4: Final = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}", re.IGNORECASE)
 _RANDOM_TEXT: Final = re.compile(
     r"(?i:(?=.*[a-f])[0-9a-f]{16,}|[0-9a-f]{8}(-[0-9a-f]{4}){4}[0-9a-f]{8})"  # hexadecimal, or a UUID
     r"|[0-7][0-9A-Z]{25}"  # a ULID
@@ -101,7 +103,23 @@ def plain_forms(value: Any, now_ms: int) -> list[object]:
     """
     if _is_random(value):
         return [value.hex() if isinstance(value, bytes) else str(value).replace("-", "").lower()]
+    with suppress(TypeError, ValueError):  # a TEXT column stores a number as text
+        value = value if _times(value, now_ms) else float(value)
     return [form for each in map(int, _times(value, now_ms)) for form in (each, each - each % _DAY_S)]
+
+
+def may_come_from(value: Any, removed: Collection[object], now_ms: int) -> bool:
+    """Return whether a random id or recent time may be computed from the `plain_forms` of values that were removed.
+
+    Any of the same kind may be its source, unless it is a version 4 UUID or what the clock shows.
+    """
+    form = plain_forms(value, now_ms)[0]
+    is_now = any(abs(each - now_ms / 1000) < _MIGRATION_S for each in _times(value, now_ms))
+    return form in removed or (not (is_now or is_uuid4(form)) and type(form) in map(type, removed))
+
+
+def is_uuid4(value: object) -> bool:
+    return isinstance(value, str) and _UUID4.fullmatch(value) is not None
 
 
 def _is_random(value: Any) -> bool:

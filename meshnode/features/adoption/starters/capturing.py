@@ -13,8 +13,8 @@ from meshnode.features.adoption.row_identity.originals import (
     Original,
     digests_of,
     generated_columns,
+    may_come_from,
     mesh_form,
-    plain_forms,
 )
 from meshnode.features.adoption.row_identity.starter_lists import LISTED_CELLS, StarterRows
 from meshnode.features.adoption.starters.twins import NO_SITE, Twin, Twins, unlisted
@@ -148,7 +148,7 @@ class NewRows:
                 self._generated.update(dict.fromkeys(group, ()))
 
     def _is_moved(self, value: object) -> bool:
-        return plain_forms(value, self._now_ms)[0] in self.moved
+        return may_come_from(value, self.moved, self._now_ms)
 
     def inserted_ms(self, values: Values) -> int | None:
         """Return the time for the birth token of a row that is to be listed, and None for any other."""
