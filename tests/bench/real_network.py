@@ -149,7 +149,8 @@ def large_size(shape: Shape) -> int:
     """Return the bytes that TCP carries in about six seconds, by the formula of Mathis et al. if there is loss."""
     rate = shape.mbit_per_s * 1e6 / 8
     if shape.loss_percent:
-        rate = min(rate, 1.22 * 1448 / (shape.rtt_ms / 1000 * (shape.loss_percent / 100) ** 0.5))
+        rtt_s = (shape.rtt_ms + 4) / 1000  # the hosts add to it
+        rate = min(rate, 1.22 * 1448 / (rtt_s * (shape.loss_percent / 100) ** 0.5))
     return int(6 * rate)
 
 

@@ -18,9 +18,10 @@ from __future__ import annotations
 
 import logging
 import ssl
+from collections.abc import Iterable
 
 from aioquic.quic.configuration import QuicConfiguration
-from aioquic.quic.congestion.cubic import CubicCongestionControl
+from aioquic.quic.congestion.cubic import K_CUBIC_LOSS_REDUCTION_FACTOR, CubicCongestionControl
 from aioquic.quic.connection import Limit, NetworkAddress, QuicConnection, QuicConnectionState
 from aioquic.quic.events import ConnectionTerminated
 from aioquic.quic.packet import QuicFrameType, QuicProtocolVersion
@@ -34,6 +35,7 @@ from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.quic.path_windows import PathWindows
 
 _ACK_S = 0.01  # how long an ack waits for outgoing data; peers allow 25 ms
+_BULK_ACK_S = 0.001  # the same after a second, full packet, because a small congestion window waits for the ack
 _ACK_PACKETS = 8  # acknowledge immediately after this many packets
 _TICK_S = 1e-6  # puts a deadline that is exactly now into the past
 _BURST_BYTES = 96 * 1024  # largest burst, subject to the congestion window
@@ -128,6 +130,13 @@ class _Cubic(CubicCongestionControl):
         else:
             self.bytes_in_flight -= packet.sent_bytes
         self.last_ack = now  # aioquic takes the time of sending, so that a slow path seems idle
+
+    def on_packets_lost(self, *, now: float, packets: Iterable[QuicSentPacket]) -> None:
+        """Reduce from the flight before the ack. aioquic takes what the ack has left of it, which may be nothing."""
+        reduced = int(min(self.congestion_window, self._used_window) * K_CUBIC_LOSS_REDUCTION_FACTOR)
+        super().on_packets_lost(now=now, packets=packets)
+        if self.congestion_window < reduced:
+            self.congestion_window = self.ssthresh = reduced
 
     def on_rtt_measurement(self, *, now: float, rtt: float) -> None:
         """Use plain slow start. aioquic's HyStart mistakes delayed acks for a queue, and ends it at ten packets."""
@@ -265,6 +274,8 @@ class MutualConnection(QuicConnection):
         if self._packets_to_ack >= _ACK_PACKETS or not in_order:  # report gaps immediately (RFC 9000 §13.2.1)
             # Backdate it, because pacing can still delay an ack that is due exactly now.
             space.ack_at = min(space.ack_at, now - _TICK_S)
+        elif self._packets_to_ack > 1 and len(data) >= DATAGRAM_BYTES:
+            space.ack_at = min(space.ack_at, now + _BULK_ACK_S)
 
     def datagrams_to_send(self, now: float) -> list[tuple[bytes, NetworkAddress]]:
         """Return the pending datagrams, with a delayed ack if they can carry it, and update `unanswered_since`."""
