@@ -95,6 +95,9 @@ class Attempt:
             except MeshError as error:
                 text = f"Paired with {new.name}, but the earlier device could not be removed."
                 return PairingState("paired", text, device=new.name, error=error)
+        if await dialogue.replaceable(self._node, new, senior=True):
+            text = f"Paired with {new.name}. Only the recovery key can remove the earlier device of that name."
+            return PairingState("paired", text, device=new.name)
         return _paired(new.name)
 
     async def _approve(self, who: CandidateView) -> bool:

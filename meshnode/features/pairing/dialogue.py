@@ -67,11 +67,15 @@ async def follow_join(
         before = status
 
 
-async def replaceable(node: Operations, new: CandidateView) -> list[MemberView]:
-    """Return the members that may be earlier installations of a new device, and that this authority can retire."""
+async def replaceable(node: Operations, new: CandidateView, *, senior: bool = False) -> list[MemberView]:
+    """Return the members that may be earlier installations of a new device, and that this authority can retire.
+
+    With `senior`, return those that it cannot.
+    """
     members = await node.members()  # by seniority, so those after this device are junior to it
     own = next((index for index, each in enumerate(members) if each.own), len(members))
-    namesakes = [each for each in members[own + 1 :] if each.name == new.name and each.site != new.site]
+    ranked = members[:own] if senior else members[own + 1 :]
+    namesakes = [each for each in ranked if each.name == new.name and each.site != new.site]
     return [each for each in namesakes if not (each.retired or each.linked)]
 
 

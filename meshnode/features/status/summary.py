@@ -14,7 +14,7 @@ from meshnode.api.views.replication import SyncStatus
 from meshnode.api.views.schema import MismatchView
 from meshnode.features.status.verdicts import RULES, Effect, Verdict, on_other_devices
 from meshnode.home.config import DISABLED, ENABLE_HINT
-from meshnode.model.formatting import pluralize, span
+from meshnode.model.formatting import pluralize, size_text, span
 from meshnode.model.notice_kinds import DISK_FULL, DISK_FULL_TEXT
 from meshnode.model.problems import Problem, Remedy, as_problem
 
@@ -238,7 +238,7 @@ def unexpected_mismatches(status: Status) -> Iterator[MismatchView]:
 
 
 def download_text(status: Status) -> str:
-    return f"{pluralize(status.blobs.missing_bytes, 'byte')} of large values or attachments to download"
+    return f"{size_text(status.blobs.missing_bytes)} of large values or attachments to download"
 
 
 def progress_lines(status: Status, most_gaps: int) -> Iterator[str]:

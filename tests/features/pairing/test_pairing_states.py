@@ -237,6 +237,7 @@ async def test_a_connected_or_senior_namesake_is_not_offered(desk, lap, device):
     for folder in "second", "third":
         await use_invite(lap, namesake := await device("desk", folder))
         await both_show("paired", lap, namesake)
+        assert "recovery key" in lap.pairing.state.text
         await linked(lap.node, namesake.node)
 
 
