@@ -10,7 +10,7 @@ from support.verbs import done
 
 from meshnode.testing import LocalMesh
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 KEY = {"id": "n"}
 
 
@@ -91,7 +91,6 @@ async def test_a_conflict_returns_if_the_write_that_ended_it_is_revoked(mesh):
     assert conflict.id in [each.id for each in await a.conflicts()]
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("more_damage", ["", "UPDATE meshnode_meta SET value = 'x' WHERE name = 'next_change'"])
 async def test_a_repair_reconstructs_an_unsent_write_with_its_ancestry(mesh, more_damage):
     _, b, _ = mesh
