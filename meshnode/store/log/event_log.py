@@ -240,6 +240,11 @@ def has_clock(tx: Tx, site_no: int, hlc: Hlc) -> bool:
     return found.fetchone() is not None
 
 
+def count_up_to(tx: Tx, site_no: int, hlc: Hlc) -> int:
+    sql = "SELECT count(*) FROM meshnode_log WHERE site_no = ? AND (physical, logical) <= (?, ?)"
+    return int(tx.execute(sql, (site_no, to_sql(hlc.physical), to_sql(hlc.logical))).fetchone()[0])
+
+
 def position_up_to(tx: Tx, site_no: int, hlc: Hlc) -> int | None:
     """Return the position of the site's newest event at or below `hlc`, or None."""
     found = tx.execute(

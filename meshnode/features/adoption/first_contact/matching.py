@@ -2,8 +2,8 @@
 
 This is the path for adoption, and for a file that was restored, replaced or stripped of the node's tables. Equal rows
 cost no event, and rows that the mesh has never seen are added. Elsewhere the mesh wins and the file's value is kept as
-a conflict, unless a note proves a write that is not signed yet. Nothing proves what such a write had seen, so it is in
-conflict with whatever it replaces. Missing rows are not deletions.
+a conflict, unless a note proves a write that is not signed yet. Such a write is in conflict with whatever it replaces.
+Only `shown_events` can prove that a conflict is needless. Missing rows are not deletions.
 
 A file with no sign of being the one that synced passes for a backup only if the mesh has had all its values. Otherwise
 the user is asked.
@@ -31,6 +31,7 @@ from typing import Any, Final
 
 from meshnode.features.adoption.capturing.capture import is_trackable
 from meshnode.features.adoption.first_contact import former_births, former_keys, reused_ids
+from meshnode.features.adoption.first_contact.shown_events import ShownEvents
 from meshnode.features.adoption.row_identity import key_changes
 from meshnode.features.adoption.row_identity.likeness import may_identify
 from meshnode.features.adoption.row_identity.new_rows import content_token, insert_token, mesh_key, new_base
@@ -73,6 +74,8 @@ class Matcher:
         self.lacks_deleted_row = False  # the file has deleted a synced row that the store has yet to receive
         self.former_keys: dict[Key, list[Key]] = {}  # by present key, where the notes may show a key change
         self.starters: NewRows | None = None  # if some of the rows may be starter rows
+        self.shown = ShownEvents()
+        self.first_edit = 0  # the notes before this one are a declared migration's
         self._table = table
         self._state = state
         self._synced_ms = synced_ms
@@ -140,7 +143,8 @@ class Matcher:
         # With part of the log missing, a cell that changed after the last checkout may have had the file's value.
         lacks_history = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
         lacks_history = lacks_history or gaps.has_declined_history(tx) or history_gaps.is_arriving(tx)
-        cutoff_ms = self._synced_ms if lacks_history else note.written_ms
+        is_migrated = note.seq < self.first_edit  # then its values are as old as their input
+        cutoff_ms = self._synced_ms if lacks_history or is_migrated else note.written_ms
         unchanged = (name for name in changed if written_ms(stored.newest([name])) <= cutoff_ms)
         unsigned.written = [name for name in unchanged if not _has_had(events, name, own.get(name))]
         unsigned.unproven = [name for name in unsigned.unproven if name not in unsigned.written]
@@ -187,6 +191,8 @@ class Matcher:
         if stored is not None:
             note = self._unsigned_write(workspace, row, own, stored, note)
             self._classify_write(workspace, row, base, own, stored, note)
+            if note is None or not (note.is_edit or note.inserted_ms):
+                self._yield_outdated(workspace, row, base, own, stored, note)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
 
@@ -229,12 +235,31 @@ class Matcher:
             base.values, base.unsigned = stored.values, Unsigned(Action.UPDATE, changed)
             base.kept = {name: base.kept.get(name) for name in changed}
         else:
+            seen = {} if note.inserted_ms else self.shown.current_cells(table, stored)
             if self._synced_ms:  # otherwise the file has never had the mesh's counts
-                self._record_equal_sums(workspace, row, stored, changed, note.written_ms)
+                self._record_equal_sums(workspace, row, stored, [*changed, *seen], note.written_ms)
             self._mark_edits(workspace, row, base, stored, note)
+            base.values, base.kept = base.values | seen, dict.fromkeys(seen) | base.kept
+
+    def _yield_outdated(
+        self, workspace: Workspace, row: RowId, base: BaseRow, own: Values, stored: StoreRow, note: Note | None
+    ) -> None:
+        """Let the store's later writes replace, without a conflict, what the last checkout left in an unedited row."""
+        table, unsigned = self._table, base.unsigned
+        assert unsigned is not None
+        changed = differing(own, stored.values, table.app.columns)
+        if (stored.whole and not changed) or (earlier := self.shown.cells_at_checkout(workspace.tx, row)) is None:
+            return
+        rewritten = differing(own, {**table.checks.defaults, **earlier}, table.app.columns)
+        if stored.whole:
+            outdated = (stored.values.keys() & changed) - {*rewritten, *unsigned.written}
+            base.values = base.values | {name: base.kept.pop(name, None) for name in outdated}
+            unsigned.unproven = [name for name in unsigned.unproven if name not in outdated]
+        elif not rewritten or (note and note.seq < self.first_edit):  # a later migration may have copied an edit here
+            base.unsigned = Unsigned(Action.UPDATE)
 
     def _record_equal_sums(
-        self, workspace: Workspace, row: RowId, stored: StoreRow, changed: list[str], at_ms: int
+        self, workspace: Workspace, row: RowId, stored: StoreRow, skipped: list[str], at_ms: int
     ) -> None:
         """Record a conflict for each `sum` column that equals another device's write, which the file may not have seen.
 
@@ -243,7 +268,7 @@ class Matcher:
         site, table = workspace.context.site, self._table
         rules = {**table.profile.merge, **workspace.merge_rules(table)}  # the profile's are declared after matching
         defaults = {**table.checks.defaults, **table.profile.defaults}
-        for name in (each for each in rules if rules[each] is MergeRule.SUM and each not in changed):
+        for name in (each for each in rules if rules[each] is MergeRule.SUM and each not in skipped):
             rank, value = stored.newest([name]), stored.values.get(name)
             if value and value != defaults.get(name) and rank[SITE_OF_RANK] != site:
                 ours = Version.local(site, at_ms, value)
@@ -299,7 +324,7 @@ class Matcher:
             return
         if stored.state.tombstone is not None and written_ms(stored.state.tombstone) >= at_ms:
             return  # the store's row was inserted after this delete
-        shown = key  # so the delete is in conflict with all that it removes
+        shown = key | self.shown.current_cells(table, stored)  # the delete is in conflict with the other cells
         if self._state.existing is Existing.CURRENT:  # the file had shown every write up to the delete
             later = {name for name, rank in stored.state.columns.items() if written_ms(rank) > at_ms}
             shown = {name: value for name, value in stored.values.items() if name not in later}

@@ -26,7 +26,7 @@ from meshnode.features.adoption.adopting import backups
 from meshnode.features.adoption.capturing import path_spellings
 from meshnode.features.adoption.capturing.capture import Capture, Seeds, VersionChanged
 from meshnode.features.adoption.declarations import findings
-from meshnode.features.adoption.first_contact import former_births, missed_deletes
+from meshnode.features.adoption.first_contact import former_births, missed_deletes, shown_events
 from meshnode.features.adoption.first_contact.matching import Matcher
 from meshnode.features.adoption.first_contact.replacing import REPLACED, Replacer
 from meshnode.features.adoption.migrations import added_columns, announce, starter_images
@@ -360,6 +360,10 @@ class FileReader:
         state = replace(session.state, existing=Existing.MERGE) if table.no in self._starters else session.state
         matcher = Matcher(table, state, stamp.at_ms if stamp else 0, captured, new_ids, root_id)
         matcher.starters = self._starters.get(table.no)
+        # A backup that is put back is not ahead. Its user may want the old values, so they stay conflicts.
+        if state.existing is Existing.COPY and state.was_ahead and (record := commits.read_shown(db)):
+            matcher.shown = session.run(partial(shown_events.verify, record))
+            matcher.first_edit = app_file.first_edit(db)
         matcher.former_keys = {each.key: each.former for each in app_file.key_changes(db, table.app, 0, until)}
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0, until)}
 

@@ -35,6 +35,7 @@ from meshnode.errors import REPAIR_ADVICE, BusyError, MeshError, StoreError
 from meshnode.features.adoption.authoring import signing
 from meshnode.features.adoption.authoring.signing import Signed
 from meshnode.features.adoption.declarations import findings
+from meshnode.features.adoption.first_contact import shown_events
 from meshnode.features.adoption.migrations import announce, blocks, follow_up, late_versions
 from meshnode.features.adoption.migrations.migration import RECENT_MS, version_delay_s
 from meshnode.features.adoption.profiles import companion
@@ -55,6 +56,7 @@ from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import (
     app_file,
     checkout_schema,
+    commits,
     id_blocks,
     index_order,
     local_children,
@@ -472,6 +474,8 @@ class WorkingCopy:
                 return signed, plan, {}
             if state.former_mesh and (len(workspace.context.membership.by_site) > 1 or self._must_clear_notes()):
                 state.former_mesh = b""  # the notes no longer cover all that has changed since
+            if session.has_boundaries and not (state.waiting or state.former_mesh):
+                plan.shown = shown_events.describe(workspace)
             state.planned = session.next_position(workspace, state.position)
             return signed, plan, session.largest_ids(workspace)
 
@@ -517,6 +521,8 @@ class WorkingCopy:
             db.execute("DELETE FROM meshnode_notes")
             if session.has_boundaries:
                 db.execute("DELETE FROM meshnode_commits")
+        if session.has_boundaries and (plan.shown or plan.edits):  # edits leave no notes, so an earlier record is void
+            commits.record_shown(db, plan.shown)
         # If a key repeats in the file, only its first row syncs. Once that is removed, the next must be captured.
         for page in plan.edits.pages():
             plan.more |= repeated_keys.note_successors(db, page, session.now_ms)

@@ -71,6 +71,7 @@ class Plan(msgspec.Struct):
     hidden: list[RowId] = []  # the rows that it hides, and that were not hidden before
     moved: list[RowId] = []  # the rows to which it gives other keys
     provisional: set[RowId] = set()  # hidden rows whose parents may be in a later batch
+    shown: bytes | None = None  # the record of `shown_events`, if the file will then show the whole log
 
 
 def plan(
