@@ -37,6 +37,7 @@ from meshnode.net.quic.path_windows import PathWindows
 _ACK_S = 0.01  # how long an ack waits for outgoing data; peers allow 25 ms
 _BULK_ACK_S = 0.001  # the same after a second, full packet, because a small congestion window waits for the ack
 _ACK_PACKETS = 8  # acknowledge immediately after this many packets
+_IDLE_WINDOW_BYTES = 10 * DATAGRAM_BYTES  # the initial window; a smaller one may hold no MTU probe
 _TICK_S = 1e-6  # puts a deadline that is exactly now into the past
 _BURST_BYTES = 96 * 1024  # largest burst, subject to the congestion window
 _PACE = 1.25  # congestion windows per round trip
@@ -125,7 +126,7 @@ class _Cubic(CubicCongestionControl):
 
     def on_packet_acked(self, *, now: float, packet: QuicSentPacket) -> None:
         """Grow the window only while it is used (RFC 9002 §7.8). An inflated one would turn pacing off."""
-        if self.congestion_window < 2 * self._used_window:
+        if self.congestion_window < max(2 * self._used_window, _IDLE_WINDOW_BYTES):
             super().on_packet_acked(now=now, packet=packet)
         else:
             self.bytes_in_flight -= packet.sent_bytes
