@@ -88,7 +88,9 @@ class JoinService:
         if not is_own_mesh or await self._is_cut_off():
             return await self._join(handshake, name, timeout_s, confirmed, may_rejoin=is_own_mesh)
         unchanged = self._already_member(parsed.site, merge=merge)
-        if parsed.site not in self._runtime.peers.linked:  # this device may have been retired without knowing it
+        # Unless the inviter has accepted its connection, this device may have been retired without knowing it.
+        inviter = self._mesh.network.peer_states.get(parsed.site) if self._mesh.network else None
+        if inviter is None or not inviter.linked:
             timeout_s = min(timeout_s, _ASK_INVITER_S)
             try:
                 return await self._join(handshake, name, timeout_s, confirmed, may_rejoin=True)
