@@ -31,7 +31,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.stored_events import unpack
 from meshnode.wire.stream_state import PATH
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 
 Step = Callable[[Bench], object]
 State = tuple[tuple[str, tuple[object, ...]], ...]
@@ -250,7 +250,6 @@ class Image:
     membership: Membership
 
 
-@pytest.mark.full
 def test_power_loss_before_any_statement_leaves_a_consistent_state(tmp_path: Path) -> None:
     """Copy the database and WAL before each statement. Each copy must open, check clean and converge.
 

@@ -16,7 +16,7 @@ from meshnode.features.adoption.showing.affected_rows import AffectedRows, Chang
 from meshnode.features.adoption.state import base_rows, references
 from meshnode.features.adoption.state.base_rows import BaseRow, Hidden
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 
 
 class Worlds(NamedTuple):
