@@ -243,7 +243,7 @@ async def _members(ask: Asker) -> None:
     await ask("preview-retirement", subject="c")
     await ask("retire", subject="c")
     await ask("set-role", subject="b", role="authority")
-    await ask("leave", timeout_s=1)
+    await ask("leave", timeout_s=0)
 
 
 async def test_operations_involving_another_device_answer_as_documented(tmp_path: Path) -> None:
