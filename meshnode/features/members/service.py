@@ -16,7 +16,9 @@ from meshnode.features.members.queries import await_acknowledgements
 from meshnode.features.replication.mesh import Mesh
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.delivery.backlog import lacks_own_events
 from meshnode.store.log import notices
+from meshnode.store.sqlite.database import Tx
 
 _POLL_S = 1.0
 
@@ -85,7 +87,13 @@ class MemberService:
         """Require that some member has this device's changes, which it cannot send once it is retired."""
         await self._runtime.files.flush()  # sign recent SQL writes to adopted files, so that they count too
         others = [peer for peer in await self._node.peers() if not peer.retired]
-        if others and all(peer.behind or peer.blobs_behind for peer in others):
+
+        def all_lack_writes(tx: Tx) -> bool:  # `behind` also counts records and relayed events
+            return all(
+                peer.blobs_behind or (peer.behind and lacks_own_events(tx, bytes.fromhex(peer.site))) for peer in others
+            )
+
+        if len(others) > 0 and await self._runtime.storage.read(all_lack_writes):
             raise MembershipError(
                 "this device has not left, because no other has confirmed its last changes: sync until one has, or "
                 "leave without them by retiring this device from another, or with `node.leave(timeout_s=0)`"

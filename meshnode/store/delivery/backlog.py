@@ -111,6 +111,13 @@ def count_unacknowledged(
     return due + deferred + records_after(reads, stream, at.record_cursor, allows)
 
 
+def lacks_own_events(reads: Queryable, peer: bytes) -> bool:
+    """Return whether a peer has yet to acknowledge an event that this node wrote, or one that must be resent."""
+    stream, at = acknowledged(reads, peer)
+    own = event_counts.parts_after(reads, at.cursors.own, own_number(reads) or _NO_SITE, of_author=True)
+    return any(group.events for group in own) or _count(reads, stream, "meshnode_reoffers", f"kind = {EVENT}") > 0
+
+
 def find_stream(reads: Queryable, peer: bytes, path: str) -> Stream:
     """Identify the stream to a peer without writing. That of an unknown peer matches no stored row."""
     row = reads.execute("SELECT no FROM meshnode_sites WHERE site = ?", (peer,)).fetchone()

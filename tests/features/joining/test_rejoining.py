@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.board import installations, sync, wait_until
+from support.quic import BOB
 
 from meshnode import BlockingNode, Home
 from meshnode.errors import MembershipError
@@ -245,3 +246,12 @@ def test_a_device_that_a_removed_one_admitted_keeps_its_work(launch, desk):
     pad.node.join(desk.invite())
     sync(desk, pad)
     assert desk.titles() == pad.titles() == ["desk 1", "desk 2", "desk 3", "desk 4", "pad"]
+
+
+def test_a_device_without_unsent_writes_can_leave_while_offline(desk, lap):
+    desk.node.set_role("lap", "authority")
+    sync(desk, lap)
+    lap.node.set_online(False)
+    lap.node.vouch(BOB.public_key.hex(), name="other")  # unlike a write, a record is still sent after leaving
+    lap.node.leave()
+    assert lap.node.status().retired
