@@ -131,15 +131,15 @@ asyncio.run(open_local(Home(sys.argv[1]), writing=True).__aenter__())
 @pytest.mark.parametrize(
     "step",
     [
-        "features.adoption.store_move.create_private",
+        "features.adoption.adopting.store_move.create_private",
         "store.sqlite.migrations.migrate",
-        "features.adoption.store_move._record_file",
-        "features.adoption.store_move._build_store",
+        "features.adoption.adopting.store_move._record_file",
+        "features.adoption.adopting.store_move._build_store",
         "home.directory.Home.change_setting",
-        "features.adoption.store_move.remove_old_store",
-        "features.adoption.preparation.Preparation._install",
-        "features.adoption.reading.FileReader._match",
-        "features.adoption.reading.FileReader.capture",
+        "features.adoption.adopting.store_move.remove_old_store",
+        "features.adoption.rounds.preparation.Preparation._install",
+        "features.adoption.rounds.reading.FileReader._match",
+        "features.adoption.rounds.reading.FileReader.capture",
     ],
 )
 def test_a_kill_after_any_step_of_the_move_loses_nothing(desk, step):

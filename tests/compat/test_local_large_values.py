@@ -65,6 +65,6 @@ def test_local_values_sync_if_their_rows_events_were_evicted(old, tmp_path):
 
 def test_local_values_survive_a_kill_during_the_move(old, tmp_path):
     expected = sql(tmp_path / "old.db", ROWS)
-    for step in ("features.adoption.store_move._build_store", "home.directory.Home.change_setting"):
+    for step in ("features.adoption.adopting.store_move._build_store", "home.directory.Home.change_setting"):
         assert asyncio.run(run_code(KILLED, str(old.home), f"meshnode.{step}")).code == 9
     assert_synced(tmp_path, expected)
