@@ -524,7 +524,7 @@ class Network:
         for driver in self.open_drivers():
             driver.allow_sending(True)
         self._own_history.wait_for(*(driver.peer for driver in self.open_drivers()))
-        await self.ask()
+        await self.wake(self._peer_states.keys() - self.linked)  # being refused as a twin has put off the next dial
 
     # --- pairing
 
