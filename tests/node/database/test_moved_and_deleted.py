@@ -63,7 +63,9 @@ def test_the_database_that_is_passed_to_open_is_followed(tmp_path, adopts):
 
 
 @pytest.mark.full
-def test_a_copied_folder_becomes_another_device_by_joining(launch, tmp_path):
+def test_a_copied_folder_becomes_another_device_by_joining(launch, tmp_path, monkeypatch):
+    # Each copy can make the inviter restart its stream, which it otherwise does only once a minute.
+    monkeypatch.setattr("meshnode.sync.sender.GENESIS_REWIND_MS", 100)
     desk = launch("desk")
     lap = launch("lap", invite=desk.invite())
     lap.add("old")
