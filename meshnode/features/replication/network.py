@@ -463,7 +463,9 @@ class Network:
             if state.awaits_backlog and ending.code is CloseCode.DUPLICATE:
                 state = replace(state, offered=None)  # `wait_synced` must hear from the connection that takes over
             self._peer_states[driver.peer] = state
-            self.finder.unlinked(driver.peer, ending.code, ending.why, ours=ending.local)
+            # A peer that has dialed this address for another site, such as our former one, has not refused us.
+            is_misdial = ending.code is CloseCode.NOT_AUTHENTICATED and not (ending.local or driver.link.opened_by_us)
+            self.finder.unlinked(driver.peer, None if is_misdial else ending.code, ending.why, ours=ending.local)
         self._broadcast_links()
         self._own_history.on_disconnect(driver.peer)  # local writes no longer wait for this peer's answer
         if not ending.local:
