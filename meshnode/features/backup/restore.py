@@ -243,10 +243,8 @@ def _checked_target(home: Home, setting: str, flag: str, *, needs_folder: bool =
     """
     target, folder = _real_path(home, setting), home.path.resolve()
     alternative = f", or pass {flag}" if flag else ""
-    if os.path.isdir(target) or target in (
-        folder,
-        *(folder / each.name for each in (*state_files(home), home.lock_path)),
-    ):
+    reserved = folder, *(folder / each.name for each in (*state_files(home), home.lock_path))
+    if os.path.isdir(target) or target in reserved:
         raise UsageError(f"the database cannot be restored as {target}: free that name{alternative}")
     if needs_folder and not (target.is_relative_to(folder) or _can_create(target.parent)):
         raise UsageError(f"the folder for the database {target} cannot be created: plug in its drive{alternative}")

@@ -210,11 +210,8 @@ class JoinService:
                 "into the other mesh, or choose another --home"
             )
         others = await storage.read(lambda tx: named_sites(tx, self._mesh.others(tx, None)))
-        if (
-            (names := [each.name for each in others if each.current])
-            and self._is_member
-            and not confirmed.leave_members
-        ):
+        names = [each.name for each in others if each.current]
+        if names and self._is_member and not confirmed.leave_members:
             confirm = "to confirm, pass --leave-members (`leave_members=True`)"
             raise UsageError(Problem("leaves-members", leaving_text(names).removesuffix("."), detail=confirm))
         if not confirmed.leave_members:

@@ -25,6 +25,9 @@ FIRST: Final = b"first"
 BATCH_ROWS: Final = 2048
 """The rows of one checkout. The application cannot write meanwhile, so only a changeset may make it longer."""
 
+# The second condition lets SQLite use the partial index on `changeset`.
+_OF_CHANGESET: Final = "SELECT table_no, key FROM meshnode_pending WHERE changeset = ? AND changeset <> x''"
+
 
 def by_table(rows: Iterable[RowId]) -> dict[int, list[bytes]]:
     keys: dict[int, list[bytes]] = {}
@@ -108,14 +111,11 @@ def _end_of_run(tx: Tx, changeset: bytes, seq: int) -> int:
 
 
 def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:
-    # The second condition lets SQLite use the partial index on `changeset`.
-    sql = "SELECT table_no, key FROM meshnode_pending WHERE changeset = ? AND changeset <> x''"
-    return list(tx.execute(sql, (changeset,)))
+    return list(tx.execute(_OF_CHANGESET, (changeset,)))
 
 
 def any_row_of(tx: Tx, changeset: bytes, tables: Container[int]) -> RowId | None:
-    sql = "SELECT table_no, key FROM meshnode_pending WHERE changeset = ? AND changeset <> x''"
-    return next((row for row in tx.execute(sql, (changeset,)) if row[0] in tables), None)
+    return next((row for row in tx.execute(_OF_CHANGESET, (changeset,)) if row[0] in tables), None)
 
 
 def exist(tx: Tx, file_no: int) -> bool:
