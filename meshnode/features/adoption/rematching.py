@@ -58,6 +58,18 @@ def tables_with_ids(sessions: Sequence[Session]) -> set[int]:
     return table_nos
 
 
+def unused_tables(context: Context, tx: Tx) -> set[int]:
+    """Return the numbers of the adopted tables that only migrations have written."""
+    schema = mesh_schema(context, tx)
+
+    def is_unused(number: int) -> bool:
+        entry = context.tables.numbered(tx, number)
+        ranks = (rank for _, state, _ in row_states.scan(tx, number) for rank in state.ranks())
+        return all(map(schema.table(entry.schema, entry.name).came_with_migration, ranks))
+
+    return {no for file in adopted_files.read_all(tx) for no in bindings.read_bindings(tx, file.no) if is_unused(no)}
+
+
 def check_files_complete(context: Context, tx: Tx, table_nos: Collection[int]) -> None:
     """Raise UsageError if the store has values for one of these tables that its file does not hold."""
     for sql, problem in _NOT_IN_FILE.items():

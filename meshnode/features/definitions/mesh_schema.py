@@ -82,6 +82,11 @@ class MeshTable:
         file = self._file_of(site)
         return None if file is None else self._versions.period(site, file, hlc_of_rank(rank))
 
+    def came_with_migration(self, rank: Rank) -> bool:
+        """Return whether an event was captured together with a migration. It may still be something a user typed."""
+        period = self.period(rank)
+        return period is not None and period.starts_with(hlc_of_rank(rank))
+
     def created_with(self, rank: Rank) -> set[str]:
         """Return the tables that were created in the capture that produced an event, if its author still has them."""
         period = self.period(rank)

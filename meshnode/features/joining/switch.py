@@ -25,6 +25,7 @@ from meshnode.home import merge_files
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import INCARNATION_BYTES, Home
 from meshnode.model.hlc import ZERO
+from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import READER
 from meshnode.model.site import SiteKey
@@ -74,7 +75,8 @@ def switch_mesh(
 
     `rematched` are the numbers of the adopted tables whose rows come from their file again.
     """
-    brings_rows = has_rows(tx)
+    if _is_reader(key, mesh):  # it may sign nothing, so its starter rows must be matched with the mesh's
+        rematched = rematching.unused_tables(context, tx)
     rematching.start_over(context, tx, rematched, mesh.mesh_id)
     schema = resign.own_schema(context, tx)
     if key.site != context.site:
@@ -86,7 +88,7 @@ def switch_mesh(
     total = resign.collect(context, tx, progress.advance)
     _forget_mesh(context, tx)
     _enter_mesh(context, tx, mesh)
-    if brings_rows and context.membership.by_site[context.site].role == READER:
+    if total and context.membership.by_site[context.site].role == READER:
         # The rows predate the role, so the members would accept them.
         raise MembershipError(
             "this device is a reader in the other mesh and cannot add its rows: run `meshnode role DEVICE member` "
@@ -98,6 +100,12 @@ def switch_mesh(
         publish(context, tx, body)
     progress.begin("signing", total)
     resign.sign_winners(context, tx, progress.advance)
+
+
+def _is_reader(key: SiteKey, mesh: JoinedMesh) -> bool:
+    membership = evaluate_records_untrusted(mesh.records, mesh_id=mesh.mesh_id, founder_key=mesh.founder)
+    member = membership.by_site.get(key.site)
+    return member is not None and member.role == READER
 
 
 def _keep_conflict_values(context: Context, tx: Tx) -> None:

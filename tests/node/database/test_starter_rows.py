@@ -6,6 +6,7 @@ from contextlib import closing, nullcontext
 import pytest
 from support.own_database import signed
 
+from meshnode.errors import MembershipError
 from meshnode.features.adoption.row_identity import starter_lists
 from meshnode.features.adoption.row_identity.originals import Original, digest
 
@@ -360,3 +361,18 @@ def test_the_time_of_a_migration_counts_as_generated_although_it_removes_users_t
             CREATE TABLE folder (id INTEGER PRIMARY KEY, name, at); DELETE FROM visit;
             INSERT INTO folder (name, at) VALUES ('Inbox', unixepoch() - {seconds * 30})""")
     devices.meet({"SELECT name FROM folder": ["Inbox"]})
+
+
+@every_key
+def test_a_reader_can_join_with_starter_rows_but_not_with_its_own(mesh, desk, keys):
+    first = App(desk).migrate(folders(keys))
+    first.run("UPDATE folder SET name = 'Job' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Old'")
+    reader = App(mesh.add("lap", paired=False)).migrate(folders(keys))
+    reader.node.join(desk.invite(role="reader").invite)
+    assert_synced(mesh, [first, reader], {NAMES: ["Inbox", "Job", "Samples"]})
+
+    used = App(mesh.add("pad", paired=False)).migrate(folders(keys))
+    used.run(add_note("Mine", "Inbox"))
+    with pytest.raises(MembershipError, match="reader"):
+        used.node.join(desk.invite(role="reader").invite)
+    assert ("Mine", "Inbox") in used.rows(NOTES)

@@ -34,5 +34,4 @@ def remove(tx: Tx, table_no: int) -> None:
 
 def is_seeded(tx: Tx, defined: MeshTable, table_no: int, key: bytes) -> bool:
     events = [event for _, event in event_log.of_row(tx, table_no, key)]
-    period = defined.period(events[0].rank) if events else None
-    return period is not None and period.starts_with(events[0].hlc)
+    return bool(events) and defined.came_with_migration(events[0].rank)

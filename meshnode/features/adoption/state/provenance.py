@@ -75,9 +75,7 @@ class Provenance:
         return self._versions.compare(self._versions.by_id.get(missed), self._own) in (Order.OLDER, Order.SAME)
 
     def came_with_migration(self, rank: Rank) -> bool:
-        """Return whether an event was captured together with a migration. It may still be something a user typed."""
-        period = self._table.period(rank)
-        return period is not None and period.starts_with(hlc_of_rank(rank))
+        return self._table.came_with_migration(rank)
 
     def is_filler(self, column: str, rank: Rank, value: Any) -> bool:
         """Return whether an event is known to have only filled a new column."""
