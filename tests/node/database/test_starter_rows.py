@@ -4,7 +4,7 @@ import zlib
 from contextlib import closing, nullcontext
 
 import pytest
-from support.own_database import signed
+from support.own_database import signed, until
 
 from meshnode.errors import MembershipError
 from meshnode.features.adoption.row_identity import starter_lists
@@ -34,8 +34,8 @@ def add_note(body, folder):
 
 
 class App:
-    def __init__(self, node):
-        self.node, self.db, self.version = node, node.database(node.home.path / "app.db"), 0
+    def __init__(self, node, local=()):
+        self.node, self.db, self.version = node, node.database(node.home.path / "app.db", local=local), 0
 
     def migrate(self, *releases, declared=True):
         self.version += len(releases)
@@ -76,11 +76,11 @@ class Devices:
             mesh.wait_synced()
             mesh.partition()
 
-    def install(self, *releases, declared=True):
+    def install(self, *releases, declared=True, local=()):
         if self._meeting != "apart":
             self._node = self._mesh.add("lap", paired=self._meeting == "paired")
             self._mesh.wait_synced()
-        self.lap = App(self._node).migrate(*releases, declared=declared)
+        self.lap = App(self._node, local).migrate(*releases, declared=declared)
         return self.lap
 
     def meet(self, expected, conflicts=0):
@@ -376,3 +376,80 @@ def test_a_reader_can_join_with_starter_rows_but_not_with_its_own(mesh, desk, ke
     with pytest.raises(MembershipError, match="reader"):
         used.node.join(desk.invite(role="reader").invite)
     assert ("Mine", "Inbox") in used.rows(NOTES)
+
+
+@pytest.fixture
+def with_reader(mesh):
+    """Desk and the reader lap, which have synced a first release and are now apart."""
+    devices = Devices(mesh, "apart")
+    tags = "CREATE TABLE tag (id INTEGER PRIMARY KEY, name TEXT UNIQUE, salt TEXT)"
+    devices.desk.migrate(tags)
+    devices.install(tags, local=["pin"])
+    mesh.heal()
+    mesh.wait_synced()
+    devices.desk.node.set_role("lap", "reader")
+    mesh.wait_synced()
+    mesh.partition()
+    return devices
+
+
+def migrate_in_turn(apps, *releases):
+    for app in apps:
+        for release in releases:
+            signed(app.migrate(release).db)
+
+
+@every_key
+def test_a_reader_that_migrates_first_gets_the_writers_rows(with_reader, keys):
+    desk, lap = with_reader.desk, with_reader.lap
+    *tables, inserts = folders(keys).split(";", 2)
+    migrate_in_turn([lap, desk], ";".join(tables), inserts)
+    desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")
+    with_reader.meet({NAMES: ["Inbox", "Office", "Old"], NOTES: [("Hint", "Old"), ("Welcome", "Inbox")]})
+
+
+def test_a_reader_recognizes_rows_that_its_next_migration_has_changed(with_reader):
+    releases = "INSERT INTO tag (name) VALUES ('new')", "UPDATE tag SET name = upper(name)"
+    migrate_in_turn([with_reader.lap], *releases)
+    with_reader.desk.migrate(*releases)
+    with_reader.meet({"SELECT name FROM tag": ["NEW"]})
+
+
+def test_a_readers_local_children_follow_to_the_writers_row(with_reader, mesh):
+    lap = with_reader.lap
+    migrate_in_turn([lap, with_reader.desk], "INSERT INTO tag (name) VALUES ('new')")
+    lap.run("CREATE TABLE pin (tag REFERENCES tag ON DELETE CASCADE)", "INSERT INTO pin SELECT id FROM tag")
+    mesh.heal()
+    mesh.wait_synced()
+    assert lap.rows("SELECT tag FROM pin") == with_reader.desk.rows("SELECT id FROM tag")
+
+
+def test_a_reader_lists_a_value_in_which_its_row_began_differently(with_reader, mesh):
+    desk, lap = with_reader.desk, with_reader.lap
+    for app, salt in ((lap, "sea"), (desk, "rock")):
+        migrate_in_turn([app], f"INSERT INTO tag (name, salt) VALUES ('new', '{salt}')")
+    mesh.heal()
+    mesh.wait_synced()
+    assert lap.rows("SELECT salt FROM tag") == ["rock"]
+    assert [(each.ours.value, each.theirs.value) for each in lap.node.conflicts()] == [("sea", "rock")]
+
+
+@pytest.mark.parametrize("is_promoted", [pytest.param(False, marks=pytest.mark.full), True])
+def test_a_readers_edits_keep_its_rows_until_they_are_undone_or_signed(with_reader, mesh, is_promoted):
+    desk, lap = with_reader.desk, with_reader.lap
+    *tables, inserts = folders("random").split(";", 2)
+    migrate_in_turn([lap, desk], ";".join(tables), inserts)
+    lap.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", add_note("Mine", "Old"))
+    mesh.heal()
+    until(lambda: lap.rows(NAMES) == ["Inbox", "Office", "Old", "Old", "Samples", "Work"])
+    notes = [("Example", "Samples"), ("Hint", "Old"), ("Mine", "Old"), ("Welcome", "Inbox")]
+    assert lap.rows(NOTES) == notes
+    if is_promoted:
+        desk.node.set_role("lap", "member")
+        until(lambda: ("Mine", "Old") in desk.rows(NOTES))
+        with_reader.meet({NAMES: ["Inbox", "Office", "Old", "Samples"], NOTES: notes})
+    else:
+        lap.run("DELETE FROM note WHERE body = 'Mine'")
+        until(lambda: lap.rows(NAMES).count("Old") == 1)
+        lap.run("UPDATE folder SET name = 'Work' WHERE name = 'Office'")
+        with_reader.meet({NAMES: ["Inbox", "Old", "Samples", "Work"]})

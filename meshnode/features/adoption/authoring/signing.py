@@ -24,7 +24,7 @@ from meshnode.engine.apply.local_writes import may_write, write_captured
 from meshnode.features.adoption.authoring import cycles, missed_writes, row_changes
 from meshnode.features.adoption.authoring.captured_change import CapturedChange
 from meshnode.features.adoption.authoring.signing_queue import SigningPage, record_clocks
-from meshnode.features.adoption.row_identity import id_clashes, key_changes
+from meshnode.features.adoption.row_identity import id_clashes, key_changes, starter_lists
 from meshnode.features.adoption.state import file_conflicts
 from meshnode.features.adoption.state.base_rows import Action, BaseRow, Unsigned
 from meshnode.features.adoption.state.bindings import BoundTable
@@ -58,7 +58,8 @@ def sign(workspace: Workspace, not_before_ms: int = 0) -> Signed:
     """Sign one page of found rows. If none is left, sign all captured writes, which must form one changeset."""
     tx, context = workspace.tx, workspace.context
     may_sign = may_write(context)
-    if may_sign:
+    if may_sign and workspace.has_queued(Queue.DEFERRED):
+        starter_lists.reissue_as_writer(workspace)
         workspace.requeue(Queue.DEFERRED)  # retry the rows that waited for the right to write, or a large value
     found_page = SigningPage(workspace, Queue.FOUND, PAGE_ROWS, PAGE_BYTES)
     member = context.membership.by_site.get(context.site)

@@ -25,7 +25,7 @@ from functools import cached_property
 from itertools import pairwise
 
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.engine.apply.local_writes import may_write
+from meshnode.engine.apply.local_writes import is_writer, may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.engine.core.context import log_sums
@@ -37,7 +37,8 @@ from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.repairing import moves, renumbering, starter_folding
 from meshnode.features.adoption.row_identity import id_clashes, key_changes
-from meshnode.features.adoption.starters import conflicts
+from meshnode.features.adoption.row_identity.starter_lists import StarterRows
+from meshnode.features.adoption.starters import conflicts, withdrawing
 from meshnode.features.adoption.state import base_rows, file_conflicts, initial_values, references, store_rows
 from meshnode.features.adoption.state.base_rows import UNFIT, Action, BaseRow, Hidden, Unsigned, Verdict
 from meshnode.features.adoption.state.bindings import BoundTable
@@ -101,9 +102,13 @@ class Repairs:
     def _unite_starter_rows(self) -> dict[RowId, list[LocalChange]]:
         workspace = self._workspace
         arrived = {row for row in self._unexamined if self._before[row] is None}
-        starters = may_write(workspace.context) and starter_folding.load_if_changed(
-            workspace, self._unexamined, arrived
-        )
+        unsigned = {} if is_writer(workspace.context) else withdrawing.unsigned_starters(workspace)
+        if not (unsigned or may_write(workspace.context)):
+            return {}
+        starters = starter_folding.load_if_changed(workspace, self._unexamined, arrived)
+        if unsigned:
+            withdrawal = withdrawing.Withdrawal(workspace, starters or StarterRows(workspace), unsigned)
+            return {row: [] for row in withdrawal.run()}
         if not starters:
             return {}
         folds = starter_folding.Folding(workspace, starters)

@@ -114,10 +114,9 @@ def trace(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | No
     while key not in seen:
         seen.add(key)
         state = row_states.get(workspace.tx, table.no, key)
-        if state is None or state.tombstone is None:
-            return Fate.DELETED  # it was forgotten or taken back, or never signed
-        new_key = _new_key(workspace, table, key, delete or state.tombstone)
-        if new_key is Fate.UNKNOWN:
+        tombstone = state.tombstone if state else None  # a row that was forgotten, taken back or never signed has none
+        new_key = _new_key(workspace, table, key, delete or tombstone) if tombstone else Fate.DELETED
+        if new_key is Fate.UNKNOWN or state is None:
             new_key = starter_lists.successor(workspace, table, key) or new_key
         if isinstance(new_key, Fate):
             return new_key

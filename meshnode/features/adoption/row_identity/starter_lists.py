@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from meshnode.engine.core.schema_signing import sign_and_store
 from meshnode.engine.schema.publishing import publish
 from meshnode.features.adoption.row_identity.originals import Digests, Original, row_digest
 from meshnode.features.adoption.state.bindings import BoundTable
@@ -62,6 +63,15 @@ def published(workspace: Workspace, table: BoundTable) -> dict[bytes, StarterLis
         for site, definition, file in defined.in_files()
         if file.starters and (site == context.site or context.membership.judge(site, definition.issued) is None)
     }
+
+
+def reissue_as_writer(workspace: Workspace) -> None:
+    """Sign again the lists that this device published as a reader, because the other members ignore those."""
+    context = workspace.context
+    for table in workspace.tables.values():
+        own = schema_records.definition_by(workspace.tx, context.site, table.schema, table.name)
+        if own and own.file and own.file.starters and context.membership.judge(context.site, own.issued):
+            sign_and_store(context, workspace.tx, own, table.text)
 
 
 def listed_keys(workspace: Workspace, table: BoundTable) -> set[bytes]:

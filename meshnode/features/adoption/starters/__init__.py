@@ -3,7 +3,8 @@
 Each device publishes how its starter rows began (`row_identity.starter_lists`), so that they can be recognized after an
 edit, a delete or compaction. A new one takes the key of its twin if the store has that already (`capturing`). Otherwise
 it is signed, and repaired once the twin arrives: by `repairing.starter_folding` if their keys differ, and by
-`conflicts` if they are equal. All three follow the rules in `yielding`.
+`conflicts` if they are equal. A reader cannot sign, so its row leaves the file instead (`withdrawing`). All follow the
+rules in `yielding`.
 
 | Term        | Meaning                                                                              |
 |-------------|--------------------------------------------------------------------------------------|

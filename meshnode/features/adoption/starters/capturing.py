@@ -100,7 +100,8 @@ class StarterCapture:
             digests, generated = last.digests, last.generated
             if base is None:  # what the migration would have made of a deleted row is unknown
                 digests = {name: each for name, each in digests.items() if name not in rewrites}
-            elif base.unsigned and base.unsigned.action is Action.UPDATE:
+            # On a reader, an update adds to the row's unsigned insert.
+            elif base.unsigned and (base.unsigned.action is Action.UPDATE or base.unsigned.is_unedited_insert):
                 changed, values = base.unsigned.unproven, mesh_form(workspace, table, base.file_row)
                 digests = {name: each for name, each in digests.items() if name not in changed}
                 # So is a result that may be computed from an edit.

@@ -62,6 +62,11 @@ class Unsigned(msgspec.Struct, array_like=True):
     cleared: list[str] = []  # null cells of a found row that the application has written, so it may have cleared them
     may_be_other_row: bool = False  # so even unchanged cells are signed, and any concurrent edit is a conflict
 
+    @property
+    def is_unedited_insert(self) -> bool:
+        """Whether the row is new, and no user is known to have written it."""
+        return self.action in (Action.INSERT, Action.FOUND) and not self.written
+
 
 class Role(IntEnum):
     """How a row relates to a claim."""
