@@ -59,7 +59,8 @@ class Withdrawal:
         while needed := {row for row in rows if self._is_needed(row, rows)}:
             rows -= needed
         for row in sorted(rows):
-            if twin := self._twins.get(row):
+            if row in self._twins:
+                twin = self._twins[row]
                 self._keep_conflicts(row, twin)
                 starters.move(row, twin.row[1])
             base_rows.replace(workspace.tx, row, self._bases[row], replace(self._bases[row], unsigned=None))
