@@ -1,6 +1,6 @@
 """Benchmark `node.database` on a file with ten tables, one of which has half of the rows. Run it on an idle machine.
 
-    python tests/bench/own_database.py [--rows 50000] [--only commit query column memory] [--folder DIR]
+    python tests/bench/own_database.py [--rows 50000] [--only commit query column sync] [--folder DIR]
 
 Each ratio compares medians from one run, in which the two sides take turns. Both files use WAL and `synchronous=FULL`.
 """
@@ -26,10 +26,11 @@ from meshnode.bench.nodes import free_port
 from meshnode.bench.process import memory_mb
 from meshnode.node.database.blocking import BlockingDatabase
 
-PARTS = ["commit", "query", "column", "memory"]
+PARTS = ["commit", "query", "column", "sync"]
 NETWORK = {"listen": "127.0.0.1", "mdns_enabled": False}
 TIMEOUT_S = 3600
 PARENTS = 50
+LIVE_WRITES = 50
 SCHEMA = "CREATE TABLE tiny (id INTEGER PRIMARY KEY, name TEXT UNIQUE);" + "".join(
     f"CREATE TABLE t{n} (id INTEGER PRIMARY KEY, parent INTEGER REFERENCES tiny, code TEXT UNIQUE, title TEXT);"
     for n in range(9)
@@ -79,13 +80,35 @@ def add_column(node: BlockingNode, db: BlockingDatabase, table: str, definition:
     node.wait_synced(timeout_s=TIMEOUT_S)
 
 
-def receive(folder: Path, invite: str, port: int, rows: int) -> float:
-    """Run a new device until its file has the rows, and return the peak memory of its process."""
+def receive(folder: Path, invite: str, port: int, rows: int) -> None:
+    """Run a new device until its file has the rows. It then inserts single rows, each with the time of its write."""
+    start = time.perf_counter()
     with BlockingNode.open(folder / "lap", invite=invite, peers=[f"127.0.0.1:{port}"], port=0, **NETWORK) as node:
         db = create(node, folder / "lap.db")
         while not db.query(BY_KEY, [rows // 2]):
-            time.sleep(1)
-        return memory_mb(os.getpid(), peak=True)
+            time.sleep(0.1)
+        report("first sync", seconds=time.perf_counter() - start, peak_mb=memory_mb(os.getpid(), peak=True))
+        node.wait_synced(timeout_s=TIMEOUT_S)
+        with closing(db.connect()) as sql:
+            for _ in range(LIVE_WRITES):
+                time.sleep(0.3)
+                with sql:
+                    sql.execute("INSERT INTO t2 (code) VALUES (?)", [f"at {time.time()}"])
+        node.wait_synced(timeout_s=TIMEOUT_S)
+
+
+def sync(node: BlockingNode, db: BlockingDatabase, folder: Path, port: int, rows: int) -> None:
+    """Serve a new device in another process, and time its writes until a live query here shows them."""
+    delays: dict[str, float] = {}
+
+    def arrived(written: list[dict]) -> None:
+        for row in written:
+            delays.setdefault(row["code"], time.time() - float(row["code"].removeprefix("at ")))
+
+    db.on_live(arrived, "SELECT code FROM t2 WHERE code GLOB 'at *'")
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        process.submit(receive, folder, node.invite().invite, port, rows).result()
+    report("live write", ms=median(delays.values()) * 1000, writes=len(delays))
 
 
 def measure(folder: Path, rows: int, parts: list[str]) -> None:
@@ -105,9 +128,8 @@ def measure(folder: Path, rows: int, parts: list[str]) -> None:
         for definition in ("TEXT", "TEXT DEFAULT 'none'") if "column" in parts else ():
             large, tiny = (partial(add_column, node, db, table, definition) for table in ("t0", "tiny"))
             compare(f"ADD COLUMN {definition}", large, tiny, 3, time.process_time)
-        if "memory" in parts:
-            with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
-                report("first sync", peak_mb=process.submit(receive, folder, node.invite().invite, port, rows).result())
+        if "sync" in parts:
+            sync(node, db, folder, port, rows)
 
 
 if __name__ == "__main__":
