@@ -12,7 +12,7 @@ from meshnode.cli.arguments import Arguments, argument, flag, number
 from meshnode.cli.output import json_line, print_many, print_message, print_note, print_result, print_table, printable
 from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
-from meshnode.features.pairing.dialogue import follow_invite, follow_nearby, format_pairing_code, replaceable
+from meshnode.features.pairing.dialogue import follow_invite, follow_nearby, format_pairing_code, namesakes
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
 from meshnode.model.formatting import time_text
 from meshnode.model.record import MEMBER, ROLES
@@ -128,7 +128,8 @@ async def _invite(options: argparse.Namespace, ttl_ms: int) -> None:
 async def _welcome(operations: Operations, who: CandidateView, options: argparse.Namespace) -> None:
     """Report the new member, and offer to retire what may be its earlier installation."""
     print_result(who, options.output, f"{_label(who)} joined.")
-    for old in await replaceable(operations, who):
+    earlier = await namesakes(operations, who)
+    for old in earlier.junior:
         found = f"An earlier device, {old.short}, has the same name."
         if options.as_json or not sys.stdin.isatty():
             print_note(f"{found} If this one replaces it, run `meshnode retire {old.short}`.")

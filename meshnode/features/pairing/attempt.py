@@ -84,7 +84,8 @@ class Attempt:
             return await result
 
     async def _offer_replacement(self, new: CandidateView) -> PairingState:
-        for old in await dialogue.replaceable(self._node, new):
+        earlier = await dialogue.namesakes(self._node, new)
+        for old in earlier.junior:
             text = f"Does this replace the earlier device called {old.name}? If so, that one will be removed."
             question = PairingState("replace", text, device=old.name)
             async with racing(self._ask(question), self.cancelled.wait()) as (answer, _):
@@ -95,7 +96,7 @@ class Attempt:
             except MeshError as error:
                 text = f"Paired with {new.name}, but the earlier device could not be removed."
                 return PairingState("paired", text, device=new.name, error=error)
-        if await dialogue.replaceable(self._node, new, senior=True):
+        if earlier.senior:
             text = f"Paired with {new.name}. Only the recovery key can remove the earlier device of that name."
             return PairingState("paired", text, device=new.name)
         return _paired(new.name)

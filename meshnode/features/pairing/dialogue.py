@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.members import MemberView
@@ -67,16 +67,22 @@ async def follow_join(
         before = status
 
 
-async def replaceable(node: Operations, new: CandidateView, *, senior: bool = False) -> list[MemberView]:
-    """Return the members that may be earlier installations of a new device, and that this authority can retire.
+class Namesakes(NamedTuple):
+    """The disconnected members that have a new device's name, and so may be its earlier installations."""
 
-    With `senior`, return those that it cannot.
-    """
-    members = await node.members()  # by seniority, so those after this device are junior to it
-    own = next((index for index, each in enumerate(members) if each.own), len(members))
-    ranked = members[:own] if senior else members[own + 1 :]
-    namesakes = [each for each in ranked if each.name == new.name and each.site != new.site]
-    return [each for each in namesakes if not (each.retired or each.linked)]
+    junior: list[MemberView]  # which this authority can retire
+    senior: list[MemberView]  # which it cannot
+
+
+async def namesakes(node: Operations, new: CandidateView) -> Namesakes:
+    """Find the members that a new device may replace."""
+    found, is_junior = Namesakes([], []), False
+    for member in await node.members():  # by seniority
+        if member.own:
+            is_junior = True
+        elif member.name == new.name and member.site != new.site and not (member.retired or member.linked):
+            (found.junior if is_junior else found.senior).append(member)
+    return found
 
 
 def format_pairing_code(code: str) -> str:
