@@ -225,7 +225,8 @@ class AncestryWriter:
         # Default claims need no cell, except about a column that an upsert does not write: that one ends a conflict.
         is_default = countOf(claims.values(), self._default) == len(claims) and not (change.lost or self._is_explicit)
         covers_claims = columns is None or (not is_annotation and claims.keys() <= written.keys())
-        follows = None if is_annotation or earlier.claims else self._unnamed_insert(row.state, written)
+        names_no_write = is_default or row.state.columns.keys().isdisjoint(written)
+        follows = self._foreign_insert(row.state) if names_no_write and not (is_annotation or earlier.claims) else None
         if is_default and covers_claims and not follows:
             yield change
         elif is_annotation:
@@ -236,12 +237,13 @@ class AncestryWriter:
         else:
             yield replace(change, ancestry=ancestry.encode(_without_common_names(claims, written), follows=follows))
 
-    def _unnamed_insert(self, state: RowState, written: Iterable[str]) -> Rank | None:
-        """Return a row's oldest winner, if another site wrote it and this edit sets only unwritten cells.
+    def _foreign_insert(self, state: RowState) -> Rank | None:
+        """Return a row's oldest winner, if another site wrote it.
 
-        Such an edit replaces no write, so a peer that lacks the row would take it for an insert (`early_edits.py`).
+        A peer that lacks the row would take an edit that names no write for an insert (`early_edits.py`). It is not
+        enough that an earlier edit names one, because that may be compacted.
         """
-        if not state.columns or not state.columns.keys().isdisjoint(written):
+        if not state.columns:
             return None
         oldest = min(state.columns.values())
         return None if oldest[SITE_OF_RANK] == self._context.site else oldest

@@ -80,6 +80,14 @@ def test_an_edit_of_a_column_that_the_insert_left_out_waits_too(devices):
     assert (shown(shed, insert), shed.conflicts()) == ([("a", "beans", 1)], [])
 
 
+def test_a_repeated_edit_waits_if_the_earlier_ones_were_compacted(devices):
+    desk, lap, shed = devices
+    insert = commit(desk, a={"title": "beans"})
+    *_, last = [commit(lap, insert, a={"done": done}) for done in (1, 2, 3)]
+    assert shown(shed, last) == []
+    assert (shown(shed, insert), shed.conflicts()) == ([("a", "beans", 3)], [])
+
+
 def test_an_upsert_of_a_row_that_nobody_inserted_applies(devices):
     _, lap, shed = devices
     assert (shown(shed, commit(lap, a=TICK)), reported(shed)) == ([("a", None, 1)], False)
