@@ -2,11 +2,14 @@
 
 They may have been compacted, or be for tables that this device does not get. The wait ends once a peer that must have
 had them has nothing more to send, their author is retired, or `GIVE_UP_MS` has passed.
+
+Compacted events were replaced by later ones, of any author. A changeset that may lack such events therefore also waits
+for the other authors' part of the compacted history, and all of that history appears together.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Final, TypeAlias
 
@@ -15,18 +18,21 @@ from meshnode.limits import WAITING_EVENTS
 from meshnode.merge.rows import merge_events
 from meshnode.model.changeset import Mark, is_state, mark_of, state_mark
 from meshnode.model.hlc import ZERO, Hlc, clock_bytes, split_clock
+from meshnode.model.schema_records import AuthorSum
 from meshnode.store.delivery import peer_watermarks
-from meshnode.store.log import changesets, watermarks
+from meshnode.store.log import changesets, history_gaps, watermarks
 from meshnode.store.log.changesets import Tally
 from meshnode.store.log.event_log import NewEvent
 from meshnode.store.log.watermarks import Watermark
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows, row_states
 from meshnode.wire.frames import ALL_TABLES, Stage, WatermarkEntry
 
 GIVE_UP_MS: Final = 24 * 3_600_000  # after this long without another event, a changeset is shown as it is
 
 _Marked: TypeAlias = list[tuple[Mark, NewEvent]]
+_Drained: TypeAlias = list[tuple[bytes, Hlc]]
 
 
 def count_arrivals(
@@ -96,11 +102,14 @@ def end_hopeless(context: Context, tx: Tx) -> list[bytes]:
     """Stop waiting for the changesets whose missing events will not arrive. Return the other incomplete ones."""
     awaited, now_ms = [], context.env.wall_ms()
     drained_peers = cache(partial(_drained_peers, context, tx))
+    unreplaced_until_ms = cache(partial(_unreplaced_until_ms, context, tx, drained_peers))
     for changeset, tally in changesets.incomplete(tx).items():
         physical, logical, site = split_clock(tally.newest)
         # A peer has sent all that it has up to there, so the missing events were filtered out or compacted.
         is_passed = any(
-            hlc >= (physical, logical) and _has_whole_changeset(peer, site, hlc, changeset)
+            hlc >= (physical, logical)
+            and _has_whole_changeset(peer, site, hlc, changeset)
+            and physical > unreplaced_until_ms(peer)
             for peer, hlc in drained_peers(site)
         )
         if is_passed or context.membership.retired(site) or now_ms - tally.seen_ms > GIVE_UP_MS:
@@ -111,18 +120,33 @@ def end_hopeless(context: Context, tx: Tx) -> list[bytes]:
     return awaited
 
 
-def _drained_peers(context: Context, tx: Tx, site: bytes) -> list[tuple[bytes, Hlc]]:
+def _unreplaced_until_ms(context: Context, tx: Tx, drained_peers: Callable[[bytes], _Drained], peer: bytes) -> int:
+    """Return the time up to which a peer may have left out events whose replacements have yet to arrive, or -1."""
+
+    def is_outstanding(author: AuthorSum) -> bool:
+        if author.site == context.site or context.membership.retired(author.site):
+            return False
+        # The peer may have less than the member that compacted, which may be offline.
+        return not any(source == peer or hlc >= author.newest for source, hlc in drained_peers(author.site))
+
+    gaps = (gap for entry in _full_tables(context, tx) for gap in history_gaps.of_table(tx, entry))
+    not_sent = (gap for gap in gaps if gap.reason == history_gaps.NOT_SENT)
+    return max((gap.until_ms for gap in not_sent if any(map(is_outstanding, gap.expected or ()))), default=-1)
+
+
+def _full_tables(context: Context, tx: Tx) -> list[TableEntry]:
+    """Return the tables whose whole history this device accepts. In others, it may never reach a peer's watermark."""
+    accepts = context.policy.accepts_full_history
+    return [entry for entry in context.tables.registered(tx) if accepts(entry.schema, entry.name, entry.table_class)]
+
+
+def _drained_peers(context: Context, tx: Tx, site: bytes) -> _Drained:
     """Return the peers from which this device has all of `site`'s events in the tables that it replicates.
 
     Each comes with the clock of the latest event by `site` that it reports having, in any table.
     """
     applied = {(each.schema, each.table): each.hlc for each in watermarks.all_watermarks(tx) if each.site == site}
-    # In a table whose history this device does not accept in full, it may never reach a peer's watermark.
-    tables = [
-        (entry.schema, entry.name)
-        for entry in context.tables.registered(tx)
-        if context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
-    ]
+    tables = [(entry.schema, entry.name) for entry in _full_tables(context, tx)]
     peers = []
     for peer in context.membership.by_site:
         reported = {

@@ -19,6 +19,11 @@ def observe(script, features, **options):
     return play(script, "observer", *features, schema=schema, **options)
 
 
+async def until_more_events(device, events):
+    while (await device.node.status()).events == events:  # noqa: ASYNC110  # nothing announces a waiting event
+        await asyncio.sleep(0.001)
+
+
 async def relayed_edit(mesh):
     a, b, c = mesh.members
     await c.stop()
@@ -48,8 +53,7 @@ async def relay_that_is_behind(mesh):
     await b.stop()
     events = (await c.node.status()).events
     await mesh.tasks.write(a, inserts=40)
-    while (await c.node.status()).events == events:  # noqa: ASYNC110  # nothing announces a waiting event
-        await asyncio.sleep(0.001)
+    await until_more_events(c, events)
     mesh.cut(a)
     await b.start()
     await asyncio.sleep(10)
@@ -76,6 +80,32 @@ def test_a_relay_that_is_behind_does_not_end_the_wait_for_a_transaction():
 def test_the_observer_catches_a_closing_entry_that_ignores_its_clock():
     with faults.closing_entries_ignore_their_clock():
         assert observe(relay_that_is_behind, TYPED, devices=3, batch_events=1).failed == {"transactions_are_whole"}
+
+
+async def compacted_transaction(mesh):
+    """b's first transaction loses its edit to a later one. c gets both while it still expects their row from a."""
+    a, b, c = mesh.members
+    events = (await c.node.status()).events
+    await c.stop()
+    await mesh.tasks.write(a, inserts=40)
+    keys = await mesh.tasks.write(a, inserts=1)
+    await asyncio.sleep(3)
+    for inserts in (1, 0):
+        await mesh.tasks.write(b, inserts=inserts, edited=keys)
+        await asyncio.sleep(3)
+    await b.node.compact()
+    await b.stop()
+    await c.start()
+    await until_more_events(c, events)
+    mesh.cut(a)
+    await b.start()
+    await asyncio.sleep(60)
+    assert len(await mesh.tasks.shown(c)) == 42, "b supplies the rest"
+
+
+@both_ways
+def test_a_compacted_transaction_appears_with_the_writes_that_replaced_its_rest(features):
+    assert observe(compacted_transaction, features, devices=3, batch_events=1).findings == []
 
 
 async def failed_upgrade(mesh):
