@@ -23,6 +23,7 @@ _GAIN = 0.5  # weight of a new sample
 _GROWTH = 1.25  # growth factor for a window that ran empty
 EVERYTHING: Final = 2**63 - 1
 _SECOND_SIDE_FACTOR: Final = 4  # one side waits this much longer, so that the other side's offer arrives first
+_PAUSES_PER_DELAY: Final = 15  # the log has paused if it has not grown for this fraction of the delay
 
 
 class SendWindow:
@@ -118,6 +119,9 @@ class OfferDelay:
     """Batches offers: events from the first half of a delay are due at its end, and the rest in the next round.
 
     Each event therefore waits between 0.5 and 1.5 delays, which gives its author time to deliver it directly.
+
+    If the peer is not connected to the author, status counts the event as unsent until the offer is answered. The delay
+    then also ends when the log pauses.
     """
 
     def __init__(self, *, first: bool) -> None:
@@ -125,26 +129,33 @@ class OfferDelay:
         self._wait_ms = OFFER_WAIT_MS if first else _SECOND_SIDE_FACTOR * OFFER_WAIT_MS
         self._ends_at: int | None = None  # when the current delay ends
         self._next_due_to = 0  # the log position that becomes due then
+        self._scanned_to = 0
+        self._pause_at: int | None = None  # when everything scanned becomes due, unless the log grows first
         self._hurry = False
 
     @property
     def next_timer(self) -> int | None:
-        return self._ends_at
+        return min((at for at in (self._ends_at, self._pause_at) if at is not None), default=None)
 
     def hurry(self) -> None:
         """Make every event due now."""
         self._hurry = True
         self.due_to = EVERYTHING
 
-    def log_scanned(self, scanned_to: int, now_ms: int, *, waiting: bool, more: bool) -> None:
+    def log_scanned(self, scanned_to: int, now_ms: int, *, waiting: bool, indirect: bool, more: bool) -> None:
         """Update the delay after the log was scanned up to position `scanned_to`.
 
-        `waiting` says that the scan found events to offer later. `more` says that it ran out of room for frames, so a
-        `hurry` is not finished yet.
+        `waiting` says that the scan found events to offer later, and `indirect` that the peer is not connected to all
+        their authors. `more` says that it ran out of room for frames, so a `hurry` is not finished yet.
         """
         if self._hurry and not more:  # a caller asked to skip the delay
             self._hurry = False
             self.due_to = scanned_to
+        if not indirect:
+            self._pause_at = None
+        elif self._pause_at is None or scanned_to > self._scanned_to:
+            self._pause_at = now_ms + self._wait_ms // _PAUSES_PER_DELAY
+        self._scanned_to = scanned_to
         if not waiting:
             self._ends_at = None
             return
@@ -156,8 +167,10 @@ class OfferDelay:
 
     def end_if_due(self, now_ms: int) -> bool:
         """End the delay if it has elapsed or the wall clock stepped back, and return whether it ended."""
-        if self._ends_at is None or (now_ms < self._ends_at <= now_ms + self._wait_ms):
+        if self._pause_at is not None and now_ms >= self._pause_at:
+            self._next_due_to = self._scanned_to
+        elif self._ends_at is None or (now_ms < self._ends_at <= now_ms + self._wait_ms):
             return False
-        self._ends_at = None
+        self._ends_at = self._pause_at = None
         self.due_to = max(self.due_to, self._next_due_to)
         return True

@@ -112,7 +112,10 @@ def advance(
         delayed = stager.delayed_authors
         claims = claimable(context, tx, offered, delayed) if watermarks and stager.may_report else None
         all_frames = (*frames, *stager.frames)
-        return AdvanceResult(outbound.settled_no, all_frames, more, claims, live.after, stager.seen_to, bool(delayed))
+        indirect = linked is not None and not delayed <= linked
+        return AdvanceResult(
+            outbound.settled_no, all_frames, more, claims, live.after, stager.seen_to, bool(delayed), indirect
+        )
 
     has_run = False
     try:

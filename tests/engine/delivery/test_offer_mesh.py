@@ -131,6 +131,18 @@ def test_only_one_of_two_neighbours_offers_an_event(tmp_path: Path) -> None:
     assert all(settled(end.node, end.peer) for end in mesh.ends)
 
 
+def test_events_from_a_relay_are_confirmed_once_writes_pause(tmp_path: Path) -> None:
+    mesh = started(tmp_path, 4, [*full(3), (0, 3)])
+    _, left, right, author = mesh.nodes
+    for number in range(5):
+        author.write(f"n{number}", "x")
+        mesh.run(1_000)
+        assert not settled(left, right), "their offers are gathered"
+    mesh.run(3_000)
+    assert all(settled(end.node, end.peer) for end in mesh.ends)
+    assert set(copies(mesh).values()) == {1}
+
+
 def test_an_event_is_offered_at_once_when_its_author_disconnects(tmp_path: Path) -> None:
     mesh = started(tmp_path, 3, full(3))
     author, forwarder, peer = mesh.nodes
