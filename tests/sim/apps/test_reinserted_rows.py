@@ -97,3 +97,15 @@ def test_an_insert_over_a_hidden_row_keeps_its_equal_values_against_a_delete():
         await act(mesh, a, "sync")
 
     assert play(script, devices=3, schema=TEXT_KEYS).findings == []
+
+
+def test_an_id_that_is_reused_within_one_clock_tick_is_no_conflict():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
+        await mesh.execute(a, "DELETE FROM t0", "INSERT INTO t0 (id, a) VALUES (1, 'v2')")
+        await act(mesh, a, "sync")
+        assert [row["a"] for row in mesh.rows(b)["t0"]] == ["v2"]
+        assert await a.node.conflicts() == []
+
+    assert play(script, "database").findings == []

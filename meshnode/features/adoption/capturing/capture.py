@@ -232,11 +232,13 @@ class Capture:
         self._record_write_span(row, note)
         if starters:
             starters.add(workspace, values, row)
-        before = base_rows.get(self._tx, row)
-        action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
         names = list(table.app.columns)
-        unsigned = Unsigned(action, names) if self._migration is None else Unsigned(action, unproven=names)
-        self._save(row, before, new_base(workspace, table, key, values, unsigned), note.written_ms)
+        unsigned = Unsigned(Action.INSERT, unproven=names) if self._migration else Unsigned(Action.INSERT, names)
+        before, after = base_rows.get(self._tx, row), new_base(workspace, table, key, values, unsigned)
+        if before is not None and before.hidden is Hidden.DELETED:
+            unsigned.action = Action.RECREATE
+            after.set_clocks(before.clocks)  # the application saw those writes, so replacing them is no conflict
+        self._save(row, before, after, note.written_ms)
 
     def _update(self, key: bytes, before: BaseRow, values: Values, note: Note, *, is_replaced: bool) -> None:
         table, binding = self._table, self._binding
