@@ -24,12 +24,15 @@ from meshnode.store.log import changesets, history_gaps, watermarks
 from meshnode.store.log.changesets import Tally
 from meshnode.store.log.event_log import NewEvent
 from meshnode.store.log.watermarks import Watermark
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows, row_states
 from meshnode.wire.frames import ALL_TABLES, Stage, WatermarkEntry
 
 GIVE_UP_MS: Final = 24 * 3_600_000  # after this long without another event, a changeset is shown as it is
+_GRACE_MS: Final = 5 * 60_000  # enough to reconnect and get delayed offers; a running node reviews more often
+_RESUMED: Final = "changesets_resumed_ms"  # meta key: when this device last found that it had missed a deadline
 
 _Marked: TypeAlias = list[tuple[Mark, NewEvent]]
 _Drained: TypeAlias = list[tuple[bytes, Hlc]]
@@ -112,12 +115,24 @@ def end_hopeless(context: Context, tx: Tx) -> list[bytes]:
             and physical > unreplaced_until_ms(peer)
             for peer, hlc in drained_peers(site)
         )
-        if is_passed or context.membership.retired(site) or now_ms - tally.seen_ms > GIVE_UP_MS:
+        if is_passed or context.membership.retired(site) or _has_timed_out(tx, tally, now_ms):
             changesets.end(tx, changeset)
             context.pending.waiting_rows = True
         else:
             awaited.append(changeset)
     return awaited
+
+
+def _has_timed_out(tx: Tx, tally: Tally, now_ms: int) -> bool:
+    """Return whether to give up. A device that was off or asleep at the deadline extends it once, to reconnect."""
+    deadline_ms = tally.seen_ms + GIVE_UP_MS
+    if now_ms <= deadline_ms:
+        return False
+    resumed_ms: int = meta.read(tx, _RESUMED) or 0
+    if resumed_ms < deadline_ms < now_ms - _GRACE_MS:
+        resumed_ms = now_ms
+        meta.write(tx, _RESUMED, resumed_ms)
+    return not resumed_ms <= now_ms < resumed_ms + _GRACE_MS
 
 
 def _unreplaced_until_ms(context: Context, tx: Tx, drained_peers: Callable[[bytes], _Drained], peer: bytes) -> int:

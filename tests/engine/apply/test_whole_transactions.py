@@ -69,6 +69,19 @@ def test_a_transaction_over_two_tables_waits_across_a_restart(devices):
     assert reader.sql("SELECT * FROM meshnode_waiting") == reader.sql("SELECT * FROM meshnode_changesets") == []
 
 
+def test_a_device_that_slept_through_the_wait_gives_its_peers_one_more_chance(devices):
+    author, reader = devices
+    completed, abandoned = commit(author, a=1, b=1), commit(author, c=1, d=1)
+    reader.deliver([completed[0], abandoned[0]])
+    reader.time.now_ms += 2 * GIVE_UP_MS
+    assert review(reader) == {}
+    reader.deliver(completed[1:])
+    assert review(reader) == {"a": 1, "b": 1}
+    reader.time.now_ms += 2 * GIVE_UP_MS
+    reader.reopen()
+    assert review(reader) == {"a": 1, "b": 1, "c": 1}
+
+
 def test_only_later_transactions_that_share_a_row_wait_too(devices):
     author, reader = devices
     earlier, partial = commit(author, a=1, b=1), commit(author, b=2, c=2)
