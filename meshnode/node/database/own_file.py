@@ -33,6 +33,7 @@ class _Schema(NamedTuple):
     fingerprint: int
     tables: commits.Tables
     version_names: tuple[str, ...]  # a statement that has one of these may change the file's version
+    virtual_tables: list[str]
 
 
 class OwnFile:
@@ -48,7 +49,7 @@ class OwnFile:
         self._connections_lock = threading.Lock()
         self.readers = Readers(runtime, self.for_reading, self._wait_for_rows)
         self._new_tables = NewTables(tables, self.settle)
-        self._schema = _Schema(-1, 0, {}, ())
+        self._schema = _Schema(-1, 0, {}, (), [])
 
     @property
     def follower(self) -> Follower | None:
@@ -82,7 +83,9 @@ class OwnFile:
             ((timeout_ms,),) = db.execute("PRAGMA busy_timeout").fetchall()
             with app_file.open_file(self.path, timeout_ms / 1000) as own:
                 self._schema = _prepare(own, follower.copy.session)
-        return commits.Recorder(db, self._schema.tables, self._schema.fingerprint)
+        recorder = commits.Recorder(db, self._schema.tables, self._schema.fingerprint)
+        _load_virtual_tables(db, self._schema.virtual_tables)  # after that read, which reloads a changed schema
+        return recorder
 
     async def settle(self) -> None:
         """Bring the file and the store up to date with each other."""
@@ -122,6 +125,13 @@ class OwnFile:
         return DatabaseFile(self.path, collations=follower.copy.session.options.profile.collations if follower else {})
 
 
+def _load_virtual_tables(db: sqlite3.Cursor, names: list[str]) -> None:
+    """Have each one read its settings now. A transaction that has read cannot wait for the write lock."""
+    for name in names:
+        with suppress(sqlite3.Error):  # this connection may lack the module
+            db.execute(f"SELECT 1 FROM main.{quote(name)} WHERE 0")  # noqa: S608
+
+
 def _prepare(db: sqlite3.Connection, session: Session) -> _Schema:
     """Read the schema, and set up its new tables for capture. Only that takes the write lock."""
     with app_file.transaction(db):
@@ -148,7 +158,9 @@ def _read_schema(db: sqlite3.Connection, session: Session) -> _Schema:
     names = {name for name in present if not (options.profile.is_local(name) or ledgers.is_scratch(name))}
     tables, _ = schema.describe(db, names.difference(tools, session.state.local), options.profile)
     by_number, version_names = {each.number: each for each in tables}, ("user_version", *map(str.lower, tools))
-    return _Schema(app_file.schema_version(db), commits.fingerprint(db, options), by_number, version_names)
+    found = db.execute("SELECT name FROM main.sqlite_master WHERE type = 'table' AND NOT rootpage")
+    virtual = [name for (name,) in found if isinstance(name, str)]
+    return _Schema(app_file.schema_version(db), commits.fingerprint(db, options), by_number, version_names, virtual)
 
 
 def _unused_tables(db: sqlite3.Connection, session: Session, found: _Schema) -> list[AppTable]:

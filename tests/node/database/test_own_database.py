@@ -8,7 +8,7 @@ from contextlib import closing
 from dataclasses import make_dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
-from threading import get_ident
+from threading import Timer, get_ident
 from uuid import UUID
 
 import pytest
@@ -32,6 +32,26 @@ def test_connections_enforce_references_and_survive_a_restart(mesh, desk, tmp_pa
     db = ledger(desk, tmp_path / "a.db")
     assert [row["memo"] for row in db.query("SELECT memo FROM entries")] == ["Bus", "Old handle"]
     assert desk.table("entries").count() == 2
+
+
+@pytest.mark.parametrize("script", ["{}", "BEGIN; {}; COMMIT"])
+def test_a_first_write_with_a_search_trigger_waits_for_the_lock(desk, tmp_path, script):
+    db = ledger(desk, tmp_path / "a.db")
+    with db.migration():
+        sql(
+            db,
+            "CREATE VIRTUAL TABLE search USING fts5(memo)",
+            "CREATE TRIGGER added AFTER INSERT ON entries BEGIN INSERT INTO search VALUES (new.memo); END",
+        )
+    with closing(db.connect()) as holder, closing(db.connect()) as writer:
+        holder.execute("BEGIN IMMEDIATE")
+        release = Timer(0.5, holder.rollback)
+        release.start()
+        try:
+            writer.executescript(script.format(insert("Bus")))
+        finally:
+            release.join()
+    assert sql(db, "SELECT memo FROM search") == [("Bus",)]
 
 
 def test_a_file_that_syncs_whole_is_refused(desk, tmp_path):
