@@ -257,7 +257,7 @@ def with_verdicts(result: WaitResult, status: Status, awaited: Sequence[PeerView
     for peer in awaited:
         if reasons := [each.dated(now_ms) for each in blocking if each.device and each.device.site == peer.site]:
             earlier = [behind[peer.site].reason] if peer.site in behind else []
-            behind[peer.site] = _behind_view(peer, ", ".join(reasons + earlier))
+            behind[peer.site] = _behind_view(peer, "; ".join(reasons + earlier))
     complete = result.complete and not behind
     return replace(
         result,
