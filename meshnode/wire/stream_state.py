@@ -93,7 +93,7 @@ class AdvanceResult(msgspec.Struct, frozen=True):
     live_after: int = 0  # events up to this log position were sent live or left to the backlog
     seen_to: int | None = None  # the end of the log, if it was scanned for offers
     waiting: bool = False  # whether relayed events are waiting to be offered
-    indirect: bool = False  # whether some of those have an author that the peer is not connected to
+    shown: bool = False  # whether status says "Syncing" until those offers are answered
 
 
 class StoredAck(msgspec.Struct, frozen=True):

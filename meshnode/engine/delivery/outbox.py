@@ -112,10 +112,8 @@ def advance(
         delayed = stager.delayed_authors
         claims = claimable(context, tx, offered, delayed) if watermarks and stager.may_report else None
         all_frames = (*frames, *stager.frames)
-        indirect = linked is not None and not delayed <= linked
-        return AdvanceResult(
-            outbound.settled_no, all_frames, more, claims, live.after, stager.seen_to, bool(delayed), indirect
-        )
+        waiting, shown = bool(delayed), stager.is_delay_shown
+        return AdvanceResult(outbound.settled_no, all_frames, more, claims, live.after, stager.seen_to, waiting, shown)
 
     has_run = False
     try:

@@ -62,8 +62,9 @@ def at(tx: Tx, position: int) -> set[Blob]:
     return {Blob(*row) for row in tx.execute(sql, (position,))}
 
 
-def exist(tx: Tx) -> bool:
-    return tx.execute("SELECT 1 FROM meshnode_blob_refs LIMIT 1").fetchone() is not None
+def exist(tx: Tx, after: int = 0) -> bool:
+    """Return whether any event after this log position refers to a blob."""
+    return tx.execute("SELECT 1 FROM meshnode_blob_refs WHERE position > ? LIMIT 1", (after,)).fetchone() is not None
 
 
 def count_missing(tx: Tx, author: bytes | None = None) -> int:
