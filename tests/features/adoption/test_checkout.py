@@ -5,6 +5,7 @@ from itertools import count
 import pytest
 from support.working_copies import Killed, adopted, agreed, devices, sync
 
+from meshnode.engine.apply import deferred_merges
 from meshnode.engine.apply.changesets import GIVE_UP_MS
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
@@ -50,6 +51,20 @@ def test_a_changeset_is_shown_whole_in_any_order_and_delays_only_what_shares_its
     while b.query(IDS) == [("ef",)]:
         b.copy.step()
     assert (b.query(IDS), b.settle()) == ([("abcdef",)], "")
+
+
+@pytest.mark.parametrize("before_adoption", [1, 2])
+def test_a_changeset_that_began_to_arrive_before_the_adoption_is_shown_whole(before_adoption, tmp_path):
+    a, b = devices(tmp_path)
+    for device in a, b:
+        device.do(TABLE)
+    a.adopt()
+    events = commit(a, "INSERT INTO t VALUES ('a', 0), ('b', 0), ('c', 0)")
+    b.bench.deliver(events[:before_adoption], peer=3, author_stream=False)
+    b.adopt()
+    b.transact(deferred_merges.step)
+    assert deliver(b, events[before_adoption:2]) is None
+    assert deliver(b, events[2:]) == "abc"
 
 
 @pytest.mark.parametrize("meanwhile", ["", "INSERT INTO t VALUES ('other', 0)", "UPDATE t SET v = 1 WHERE id = '0'"])

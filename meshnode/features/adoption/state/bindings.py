@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property, lru_cache
+from itertools import chain
 from typing import Any
 
 import msgspec
@@ -38,6 +39,7 @@ from meshnode.model.changeset import is_state, mark_of_rank
 from meshnode.model.collations import Collation, fold_case
 from meshnode.model.profiles import Ids, TableProfile
 from meshnode.model.tokens import plain_name, token_column, token_name
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import changesets, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -207,8 +209,10 @@ def _queue_with_changesets(tx: Tx, table_no: int) -> None:
     """Queue the rows that arrived before the file had their table with their changesets, so that those appear whole."""
     arriving_states = list(filter(is_state, changesets.incomplete(tx)))
     sql = "SELECT key, state FROM meshnode_rows LEFT JOIN meshnode_base USING (table_no, key)"
-    for key, packed in tx.execute(f"{sql} WHERE table_no = ? AND meshnode_base.key IS NULL", (table_no,)):
-        marks = filter(None, map(mark_of_rank, row_states.unpack_state(packed).ranks()))
+    unshown = tx.execute(f"{sql} WHERE table_no = ? AND meshnode_base.key IS NULL", (table_no,))
+    merged = ((key, row_states.unpack_state(packed).ranks()) for key, packed in unshown)
+    for key, ranks in chain(merged, waiting_rows.of_rows(tx, table_no).items()):
+        marks = filter(None, map(mark_of_rank, ranks))
         for changeset in (*arriving_states, *sorted({mark.changeset for mark in marks})):
             pending_rows.add(tx, [(table_no, key)], changeset)
 
