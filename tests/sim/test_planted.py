@@ -21,13 +21,13 @@ CAUGHT_BY: Final[dict[str, tuple[str, tuple[int, ...]]]] = {
     "ack before commit": ("CursorsBehindPeers", (2, 3, 4)),
     "cursor before ack": ("CursorsBehindPeers", (1, 2, 3)),
     "rejected lost with a repeated ack": ("CursorsBehindPeers", (15,)),
-    "log positions reused": ("PositionsUsedOnce", (39,)),
+    "log positions reused": ("PositionsUsedOnce", (91,)),
     "no tombstone clock": ("Convergence", (1, 4)),
     "arrival-order tie-break": ("Convergence", (19,)),
     "watermark over a hole": ("WatermarksTrue", (7, 6)),
     "re-offer set not durable": ("CursorsBehindPeers", (15, 7)),
     "records after events": ("RecordsFirst", (13,)),
-    "decline of a merely offered id": ("CursorsBehindPeers", (1,)),
+    "decline of a merely offered id": ("CursorsBehindPeers", (5,)),
     "frontier slot merged from a peer": ("FrontierIsOurs", (1, 6)),
     "resume from a pruned frame": ("CursorsBehindPeers", (86,)),
     "clock not kept": ("ClocksRise", (1,)),
@@ -37,8 +37,8 @@ CAUGHT_BY: Final[dict[str, tuple[str, tuple[int, ...]]]] = {
     "groups stand still": ("HonestGroupsMove", (10, 7)),
     "events not counted": ("CheckIsClean", (1,)),
     "conflicts not recorded": ("ConflictsTrue", (7,)),
-    "repeats taken for news": ("ConflictsTrue", (75,)),
-    "watermark over an unanswered request": ("WatermarksTrue", (470,)),
+    "repeats taken for news": ("ConflictsTrue", (1,)),
+    "watermark over an unanswered request": ("WatermarksTrue", (183,)),
 }
 
 
