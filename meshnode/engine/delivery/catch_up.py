@@ -35,7 +35,7 @@ from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import CATCH_UP_ADOPTED_ROWS, CATCH_UP_BACKLOG
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.merge.rows import RowState
-from meshnode.model.changeset import mark_of, mark_of_rank
+from meshnode.model.changeset import mark_of, mark_of_rank, state_mark
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, Rank
@@ -43,7 +43,7 @@ from meshnode.store.delivery import catch_ups, offers, outbound_stream, resend_q
 from meshnode.store.delivery.backlog import count_undelivered
 from meshnode.store.delivery.catch_ups import Sending
 from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
-from meshnode.store.log import event_counts, event_log, gaps, schema_records
+from meshnode.store.log import changesets, event_counts, event_log, gaps, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_heads, row_states
 from meshnode.store.tables.affinity import acceptance
@@ -157,7 +157,8 @@ class CatchUp:
                 catch_ups.save_sending(tx, peer, None)
             return plan
         is_sending_state = progress is not None and not progress.state_sent
-        if may_begin and not is_sending_state and self._is_worthwhile(progress.last if progress else 0):
+        may_begin = may_begin and not (is_sending_state or self._has_partial_state())
+        if may_begin and self._is_worthwhile(progress.last if progress else 0):
             start = self._lower_cursor
             omits = not self._peer_filter.history  # the peer has declined history
             if progress is None:
@@ -173,6 +174,11 @@ class CatchUp:
     def _lower_cursor(self) -> int:
         """The log position up to which the stream has passed both this site's events and relayed ones."""
         return min(self._cursors)
+
+    def _has_partial_state(self) -> bool:
+        """Return whether a third member's state is still arriving. The peer would take the part so far for whole."""
+        others = self._context.membership.by_site.keys() - {self._stream.peer}
+        return bool(changesets.incomplete(self._tx, (state_mark(site).changeset for site in others)))
 
     def _is_worthwhile(self, state_sent_to: int) -> bool:
         """Return whether the backlog is long, and may hold enough history to justify reading every row's state.

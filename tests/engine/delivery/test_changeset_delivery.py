@@ -187,6 +187,24 @@ def test_another_member_finishes_the_catch_up_of_a_sender_that_went_away(tmp_pat
     assert reader.rows() == author.rows()
 
 
+def test_a_relay_with_half_of_a_state_does_not_end_the_wait(tmp_path, monkeypatch):
+    monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8)
+    author, relay, reader = mesh(tmp_path, 3)
+    for number, payee in enumerate("bcdefg", 1):
+        commit(author, {payee: "1", "a": str(-number)})
+    wire = Wire(author, relay)
+    next(None for _ in steps(wire) if relay.events())
+    wire.cut()
+    run(onward := Wire(relay, reader))
+    onward.cut()
+    for _ in range(12):  # enough of a backlog for a catch-up
+        relay.write("z", "0")
+    run(onward := Wire(relay, reader))
+    assert reader.rows() == {"z": "0"}
+    run(Wire(author, relay), onward)
+    assert reader.rows() == author.rows()
+
+
 def test_the_wait_for_compacted_events_ends(tmp_path):
     author, reader = mesh(tmp_path, 2)
     for number, payee in enumerate("bcde", 1):
