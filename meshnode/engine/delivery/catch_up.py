@@ -176,7 +176,7 @@ class CatchUp:
         return min(self._cursors)
 
     def _has_partial_state(self) -> bool:
-        """Return whether a third member's state is still arriving. The peer would take the part so far for whole."""
+        """Return whether a third member's current rows are still arriving, so that ours are incomplete."""
         others = self._context.membership.by_site.keys() - {self._stream.peer}
         return bool(changesets.incomplete(self._tx, (state_mark(site).changeset for site in others)))
 

@@ -62,9 +62,7 @@ class UnwrittenCells:
         for event in self._history.events(past.key_bytes):
             written = self._history.cells(event) or {}
             differs = any(not same_value(written[name], cells[name]) for name in defaulted & written.keys())
-            # The writes that a period starts with are its migration's.
-            period = self._mesh_table.period(event.rank)
-            if differs and period is not None and period.starts_with(event.hlc):
+            if differs and self._mesh_table.came_with_migration(event.rank):
                 return True
         return False
 
