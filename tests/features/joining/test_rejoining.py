@@ -2,6 +2,7 @@
 
 import time
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
 
 import pytest
 from support.board import installations, sync, wait_until
@@ -9,6 +10,7 @@ from support.quic import BOB
 
 from meshnode import BlockingNode, Home
 from meshnode.errors import MembershipError
+from meshnode.features.adoption.authoring import signing
 
 pytestmark = pytest.mark.slow
 launch = pytest.fixture(installations)
@@ -203,13 +205,32 @@ def test_leaving_strands_no_write_by_accident(desk, lap):
     assert "unsent" in desk.titles()
 
 
+def upgrade(board):
+    with board.db.migration(2):
+        board.sql("ALTER TABLE cards ADD COLUMN code TEXT", "UPDATE cards SET code = upper(title)")
+
+
+def test_a_migration_of_an_unsigned_edit_beats_one_that_arrives_before_it_is_signed(desk, lap):
+    remove_while_away(desk.node, lap.node)
+    come_back(lap.node)
+    lap.rename("lap 2", "lap 2b")
+    upgrade(desk)
+    desk.add("last")
+    upgrade(lap)
+    for board in desk, lap:
+        board.flush()
+    with patch.object(signing, "may_write", return_value=False):
+        lap.node.join(desk.invite())
+        wait_until(lambda: lap.sql("SELECT 1 FROM cards WHERE title = 'last'"))
+    sync(desk, lap)
+    for board in desk, lap:
+        assert board.sql("SELECT code FROM cards WHERE title = 'lap 2b'") == [("LAP 2B",)]
+        assert [{each.ours.value, each.theirs.value} for each in board.node.conflicts()] == [{"LAP 2", "LAP 2B"}]
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("knows", [False, True])
 def test_a_key_change_and_a_migration_keep_their_meaning(desk, lap, knows):
-    def upgrade(board):
-        with board.db.migration(2):
-            board.sql("ALTER TABLE cards ADD COLUMN code TEXT", "UPDATE cards SET code = upper(title)")
-
     for board in desk, lap:
         with board.db.migration(1):
             board.sql("CREATE TABLE pins (id INTEGER PRIMARY KEY, tag REFERENCES tags ON UPDATE CASCADE)")

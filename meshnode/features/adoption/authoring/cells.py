@@ -63,6 +63,7 @@ class Migrations(NamedTuple):
     has_their_input: bool  # the file has shown the row's edits from before their declared migration
     has_latest_input: bool  # this device made the last edit from which the value follows
     was_used_between: bool  # this device wrote something between their migration and its own
+    has_unsigned_edit: bool  # the row has an edit that has not left this device, so their migration has missed it
     seems_typed: bool  # both converted the same value, so ours differs because a user has changed it since
     is_repeat: bool  # yet another migration has computed our value too
     is_their_filler: bool  # theirs looks like the value that every row got
@@ -91,7 +92,8 @@ def decide_migrations(ours: Source, facts: Migrations) -> Outcome:
         return Outcome.REPLACES  # ours may follow from an edit that theirs has missed, but not the reverse
     if facts.has_latest_input and not (facts.is_their_filler or facts.is_repeat):
         return Outcome.WINS  # even if it looks like a filler, it may be computed from that edit
-    has_newer_input = facts.has_latest_input or (facts.has_their_input and facts.was_used_between)
+    has_more_input = facts.has_their_input and (facts.was_used_between or facts.has_unsigned_edit)
+    has_newer_input = facts.has_latest_input or has_more_input
     return decide(ours, Source.MIGRATED, is_newer=has_newer_input or facts.seems_typed or facts.is_their_filler)
 
 

@@ -240,6 +240,7 @@ class Comparison:
             has_their_input=self._shows_input(rank),
             has_latest_input=has_latest_input(self._workspace, self._row, self._stored, name, self._site),
             was_used_between=self._was_used_since(rank),
+            has_unsigned_edit=unsigned.action is Action.UPDATE and bool(unsigned.written),
             seems_typed=not unsigned.watched and self._had_same_input(name, rank),
             is_repeat=self._repeats_migration(name, value),
             is_their_filler=self._provenance.seems_filler(name, rank, theirs),
