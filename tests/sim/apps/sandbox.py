@@ -100,6 +100,7 @@ class Sandbox:
             "meshnode.features.backup.restore.environment": self._environment,
             "meshnode.features.integrity.database_rebuild.environment": self._environment,
             "meshnode.runtime.storage.environment": self._environment,
+            "meshnode.features.tables.live_query.ThreadPoolExecutor": executor,
             "meshnode.runtime.storage.ThreadPoolExecutor": executor,
             "meshnode.runtime.verifier_pool.ThreadPoolExecutor": executor,
             "meshnode.store.sqlite.writer.ThreadPoolExecutor": executor,

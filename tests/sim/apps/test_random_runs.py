@@ -66,6 +66,15 @@ def test_a_run_with_accidents_passes(plan):
     assert outcome.happened["writes"] > 30
 
 
+@pytest.mark.slow
+def test_a_run_with_live_queries_repeats_exactly():
+    plan, first, second = plan_of(3, ("database", "observer", "tasks"), range(12)), [], []
+    happened = run(plan, tell=first.append).happened
+    assert happened["live results"] > 0
+    assert run(plan, tell=second.append).happened == happened
+    assert first == second
+
+
 @pytest.mark.full
 def test_the_command_in_a_report_replays_its_run_exactly():
     plan, trace = plan_of(3, ("crashes", "blobs", "backups"), range(30), ACCIDENTS), []
