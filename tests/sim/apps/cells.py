@@ -115,7 +115,12 @@ class Identities:
     def share_a_moved_row(self, one: Row, other: Row) -> bool:
         """Return whether one row has had both text keys. Its children follow it, whichever insert they had seen."""
         has_text_key = one.table == other.table and self._schema.has_text_key(one.table)
-        return has_text_key and not self._tags[self._key(one)].isdisjoint(self._tags[self._key(other)])
+        return has_text_key and not self._tags_under(one).isdisjoint(self._tags_under(other))
+
+    def _tags_under(self, row: Row) -> set[str]:
+        """Return the tags seen under a row's key, and under the keys that a row without a tag has moved between."""
+        key = self._key(row)
+        return {tag for each in self._joined.get(key, {key}) for tag in self._tags[each]}
 
     def _labels_of(self, row: Row) -> frozenset[object]:
         if row not in self._labels:
