@@ -100,7 +100,7 @@ async def test_parts_share_a_commit_and_a_bad_one_fails_only_its_blob(monkeypatc
         await has_chunks(b, 19)
         assert max(groups) >= 20
         assert ("blob-invalid" in await notice_kinds(b)) == bool(answer)
-        monkeypatch.undo()
+        monkeypatch.setattr(parts, "read_part", read_part)  # DISTRUST_S stays 0: a bad part may still be on its way
         assert [await read(b, file) for file in files] == THUMBNAILS
 
 

@@ -14,6 +14,7 @@ from meshnode.limits import MIB
 from meshnode.model import event
 from meshnode.model.blobs import LargeValue
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.blobs import waiting_rows
 from meshnode.testing import LocalMesh
 from meshnode.wire.frames import FEATURE_BLOBS, FEATURES
 
@@ -90,6 +91,8 @@ async def test_a_row_stops_waiting_for_a_value_that_no_longer_wins(ending):
         else:
             await (ours if ending == "replaced" else theirs).patch("1", data=b"small")
         await rows_wait(b, 0)
+        # After a local write, the waiting events are merged in a later transaction.
+        await eventually(lambda: b.storage.read(lambda tx: not waiting_rows.exist(tx)))
         assert await theirs.get("1") == (None if ending == "deleted" else Note("1", "second", b"small"))
         if ending == "written here":  # this device never saw the value that it replaced
             (conflict,) = await b.conflicts()
