@@ -21,7 +21,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import UsageError
 from meshnode.features.adoption.authoring.row_changes import create_row
-from meshnode.features.adoption.row_identity import key_changes
+from meshnode.features.adoption.row_identity import key_changes, shared_keys
 from meshnode.features.adoption.state import base_rows, references, store_rows
 from meshnode.features.adoption.state.base_rows import Hidden, Role
 from meshnode.features.adoption.state.bindings import BoundTable
@@ -112,6 +112,8 @@ class _Mover:
                 continue
             values = {**stored.values, **self._cells[row]}
             for child, reference in _children(workspace, row, stored.values, values):
+                if shared_keys.contenders(workspace, child):  # `separating` takes out this parent's row afterwards
+                    continue
                 table = workspace.tables[child[0]]
                 cells = pointing_to(workspace, table, reference, values)
                 planned = self._cells.setdefault(child, {})
@@ -145,6 +147,8 @@ class _Mover:
             self._refuse(row, "it has values for a newer version of the application")
         elif base is not None and any(map(limits.value_problem, base.kept.values())):
             self._refuse(row, "it has a value that cannot sync")
+        elif shared_keys.contenders(workspace, row):
+            self._refuse(row, "rows of two parents share it")
         elif present is None or not present.state.exists:
             # The copy also needs the values that the row has only under its columns' former names.
             carried = store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed)

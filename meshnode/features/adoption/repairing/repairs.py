@@ -7,6 +7,7 @@
 | Is a starter row with a twin          | Its author              | Makes them one row (`starters/`)      |
 | Has the id of an older row            | Its author              | Gives it a new id (`id_clashes.py`)   |
 | Has lost a dense id or a number       | Its author              | Renumbers it (`renumbering.py`)       |
+| Has the key of another parent's child | Its author              | Takes it out (`separating.py`)        |
 | Was renumbered without a write        | The write's author      | Repeats it (`missed_writes.py`)       |
 | Is merged into a row that differs     | Each value's author     | Carries it over (`merged_rows.py`)    |
 | Is a duplicate that no longer clashes | The edit's author       | Moves it onto its former stand-in     |
@@ -35,7 +36,7 @@ from meshnode.features.adoption.authoring.comparison import Comparison
 from meshnode.features.adoption.authoring.migration_results import Results
 from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.profiles import catalog
-from meshnode.features.adoption.repairing import moves, renumbering, starter_folding
+from meshnode.features.adoption.repairing import moves, renumbering, separating, starter_folding
 from meshnode.features.adoption.row_identity import id_clashes, key_changes
 from meshnode.features.adoption.row_identity.starter_lists import StarterRows
 from meshnode.features.adoption.starters import conflicts, withdrawing
@@ -92,6 +93,7 @@ class Repairs:
         changes = (
             self._repeat_missed(decided)
             or self._unite_starter_rows()
+            or separating.repair(self._workspace, {row: self._before[row] for row in self._unexamined}, verdicts)
             or self._move(verdicts)
             or self._renumber(verdicts)
             or self._merge(verdicts)

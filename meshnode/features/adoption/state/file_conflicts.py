@@ -38,6 +38,13 @@ def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any, status:
     return conflict_id
 
 
+def end(tx: Tx, row: RowId, kind: str, *identity: Any) -> None:
+    """Resolve the conflict that `add` has recorded under this kind and identity, if there is one."""
+    conflict = conflict_store.get(tx, _id(tx, row, kind, *identity))
+    if conflict is not None and conflict.status is not Status.RESOLVED:
+        conflict_store.set_status(tx, conflict.id, Status.RESOLVED)
+
+
 def keep_deleted_row(tx: Tx, row: RowId, values: dict[str, Any]) -> None:
     """Copy a row that leaves the file into its open conflicts. The log may not have all of it when one is resolved."""
     for each in conflict_store.of_file_row(tx, row):

@@ -1,0 +1,148 @@
+"""Take this device's row out of a shared key (`shared_keys`), once its parent has been renumbered.
+
+The row is copied to its new key, and the cells that it wrote under the old key get another contender's values. Each
+author does so for its own row, in any order. Until then, a row that has lost the key is a conflict on its device.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_writes import may_write
+from meshnode.features.adoption.authoring.row_changes import create_row
+from meshnode.features.adoption.repairing.moves import cells_of
+from meshnode.features.adoption.row_identity import shared_keys
+from meshnode.features.adoption.row_identity.shared_keys import Contender
+from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
+from meshnode.features.adoption.state.base_rows import BaseRow, Hidden, Role, Verdict
+from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.file_conflicts import VALUE, Detail, Version
+from meshnode.features.adoption.state.store_rows import StoreRow
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import limits
+from meshnode.features.app_files.tables import Values, differing
+from meshnode.merge.heads import Shown
+from meshnode.model.blobs import LargeValue
+from meshnode.model.hlc import CLOCK_BYTES
+from meshnode.model.tokens import without_internal
+from meshnode.store.tables import row_heads, row_states
+from meshnode.store.tables.pending_rows import RowId, by_table
+
+_SHARED: Final = "not shown: another device added a row with this key, under a different parent that had the same id"
+
+
+def repair(
+    workspace: Workspace, before: Mapping[RowId, BaseRow | None], verdicts: Mapping[RowId, Verdict]
+) -> dict[RowId, list[LocalChange]]:
+    """Return the changes that separate rows, and record the conflicts of those that must wait.
+
+    `before` has the rows that a checkout has decided, as the file has them. A deleted one has no verdict.
+    """
+    changes: dict[RowId, list[LocalChange]] = {}
+    for row in sorted(set(_possibly_shared(workspace, before, verdicts))):
+        table = workspace.tables[row[0]]
+        if (stored := store_rows.load(workspace.tx, table, row[1])) is None:
+            continue
+        file_conflicts.end(workspace.tx, row, VALUE, _parents(workspace, table, stored.values))  # it has the key again
+        contenders = shared_keys.contenders(workspace, row)
+        for own in (each for each in contenders if each.insert.site == workspace.context.site):
+            if _has_free_key(workspace, table, own) and _can_separate(workspace, row, stored, contenders):
+                changes.update(_separate(workspace, row, stored, own, contenders))
+                break  # the row is decided again after these writes
+            _list_if_lost(workspace, row, stored, own)
+    return changes
+
+
+def _possibly_shared(
+    workspace: Workspace, before: Mapping[RowId, BaseRow | None], verdicts: Mapping[RowId, Verdict]
+) -> Iterator[RowId]:
+    """Yield the rows whose history is worth reading: with concurrent writes, another parent, or one that is gone."""
+    in_key = {no: shared_keys.references_in_key(workspace, table) for no, table in workspace.tables.items()}
+    parent_tables = {workspace.parent_table(each).no for references in in_key.values() for each in references}
+    for table_no, keys in by_table(row for row in verdicts if in_key[row[0]]).items():
+        yield from ((table_no, key) for key in row_heads.load(workspace.tx, table_no, keys))
+    for row, old in before.items() if parent_tables else ():
+        if old is None:
+            continue
+        if row in verdicts and verdicts[row].base.hidden is not Hidden.INCOMPLETE:
+            if differing(old.values, verdicts[row].base.values, [each.cell for each in in_key[row[0]]]):
+                yield row
+        elif row[0] in parent_tables and old.claims:
+            children = base_rows.linked(workspace.tx, row[0], old.claims[0], Role.CHILD)  # the first claim is the id
+            yield from (child for child in children if in_key.get(child[0]))
+
+
+def _list_if_lost(workspace: Workspace, row: RowId, stored: StoreRow, own: Contender) -> None:
+    """Record a conflict if the store's row has another parent. No event can conflict in a column of the key."""
+    table = workspace.tables[row[0]]
+    for reference in shared_keys.references_in_key(workspace, table):
+        if differing(own.values, stored.values, [reference.cell]):
+            column = reference.columns[0]
+            ours = Version(own.insert.rank, own.values.get(column))
+            theirs = Version(stored.newest([reference.cell]), stored.values.get(column))
+            detail = Detail(VALUE, ours, theirs, column, _SHARED)
+            file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, _parents(workspace, table, own.values))
+            return
+
+
+def _parents(workspace: Workspace, table: BoundTable, values: Values) -> Values:
+    """Return the reference cells that tell a contender from the others."""
+    return {each.cell: values.get(each.cell) for each in shared_keys.references_in_key(workspace, table)}
+
+
+def _has_free_key(workspace: Workspace, table: BoundTable, contender: Contender) -> bool:
+    """Return whether following its parents gives a contender a key that no row has had."""
+    return row_states.get(workspace.tx, table.no, table.encode_key(contender.values | contender.new_key)) is None
+
+
+def _can_separate(workspace: Workspace, row: RowId, stored: StoreRow, contenders: list[Contender]) -> bool:
+    """Return whether it is certain what belongs to each contender, and their values can be written as they are."""
+    tx, table = workspace.tx, workspace.tables[row[0]]
+    base = base_rows.get(tx, row)
+    if base is None or base.unsigned is not None or not may_write(workspace.context):
+        return False
+    if any(child for claim in base.claims for child in base_rows.linked(tx, table.no, claim, Role.CHILD)):
+        return False  # its own children do not say which contender they mean
+    writes = {write for each in contenders for write in each.ranks.items()}
+    provenance = workspace.provenance(table)
+    # A migration or a merge rule may have computed a value from the merged row.
+    plain_cells = set(table.cells) - {*provenance.rewritten, *workspace.merge_rules(table)}
+    return (
+        writes.issuperset(stored.state.columns.items())
+        and all(name in plain_cells for name, _ in writes)
+        and provenance.waiting_cells(stored.state) == []
+        and not any(LargeValue in map(type, each.values.values()) for each in contenders)
+    )
+
+
+def _separate(
+    workspace: Workspace, row: RowId, stored: StoreRow, own: Contender, contenders: list[Contender]
+) -> dict[RowId, list[LocalChange]]:
+    table, values = workspace.tables[row[0]], own.values | own.new_key
+    copy = create_row(workspace, table, None, values, cells_of(table, values))
+    others = (each for each in contenders if each is not own)
+    # The oldest parent keeps the id. Its token is the smallest, and so is the cell that ends with it.
+    staying = min(others, key=lambda each: (bool(each.new_key), *_parents(workspace, table, each.values).values()))
+    file_conflicts.end(workspace.tx, row, VALUE, _parents(workspace, table, own.values))
+    return {row: _hand_over(workspace, row, stored, own, staying), (table.no, table.encode_key(values)): copy}
+
+
+def _hand_over(
+    workspace: Workspace, row: RowId, stored: StoreRow, own: Contender, staying: Contender
+) -> list[LocalChange]:
+    """Return the writes that replace this device's values under the shared key with those of the `staying` row."""
+    table = workspace.tables[row[0]]
+    values = {**workspace.implied_defaults(table), **staying.values}
+    names = {*differing(own.values, values, own.ranks), *_parents(workspace, table, values)}
+    for reference in table.app.references:
+        if reference.cell in names:  # a foreign key is written together with its cell
+            names.update(reference.columns)
+    cells = cells_of(table, {name: values.get(name) for name in names})
+    # They replace only this row's writes, so that a third contender's values stay listed until it has left too.
+    beaten = differing(own.ranks, stored.state.columns, [name for name in without_internal(cells) if name in own.ranks])
+    view = View(stale={name: Shown(own.ranks[name][:CLOCK_BYTES]) for name in beaten})
+    return [replace(table.change(values, part), view=view) for part in limits.payloads(cells, len(row[1]))]

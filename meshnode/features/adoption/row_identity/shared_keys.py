@@ -1,0 +1,126 @@
+"""Tell apart the rows that have one key only because their parents have one id.
+
+Two devices may each create invoice 5 with a line `(5, 1)`. The invoices have tokens, but the lines do not, so the store
+merges them into one row. Each insert names its parent's token, though, so the log still shows the two *contenders*.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from meshnode.features.adoption.row_identity import key_changes, starter_lists
+from meshnode.features.adoption.state import base_rows, references, store_rows
+from meshnode.features.adoption.state.base_rows import Hidden
+from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files.tables import Reference, Values, differing
+from meshnode.merge.heads import Kind, Write
+from meshnode.model.hlc import Rank
+from meshnode.store.tables import row_states
+from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.queries import key_of
+
+
+@dataclass
+class Contender:
+    """One of the rows under a shared key, as its own writes have left it."""
+
+    insert: Write
+    values: Values
+    ranks: dict[str, Rank] = field(default_factory=dict)  # the latest write to each cell
+    new_key: Values = field(default_factory=dict)  # the cells that lead to its renumbered parents, if it has any
+
+
+def references_in_key(workspace: Workspace, table: BoundTable) -> list[Reference]:
+    """Return the foreign keys through which two rows of a table can come to share a key."""
+    in_key = table.app.key_references if table.token is None else ()
+    return [each for each in in_key if each.target.is_key and workspace.parent_table(each).token is not None]
+
+
+def contenders(workspace: Workspace, row: RowId) -> list[Contender]:
+    """Return the rows that share a key, or an empty list if there is only one."""
+    table = workspace.tables[row[0]]
+    in_key = references_in_key(workspace, table)
+    stored = store_rows.load(workspace.tx, table, row[1]) if in_key else None
+    if stored is None or not stored.whole or (heads := workspace.heads(row, stored.state)) is None:
+        return []
+    parent_cells = [each.cell for each in in_key]
+    logged = _replay(key_of(row[1]), heads.writes[::-1], parent_cells)
+    if len(logged) < 2:
+        return []
+    if all(_has_starter_parents(workspace, in_key, each.values) for each in logged):
+        return []  # `starter_folding` unites those
+    remaining = []
+    for contender in logged:
+        if (new_key := _follow_parents(workspace, in_key, contender.values)) is None:
+            continue
+        contender.new_key = new_key
+        is_copied = new_key and row_states.get(workspace.tx, table.no, table.encode_key(contender.values | new_key))
+        has_left = is_copied and differing(contender.values, stored.values, parent_cells)
+        if not has_left:
+            remaining.append(contender)
+    return remaining if len(remaining) > 1 else []
+
+
+def _replay(key: Values, writes: list[Write], parent_cells: list[str]) -> list[Contender]:
+    """Apply a key's writes, earliest first, each to the row that it was meant for."""
+    live: dict[str, Contender] = {}  # by their parents
+    inserts: dict[Write, str] = {}  # the writes that name parents, with those
+    for write in writes:
+        # Of the inserts that a device had, its file showed the latest.
+        parents = next((inserts[each] for each in reversed(inserts) if _has_seen(write, each)), "")
+        if write.kind is Kind.DELETE:
+            live.pop(parents, None)
+        if write.kind is not Kind.UPSERT:
+            continue
+        if all(name in write.payload for name in parent_cells):
+            shown = live.get(parents)  # a write that only changes the parent keeps this row's values
+            parents = inserts[write] = repr([write.payload[name] for name in parent_cells])
+            live.setdefault(parents, Contender(write, dict(shown.values if shown else key)))
+        if parents in live:
+            live[parents].values.update(write.payload)
+            live[parents].ranks.update(dict.fromkeys(write.payload, write.rank))
+    return list(live.values())
+
+
+def _has_seen(write: Write, earlier: Write) -> bool:
+    if write.site == earlier.site:
+        return True
+    if write.claims is None:  # assume whatever cannot bring back a deleted row or misplace a value
+        return write.kind is Kind.DELETE
+    return any(earlier.rank in write.included(name) for name in write.claims)
+
+
+def _parent_key(table: BoundTable, reference: Reference, child: Values) -> bytes | None:
+    """Return the key that a child's parent had when the child was written, or None if it names no particular row."""
+    token = references.decode(reference, child)
+    parent = dict(zip(reference.parent_columns, reference.parent_values(child), strict=True))
+    return table.encode_key({**parent, table.key_names[-1]: token}) if isinstance(token, int) else None
+
+
+def _has_starter_parents(workspace: Workspace, in_key: list[Reference], child: Values) -> bool:
+    parents = ((workspace.parent_table(each), each) for each in in_key)
+    return all(
+        _parent_key(table, each, child) in starter_lists.listed_keys(workspace, table) for table, each in parents
+    )
+
+
+def _follow_parents(workspace: Workspace, in_key: list[Reference], child: Values) -> Values | None:
+    """Return the cells that lead to a child's renumbered parents, or None if a parent is gone or a duplicate."""
+    cells: Values = {}
+    for reference in in_key:
+        table = workspace.parent_table(reference)
+        if (key := _parent_key(table, reference, child)) is None:
+            return None
+        stored, base = store_rows.load(workspace.tx, table, key), base_rows.get(workspace.tx, (table.no, key))
+        if base is not None and base.hidden is Hidden.DUPLICATE:
+            return None
+        if stored is None or stored.whole:  # it has yet to arrive, or still has its id
+            continue
+        new_key, token = key_changes.trace(workspace, table, key), references.decode(reference, child)
+        parent = key_of(new_key) if isinstance(new_key, bytes) else {}
+        if parent.get(table.key_names[-1]) != token:  # only renumbering keeps the token
+            return None
+        cells.update(zip(reference.columns, map(parent.get, reference.parent_columns), strict=True))
+        cells[reference.cell] = references.encode(reference, cells, token)
+    return cells

@@ -1,0 +1,153 @@
+"""Short histories in which children get one key, because their parents got one id on different devices."""
+
+import asyncio
+from itertools import permutations
+
+import pytest
+
+from sim.apps.actions import send_bundle
+from sim.apps.commands import choose
+from sim.apps.scenarios import act, play
+
+pytestmark = pytest.mark.full
+
+
+async def create_parents(mesh, *, can_renumber=True):
+    """Give each device its own row 1 while they are apart. The first device's row keeps that id."""
+    a = mesh.members[0]
+    neighbor = 2 if can_renumber else 50
+    await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (4, 'shared')", f"INSERT INTO t0 (id) VALUES ({neighbor})")
+    await act(mesh, a, "sync")
+    for device in mesh.members:
+        await act(mesh, device, "cut")
+    for device in mesh.members:
+        await write(mesh, device, f"INSERT INTO t0 (id, tag) VALUES (1, 'of {device.name}')")
+
+
+async def write(mesh, device, statement):
+    await mesh.execute(device, statement)
+    await asyncio.sleep(1)
+
+
+async def link(mesh, device, tag):
+    await write(mesh, device, f"INSERT INTO j (x, y, tag) VALUES (1, 4, {repr(tag) if tag else 'NULL'})")
+
+
+def links(mesh):
+    rows = mesh.rows(mesh.members[0])
+    parents = {row["id"]: row["tag"] for row in rows["t0"]}
+    return {parents[row["x"]]: row["tag"] for row in rows["j"]}
+
+
+async def conflicts(mesh):
+    return [(each.table, each.kind) for device in mesh.members for each in await device.node.conflicts()]
+
+
+@pytest.mark.parametrize("tags", [("v1", "v2"), (None, "v2"), ("v1", None), (None, None)], ids=str)
+@pytest.mark.parametrize("order", [*permutations(range(2))], ids=str)
+def test_each_parent_keeps_its_child(order, tags):
+    async def script(mesh):
+        await create_parents(mesh)
+        for at in order:
+            await link(mesh, mesh.members[at], tags[at])
+        await act(mesh, mesh.members[0], "carry_bundle")  # so that the parent and its child arrive together
+        await act(mesh, mesh.members[0], "sync")
+        assert links(mesh) == {"of a": tags[0], "of b": tags[1]}
+        assert await conflicts(mesh) == []
+
+    assert play(script).findings == []
+
+
+def test_a_child_that_arrives_after_the_other_has_moved_is_a_conflict():
+    async def script(mesh):
+        a, b = mesh.members
+        await create_parents(mesh)
+        await link(mesh, b, "v2")
+        await act(mesh, a, "carry_bundle")
+        await link(mesh, a, None)
+        await act(mesh, a, "sync")
+        assert links(mesh) == {"of b": "v2"}
+        assert {table for table, _ in await conflicts(mesh)} == {"j"}
+
+    assert play(script).findings == []
+
+
+@pytest.mark.parametrize("is_later", [False, True])
+def test_a_child_that_is_signed_after_the_other_has_arrived_is_a_conflict(is_later):
+    async def script(mesh):
+        a, b = mesh.members
+        await create_parents(mesh)
+        await b.stop()
+        with b.connect() as db:
+            db.execute("PRAGMA journal_mode = DELETE")
+        await b.start()
+        if is_later:
+            await link(mesh, a, "same")
+        await mesh.execute(b, "INSERT INTO j VALUES (1, 4, 'same')")
+        with b.connect() as db:
+            db.execute("BEGIN EXCLUSIVE")  # so that the node cannot read that write yet
+            await asyncio.sleep(1)
+            if not is_later:
+                await link(mesh, a, "same")
+            await send_bundle(mesh, a, b)
+        await act(mesh, a, "sync")
+        assert "x" in [each.column for each in await b.node.conflicts("j")]
+        assert links(mesh) == dict.fromkeys(["of a", "of b"] if is_later else ["of a"], "same")
+
+    assert play(script).findings == []
+
+
+@pytest.mark.parametrize("order", [*permutations(range(3))], ids=str)
+@pytest.mark.parametrize("bundles", [[(0, 1), (0, 2)], [(1, 2), (2, 1), (0, 1)]], ids=["at once", "in turn"])
+def test_three_parents_keep_their_children(order, bundles):
+    async def script(mesh):
+        await create_parents(mesh)
+        for at in order:
+            await link(mesh, mesh.members[at], f"v{at}")
+        for sender, receiver in bundles:
+            await send_bundle(mesh, mesh.members[sender], mesh.members[receiver])
+            await asyncio.sleep(1)
+        await act(mesh, mesh.members[0], "sync")
+        assert links(mesh) == {"of a": "v0", "of b": "v1", "of c": "v2"}
+        assert await conflicts(mesh) == []
+
+    assert play(script, devices=3).findings == []
+
+
+@pytest.mark.parametrize("editor", ["a", "b"])
+@pytest.mark.parametrize(
+    "statements", [["UPDATE j SET tag = 'new'"], ["DELETE FROM j", "INSERT INTO j VALUES (1, 4, 'new')"]], ids=len
+)
+def test_a_later_write_stays_with_its_child(editor, statements):
+    async def script(mesh):
+        a, b = mesh.members
+        await create_parents(mesh)
+        await link(mesh, a, "v1")
+        await link(mesh, b, "v2")
+        for statement in statements:
+            await write(mesh, a if editor == "a" else b, statement)
+        await act(mesh, a, "sync")
+        assert links(mesh) == {"of a": "v1", "of b": "v2", f"of {editor}": "new"}
+
+    assert play(script).findings == []
+
+
+@pytest.mark.parametrize("order", [*permutations(range(2))], ids=str)
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_child_is_a_conflict_until_a_user_renumbers_a_parent(order, is_compacted):
+    async def script(mesh):
+        a, b = mesh.members
+        await create_parents(mesh, can_renumber=False)
+        for at in order:
+            await link(mesh, mesh.members[at], None)
+        await act(mesh, a, "sync")
+        assert "x" in [each.column for each in await mesh.members[order[0]].node.conflicts("j")]
+        for device in (a, b) if is_compacted else ():
+            await act(mesh, device, "compact")
+        (clash,) = await a.node.conflicts("t0")
+        await choose(mesh, a, clash, "b")
+        await act(mesh, a, "sync")
+        assert links(mesh) == {"of a": None, "of b": None}
+        assert await conflicts(mesh) == []
+
+    assert play(script, "compaction").findings == []
