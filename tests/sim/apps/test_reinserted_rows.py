@@ -109,3 +109,19 @@ def test_an_id_that_is_reused_within_one_clock_tick_is_no_conflict():
         assert await a.node.conflicts() == []
 
     assert play(script, "database").findings == []
+
+
+@pytest.mark.parametrize("edits", [("a = NULL", "b = 'v3'"), ("b = 'v3'", "a = NULL")], ids=["first", "last"])
+def test_a_cleared_cell_is_not_lost_when_two_edits_restore_its_row(edits):
+    async def script(mesh):
+        a, *editors = mesh.members
+        await mesh.execute(a, ROWS)
+        await act(mesh, a, "sync", "migrate")  # so the delete waits in the other stores, and their files keep the row
+        await mesh.execute(a, DELETE)
+        await act(mesh, a, "sync")
+        for device, edit in zip(editors, edits, strict=True):
+            await act(mesh, device, "cut")
+            await mesh.execute(device, f"UPDATE t0 SET {edit} WHERE id = 'k'")
+            await asyncio.sleep(5)
+
+    assert play(script, "migrations", schema=TEXT_KEYS, devices=3).findings == []

@@ -27,6 +27,8 @@ def whole_row(change: CapturedChange, unsigned: Unsigned, own: Values, syncable:
     # A null that is left out could show as the default, or as part of another device's version of its group.
     groups = (each for each in change.table.profile.together if each and not is_initial(change.table, own, each[0]))
     explicit = set(change.table.checks.defaults).union(unsigned.cleared, *groups)
+    if unsigned.action is Action.UPDATE:  # another device may restore the row too, with a value that this edit cleared
+        explicit.update(unsigned.written)
     return {name: own.get(name) for name in syncable if own.get(name) is not None or name in explicit}
 
 
