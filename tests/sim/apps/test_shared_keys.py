@@ -33,6 +33,12 @@ async def link(mesh, device, tag):
     await write(mesh, device, f"INSERT INTO j (x, y, tag) VALUES (1, 4, {repr(tag) if tag else 'NULL'})")
 
 
+async def exchange_bundles(mesh, first, second):
+    for sender, receiver in permutations((first, second)):
+        await send_bundle(mesh, sender, receiver)
+        await asyncio.sleep(1)
+
+
 def links(mesh):
     rows = mesh.rows(mesh.members[0])
     parents = {row["id"]: row["tag"] for row in rows["t0"]}
@@ -151,3 +157,22 @@ def test_a_child_is_a_conflict_until_a_user_renumbers_a_parent(order, is_compact
         assert await conflicts(mesh) == []
 
     assert play(script, "compaction").findings == []
+
+
+def test_a_child_that_loses_its_key_twice_is_listed_again():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await create_parents(mesh, can_renumber=False)
+        await link(mesh, a, None)
+        for rival in (b, c):
+            await link(mesh, rival, None)
+            await exchange_bundles(mesh, a, rival)
+            assert "x" in [each.column for each in await a.node.conflicts("j")], rival.name
+            (clash,) = await a.node.conflicts("t0")
+            await choose(mesh, a, clash, rival.name)
+            await exchange_bundles(mesh, a, rival)
+            assert await a.node.conflicts("j") == []
+        await act(mesh, a, "sync")
+        assert links(mesh) == {"of a": None, "of b": None, "of c": None}
+
+    assert play(script, devices=3).findings == []

@@ -85,7 +85,8 @@ def _list_if_lost(workspace: Workspace, row: RowId, stored: StoreRow, own: Conte
             ours = Version(own.insert.rank, own.values.get(column))
             theirs = Version(stored.newest([reference.cell]), stored.values.get(column))
             detail = Detail(VALUE, ours, theirs, column, _SHARED)
-            file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, _parents(workspace, table, own.values))
+            parents = _parents(workspace, table, own.values)
+            file_conflicts.add_or_renew(workspace.tx, row, detail, workspace.now_ms, parents)
             return
 
 

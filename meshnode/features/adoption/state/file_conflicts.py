@@ -38,6 +38,15 @@ def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any, status:
     return conflict_id
 
 
+def add_or_renew(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any) -> None:
+    """Like `add`, but open a resolved conflict again if the value has since lost to another write."""
+    new = RowConflict.of(add(tx, row, detail, now_ms, *identity), row, detail, Status.OPEN, now_ms)
+    known = conflict_store.get(tx, new.id)
+    if known is not None and known.status is Status.RESOLVED and known.theirs.rank != new.theirs.rank:
+        conflict_store.put(tx, new)
+        repeats.join(tx, row)
+
+
 def end(tx: Tx, row: RowId, kind: str, *identity: Any) -> None:
     """Resolve the conflict that `add` has recorded under this kind and identity, if there is one."""
     conflict = conflict_store.get(tx, _id(tx, row, kind, *identity))
