@@ -24,6 +24,7 @@ from meshnode.features.adoption.repairing.repairs import (
 from meshnode.features.adoption.row_identity import id_clashes
 from meshnode.features.adoption.row_identity.key_changes import mark as mark_key_change
 from meshnode.features.adoption.row_identity.key_changes import trace as trace_key
+from meshnode.features.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
 from meshnode.features.adoption.showing import unconverted, unique_choices
 from meshnode.features.adoption.showing.affected_rows import missing_parents
 from meshnode.features.adoption.showing.unique_choices import free_values
@@ -278,13 +279,13 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
         row, base = todo.pop()
         table = workspace.tables[row[0]]
         for reference in missing_parents(workspace, row, base):
-            if moved := repairs.moved_parent(workspace, reference, base):
-                cells = {**followed.get(row, {}), **moves.pointing_to(workspace, table, reference, moved)}
+            if moved := moved_parent(workspace, reference, base):
+                cells = {**followed.get(row, {}), **pointing_to(workspace, table, reference, moved)}
                 if moves.move_if_safe(workspace, {row: cells}):  # otherwise the old key comes back
                     followed[row] = cells
                     continue
             parents = workspace.parent_table(reference)
-            key = repairs.parent_key(workspace, reference, base.mesh_row)
+            key = parent_key(workspace, reference, base.mesh_row)
             stored = None if key is None else store_rows.load(workspace.tx, parents, key)
             if key is None or stored is None:
                 raise UsageError(

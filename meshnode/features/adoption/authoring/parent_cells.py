@@ -44,7 +44,7 @@ def add_to_edit(
             known = change.base.values if unsigned.action is Action.UPDATE else stored.values
             payload.update(_parent_cells(change, reference, parent, row, known))
             payload.update(_contest_parent(change, unsigned, stored, reference, payload.get(reference.cell)))
-    if unsigned.action is Action.INSERT:
+    if unsigned.action is Action.INSERT and change.table.app.key_references:
         _contest_key(change, stored, parents, values, payload)
 
 

@@ -22,6 +22,7 @@ from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import UsageError
 from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.row_identity import key_changes, shared_keys
+from meshnode.features.adoption.row_identity.parents import pointing_to
 from meshnode.features.adoption.state import base_rows, references, store_rows
 from meshnode.features.adoption.state.base_rows import Hidden, Role
 from meshnode.features.adoption.state.bindings import BoundTable
@@ -31,17 +32,6 @@ from meshnode.features.app_files import limits
 from meshnode.features.app_files.tables import Reference, Values, differing
 from meshnode.model.conflict import Status
 from meshnode.store.tables.pending_rows import RowId
-
-
-def pointing_to(workspace: Workspace, table: BoundTable, reference: Reference, parent: Values) -> Values:
-    """Return the cells that make a row of `table` refer to a parent."""
-    cells = dict(zip(reference.columns, map(parent.get, reference.parent_columns), strict=True))
-    column = workspace.parent_table(reference).token if reference.target.is_key else None
-    token = None if column is None else parent[column]
-    cells[reference.cell] = references.encode(reference, cells, token)
-    if table.token is not None and reference is table.owner:  # a one-to-one child has that token in its own key
-        cells[table.token] = token or 0
-    return cells
 
 
 def move(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[RowId, list[LocalChange]]:

@@ -37,10 +37,11 @@ from meshnode.features.adoption.authoring.migration_results import Results
 from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.repairing import moves, renumbering, separating, starter_folding
-from meshnode.features.adoption.row_identity import id_clashes, key_changes
+from meshnode.features.adoption.row_identity import id_clashes
+from meshnode.features.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
 from meshnode.features.adoption.row_identity.starter_lists import StarterRows
 from meshnode.features.adoption.starters import conflicts, withdrawing
-from meshnode.features.adoption.state import base_rows, file_conflicts, initial_values, references, store_rows
+from meshnode.features.adoption.state import base_rows, file_conflicts, initial_values, store_rows
 from meshnode.features.adoption.state.base_rows import UNFIT, Action, BaseRow, Hidden, Unsigned, Verdict
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.file_conflicts import Version
@@ -55,7 +56,7 @@ from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import event_log, watermarks
-from meshnode.store.tables import adopted_files, row_heads, token_keys, whole_rows
+from meshnode.store.tables import adopted_files, row_heads, whole_rows
 from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId, by_table
 from meshnode.store.tables.value_lookup import load_side
@@ -258,7 +259,7 @@ class Repairs:
         if not self._wrote_reference(row, reference) or not self._can_repair(row):
             return {}
         self._followed.add((row, reference.cell))
-        return moves.pointing_to(workspace, table, reference, parent)
+        return pointing_to(workspace, table, reference, parent)
 
     def _former_stand_in(self, row: RowId, base: BaseRow) -> Values | None:
         """Return the key of the row that stood for a duplicate, if this device's edit of both has ended their clash.
@@ -451,18 +452,6 @@ class Repairs:
         return ready
 
 
-def moved_parent(workspace: Workspace, reference: Reference, child: BaseRow) -> Values | None:
-    """Return the row that a reference names, if its key has changed since."""
-    table = workspace.parent_table(reference)
-    key = parent_key(workspace, reference, child.mesh_row)
-    old = None if key is None else store_rows.load(workspace.tx, table, key)
-    if key is None or old is None or old.whole:  # a key change deletes the row under its old key
-        return None
-    new_key = key_changes.trace(workspace, table, key)
-    new = store_rows.load(workspace.tx, table, new_key) if isinstance(new_key, bytes) else None
-    return new.values if new is not None and new.whole else None
-
-
 def _authors_of_checked(workspace: Workspace, row: RowId, stored: store_rows.StoreRow) -> set[bytes]:
     """Return who wrote a row's values in the columns of its CHECKs. Restoring a row repeats other authors' values."""
     checked = workspace.tables[row[0]].app.checked
@@ -496,27 +485,6 @@ def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
         names += [name for name in changed if name not in names]  # something else fails, such as NOT NULL
     names += [each.cell for each in table.app.references if not set(names).isdisjoint(each.columns)]
     return {name: base.mesh_row.get(name) for name in names if not limits.value_problem(base.mesh_row.get(name))}
-
-
-def parent_key(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
-    """Return the encoded key of the row that a foreign key refers to, which may spell it differently."""
-    table, wanted = workspace.parent_table(reference), reference.parent_values(child)
-    if not reference.target.is_key or not limits.is_valid_key(wanted):
-        return None
-    spellings = workspace.spellings(table)
-    key = dict(zip(reference.parent_columns, wanted, strict=True))
-    if table.token is not None:
-        token = references.decode(reference, child)
-        if token is None:  # the author named no particular row, so take the first with this key
-            rows = token_keys.rows_with_key(workspace.tx, table.no, spellings.find(key)[0])
-            token = rows[0][0] if rows else None
-        if not isinstance(token, int):  # there is no such row, or the author left the reference dangling
-            return None
-        key[table.token] = token
-    if reference.target.collated_columns:
-        shown = workspace.shown_parent(reference, child)
-        key = spellings.current(key, likely=None if shown is None else shown.values)
-    return table.encode_key(key)
 
 
 def require_migrated(workspace: Workspace, table: BoundTable, ranks: Mapping[str, Rank]) -> None:

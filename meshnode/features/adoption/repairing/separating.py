@@ -29,7 +29,7 @@ from meshnode.merge.heads import Shown
 from meshnode.model.blobs import LargeValue
 from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.model.tokens import without_internal
-from meshnode.store.tables import row_heads, row_states
+from meshnode.store.tables import row_heads
 from meshnode.store.tables.pending_rows import RowId, by_table
 
 _SHARED: Final = "not shown: another device added a row with this key, under a different parent that had the same id"
@@ -50,7 +50,7 @@ def repair(
         file_conflicts.end(workspace.tx, row, VALUE, _parents(workspace, table, stored.values))  # it has the key again
         contenders = shared_keys.contenders(workspace, row)
         for own in (each for each in contenders if each.insert.site == workspace.context.site):
-            if _has_free_key(workspace, table, own) and _can_separate(workspace, row, stored, contenders):
+            if own.has_free_key and _can_separate(workspace, row, stored, contenders):
                 changes.update(_separate(workspace, row, stored, own, contenders))
                 break  # the row is decided again after these writes
             _list_if_lost(workspace, row, stored, own)
@@ -93,11 +93,6 @@ def _list_if_lost(workspace: Workspace, row: RowId, stored: StoreRow, own: Conte
 def _parents(workspace: Workspace, table: BoundTable, values: Values) -> Values:
     """Return the reference cells that tell a contender from the others."""
     return {each.cell: values.get(each.cell) for each in shared_keys.references_in_key(workspace, table)}
-
-
-def _has_free_key(workspace: Workspace, table: BoundTable, contender: Contender) -> bool:
-    """Return whether following its parents gives a contender a key that no row has had."""
-    return row_states.get(workspace.tx, table.no, table.encode_key(contender.values | contender.new_key)) is None
 
 
 def _can_separate(workspace: Workspace, row: RowId, stored: StoreRow, contenders: list[Contender]) -> bool:

@@ -13,6 +13,7 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.features.adoption.repairing import moves
 from meshnode.features.adoption.row_identity import key_changes, starter_lists
 from meshnode.features.adoption.row_identity.originals import digest, digests_of
+from meshnode.features.adoption.row_identity.parents import pointing_to
 from meshnode.features.adoption.row_identity.starter_lists import StarterRows
 from meshnode.features.adoption.starters.twins import NO_SITE, Twin, Twins, unlisted
 from meshnode.features.adoption.starters.yielding import Yielding
@@ -187,7 +188,7 @@ class Folding:
                 parent = twin.stored.values.copy()
                 for change in changes[row]:
                     parent.update(change.columns or {})
-                new = moves.pointing_to(workspace, table, reference, parent)
+                new = pointing_to(workspace, table, reference, parent)
                 if differing(new, stored.values, new):
                     wanted.setdefault(child, {}).update(new)
         return wanted

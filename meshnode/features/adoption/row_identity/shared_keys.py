@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from meshnode.features.adoption.row_identity import key_changes, starter_lists
+from meshnode.features.adoption.row_identity.parents import parent_key, pointing_to
 from meshnode.features.adoption.state import base_rows, references, store_rows
 from meshnode.features.adoption.state.base_rows import Hidden
 from meshnode.features.adoption.state.bindings import BoundTable
@@ -29,6 +30,7 @@ class Contender:
     values: Values
     ranks: dict[str, Rank] = field(default_factory=dict)  # the latest write to each cell
     new_key: Values = field(default_factory=dict)  # the cells that lead to its renumbered parents, if it has any
+    has_free_key: bool = False  # whether those give it a key that no row has had
 
 
 def references_in_key(workspace: Workspace, table: BoundTable) -> list[Reference]:
@@ -52,10 +54,11 @@ def contenders(workspace: Workspace, row: RowId) -> list[Contender]:
         return []  # `starter_folding` unites those
     remaining = []
     for contender in logged:
-        if (new_key := _follow_parents(workspace, in_key, contender.values)) is None:
+        if (new_key := _follow_parents(workspace, table, contender.values)) is None:
             continue
         contender.new_key = new_key
         is_copied = new_key and row_states.get(workspace.tx, table.no, table.encode_key(contender.values | new_key))
+        contender.has_free_key = bool(new_key) and not is_copied
         has_left = is_copied and differing(contender.values, stored.values, parent_cells)
         if not has_left:
             remaining.append(contender)
@@ -91,26 +94,24 @@ def _has_seen(write: Write, earlier: Write) -> bool:
     return any(earlier.rank in write.included(name) for name in write.claims)
 
 
-def _parent_key(table: BoundTable, reference: Reference, child: Values) -> bytes | None:
+def _named_parent(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
     """Return the key that a child's parent had when the child was written, or None if it names no particular row."""
-    token = references.decode(reference, child)
-    parent = dict(zip(reference.parent_columns, reference.parent_values(child), strict=True))
-    return table.encode_key({**parent, table.key_names[-1]: token}) if isinstance(token, int) else None
+    return None if references.decode(reference, child) is None else parent_key(workspace, reference, child)
 
 
 def _has_starter_parents(workspace: Workspace, in_key: list[Reference], child: Values) -> bool:
-    parents = ((workspace.parent_table(each), each) for each in in_key)
     return all(
-        _parent_key(table, each, child) in starter_lists.listed_keys(workspace, table) for table, each in parents
+        _named_parent(workspace, each, child) in starter_lists.listed_keys(workspace, workspace.parent_table(each))
+        for each in in_key
     )
 
 
-def _follow_parents(workspace: Workspace, in_key: list[Reference], child: Values) -> Values | None:
+def _follow_parents(workspace: Workspace, child_table: BoundTable, child: Values) -> Values | None:
     """Return the cells that lead to a child's renumbered parents, or None if a parent is gone or a duplicate."""
     cells: Values = {}
-    for reference in in_key:
+    for reference in references_in_key(workspace, child_table):
         table = workspace.parent_table(reference)
-        if (key := _parent_key(table, reference, child)) is None:
+        if (key := _named_parent(workspace, reference, child)) is None:
             return None
         stored, base = store_rows.load(workspace.tx, table, key), base_rows.get(workspace.tx, (table.no, key))
         if base is not None and base.hidden is Hidden.DUPLICATE:
@@ -121,6 +122,5 @@ def _follow_parents(workspace: Workspace, in_key: list[Reference], child: Values
         parent = key_of(new_key) if isinstance(new_key, bytes) else {}
         if parent.get(table.key_names[-1]) != token:  # only renumbering keeps the token
             return None
-        cells.update(zip(reference.columns, map(parent.get, reference.parent_columns), strict=True))
-        cells[reference.cell] = references.encode(reference, cells, token)
+        cells.update(pointing_to(workspace, child_table, reference, parent))
     return cells

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.features.adoption.repairing.repairs import parent_key
+from meshnode.features.adoption.row_identity.parents import parent_key
 from meshnode.features.adoption.showing import visibility
 from meshnode.features.adoption.showing.visibility import World
 from meshnode.features.adoption.state import base_rows, references

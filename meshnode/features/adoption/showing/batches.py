@@ -13,7 +13,7 @@ from collections.abc import Container, Iterable
 from typing import Final, NamedTuple
 
 from meshnode.engine.apply.changesets import end_hopeless
-from meshnode.features.adoption.repairing.repairs import parent_key
+from meshnode.features.adoption.row_identity.parents import parent_key
 from meshnode.features.adoption.showing.created_tables import TableWaits
 from meshnode.features.adoption.state import base_rows, store_rows
 from meshnode.features.adoption.state.base_rows import Role

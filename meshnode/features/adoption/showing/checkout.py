@@ -17,8 +17,9 @@ import msgspec
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption.authoring import cycles, merged_rows
 from meshnode.features.adoption.first_contact import former_keys, missed_deletes
-from meshnode.features.adoption.repairing.repairs import Repairs, parent_key
+from meshnode.features.adoption.repairing.repairs import Repairs
 from meshnode.features.adoption.row_identity import id_clashes
+from meshnode.features.adoption.row_identity.parents import parent_key
 from meshnode.features.adoption.showing import unconverted, unique_choices, visibility
 from meshnode.features.adoption.showing.affected_rows import AffectedRows
 from meshnode.features.adoption.showing.batches import next_batch, pages
