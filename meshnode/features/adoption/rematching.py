@@ -22,6 +22,7 @@ from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import mesh_schema
 from meshnode.features.app_files import app_file
 from meshnode.features.app_files.undeclared import Suspects
+from meshnode.features.blobs import garbage
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import changes
 from meshnode.store.sqlite.database import Tx
@@ -146,6 +147,7 @@ def _empty_table(context: Context, tx: Tx, number: int, *, keep_deletes: bool) -
         ]
         row_states.remove(tx, number, dropped)
     tx.execute(f"DELETE FROM main.{quote(entry.text)}")  # noqa: S608
+    garbage.keep_until_read(tx, number, context.env.wall_ms())
     changes.inline_all(tx)  # the change feed must not point to the events deleted below
     for name in ("log", "pending", "conflicts"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (number,))  # noqa: S608

@@ -10,7 +10,7 @@ from typing import Final
 from meshnode.model.blobs import Blob, attachments_in
 from meshnode.store.blobs import holders
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import adopted_files, whole_files
+from meshnode.store.tables import adopted_files, file_rows, whole_files
 from meshnode.store.tables.conflict_needs import ConflictNeeds
 
 CHUNKS_PER_STEP: Final = 8
@@ -44,6 +44,15 @@ def release_row(tx: Tx, table_no: int, key: bytes) -> None:
         "UPDATE meshnode_blobs SET kept_until_ms = 0"
         " WHERE no IN (SELECT blob_no FROM meshnode_blob_refs WHERE table_no = ? AND key = ?)",
         (table_no, key),
+    )
+
+
+def keep_until_read(tx: Tx, table_no: int, now_ms: int) -> None:
+    """Let a table's attachments outlast its events, until its file has been read again. The file has no content."""
+    tx.execute(
+        "UPDATE meshnode_blobs SET kept_until_ms = max(kept_until_ms, ?)"
+        " WHERE no IN (SELECT blob_no FROM meshnode_blob_refs WHERE table_no = ? AND attachment)",
+        (now_ms, table_no),
     )
 
 
@@ -83,13 +92,13 @@ def _next_unused(tx: Tx, now_ms: int) -> int | None:
     if not unreferenced:
         return None
     needed = ConflictNeeds(tx).attachments() | _unsigned_attachments(tx)
-    # A file that is not being captured may have a row for an attachment that no event has referred to yet.
+    # A file that has not been read may have a row for an attachment that no event refers to yet.
     files = adopted_files.read_all(tx, released=True)
-    has_unread_file = any(not file.state.is_being_captured for file in files)
+    has_unread_file = file_rows.is_scan_due(tx) or any(not file.state.is_being_captured for file in files)
     for number, hash_, size, kept_until_ms in unreferenced:
-        # An upload sets this time, and the first event that refers to the blob clears it.
-        was_never_referenced = bool(kept_until_ms)
-        if Blob(hash_, size) not in needed and not (was_never_referenced and has_unread_file):
+        # An upload or `keep_until_read` sets this time, and the next event that refers to the blob clears it.
+        awaits_event = bool(kept_until_ms)
+        if Blob(hash_, size) not in needed and not (awaits_event and has_unread_file):
             return int(number)
     return None
 

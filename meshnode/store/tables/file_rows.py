@@ -38,6 +38,12 @@ class _BaseRow(msgspec.Struct, array_like=True):
     problem: str = ""
 
 
+class _Binding(msgspec.Struct):
+    """One field of a stored binding, which the adoption feature defines."""
+
+    scan: str
+
+
 _decode = msgspec.msgpack.Decoder(_BaseRow).decode
 _decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=lambda _code, data: UnreadableText(data)).decode
 
@@ -113,6 +119,12 @@ def count_shown(tx: Tx, table_no: int, most: int = -1) -> int:
         " (SELECT 1 FROM meshnode_claims WHERE table_no = ? AND claim BETWEEN ? AND ? AND role = ? LIMIT ?)"
     )
     return int(tx.execute(sql, (table_no, KEY_CLAIMS, KEY_CLAIMS + b"\xff" * 64, HOLDER, most)).fetchone()[0])
+
+
+def is_scan_due(tx: Tx) -> bool:
+    """Return whether a file has a table that must be read in full, and so may have rows that the store lacks."""
+    found = tx.execute("SELECT binding FROM meshnode_file_tables").fetchall()
+    return any(msgspec.msgpack.decode(binding, type=_Binding).scan for (binding,) in found)
 
 
 def countable_tables(tx: Tx) -> frozenset[int]:
