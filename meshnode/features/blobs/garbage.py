@@ -5,15 +5,18 @@ A blob without a hash is being uploaded, or is partly removed.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
-from meshnode.model.blobs import Blob, attachments_in
+from meshnode.model.blobs import Blob, attachments_in, blobs_in
 from meshnode.store.blobs import holders
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import adopted_files, file_rows, whole_files
+from meshnode.store.tables import adopted_files, file_rows, queries, whole_files
 from meshnode.store.tables.conflict_needs import ConflictNeeds
+from meshnode.store.tables.definition import quote
 
 CHUNKS_PER_STEP: Final = 8
+_WHILE_SHOWN: Final = 2**63 - 1  # the `kept_until_ms` of an attachment whose row has lost its event
 
 _UNREFERENCED: Final = """
     SELECT no, hash, size, kept_until_ms FROM meshnode_blobs
@@ -54,6 +57,19 @@ def keep_until_read(tx: Tx, table_no: int, now_ms: int) -> None:
         " WHERE no IN (SELECT blob_no FROM meshnode_blob_refs WHERE table_no = ? AND attachment)",
         (now_ms, table_no),
     )
+
+
+def keep_shown(tx: Tx) -> None:
+    """After damage to the log, keep the attachments that rows still show although no event refers to them."""
+    if unreferenced := {Blob(hash_, size): no for no, hash_, size, _ in tx.execute(_UNREFERENCED, (_WHILE_SHOWN,))}:
+        shown = {unreferenced[blob] for blob in _shown_attachments(tx) if blob in unreferenced}
+        tx.executemany("UPDATE meshnode_blobs SET kept_until_ms = ? WHERE no = ?", [(_WHILE_SHOWN, no) for no in shown])
+
+
+def release_unshown(tx: Tx) -> None:
+    """Undo `keep_shown` for the attachments that no row shows any more."""
+    if tx.execute("UPDATE meshnode_blobs SET kept_until_ms = 0 WHERE kept_until_ms = ?", (_WHILE_SHOWN,)).rowcount:
+        keep_shown(tx)
 
 
 def remove_abandoned(tx: Tx) -> bool:
@@ -101,6 +117,14 @@ def _next_unused(tx: Tx, now_ms: int) -> int | None:
         if Blob(hash_, size) not in needed and not (awaits_event and has_unread_file):
             return int(number)
     return None
+
+
+def _shown_attachments(tx: Tx) -> Iterator[Blob]:
+    for _, table in queries.registered_tables(tx):
+        if not isinstance(table, str):  # a string says why the table cannot be opened
+            columns = ", ".join(map(quote, table.columns)) or "1"  # it may have only key columns
+            for row in tx.execute(f"SELECT {columns} FROM {table.quoted} NOT INDEXED"):  # noqa: S608
+                yield from blobs_in(row)
 
 
 def _unsigned_attachments(tx: Tx) -> set[Blob]:

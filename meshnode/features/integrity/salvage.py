@@ -23,6 +23,7 @@ from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import CorruptStateError, StoreError
+from meshnode.features.blobs import garbage
 from meshnode.features.blobs.damage import refill_from_rows
 from meshnode.features.integrity.check_state import UNREADABLE, is_intact, mistyped
 from meshnode.features.integrity.repair import MENDED
@@ -119,6 +120,7 @@ class Rebuilder:
             engine = Engine.open(database, self._env, self._key)
             while engine.follow_schema():  # writes lost rows from the log
                 pass
+        engine.context.transact(garbage.keep_shown)
         engine.context.transact(lambda tx: self._finish(engine.context, tx))
         return self._report
 

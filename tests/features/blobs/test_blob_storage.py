@@ -138,3 +138,31 @@ async def test_missing_content_is_reported_by_verify_backup_and_a_retirement(tmp
         assert (await asyncio.to_thread(meshnode.backup, tmp_path / "backup", a.home.path)).missing_blobs == 2
         (warning,) = (await a.preview_retirement("b")).warnings
         assert "lacks the content of 2 large values or attachments" in warning
+
+
+def damage_the_events(database):
+    execute(database, "UPDATE meshnode_log SET event = x'00'")
+
+
+def damage_the_log_page(database):
+    execute(database, "PRAGMA wal_checkpoint(TRUNCATE)")
+    overwrite(database, pages_of(database, "meshnode_log", "leaf")[0])
+
+
+@pytest.mark.parametrize("damage", [damage_the_events, damage_the_log_page])
+async def test_a_row_keeps_its_attachment_after_losing_its_event(damage, tmp_path):
+    async with Node.open(tmp_path, **LOCAL) as node:
+        (table,) = await notes(node)
+        file = await node.add_attachment(SECRET)
+        for title in ("first", "second"):  # the edit keeps the first event from being recreated from the row
+            await table.upsert(Note("1", title, file=file))
+    damage(tmp_path / "meshnode.db")
+    await asyncio.to_thread(call, tmp_path, "check", "--repair")
+    async with Node.open(tmp_path, **LOCAL) as node:
+        (table,) = await notes(node)
+        await node.compact()
+        assert (await table.get("1")).file == file
+        assert await chunks(node) == 1
+        assert await read(node, file) == SECRET
+        await node.forget("notes", {"id": "1"})
+        assert await chunks(node) == 0
