@@ -72,6 +72,22 @@ def test_the_card_offers_to_keep_or_correct_the_value(tmp_path):
     assert [each.label.split()[0] for each in card.choices if not each.unavailable] == ["Keep", "Write", "Dismiss"]
 
 
+def test_a_postponed_conversion_is_not_taken_for_the_next_migration(tmp_path):
+    members = a, b = with_profile(tmp_path, SHOP, None, ROWS)
+    add_stock = "ALTER TABLE product ADD stock"
+    a.do("INSERT INTO product VALUES ('rival', 7, 4, 4)")
+    migrate(b, TO_CENTS)
+    b.do("INSERT INTO product VALUES ('tea', 7, 500, 5)")
+    migrate(b, add_stock, version=2)
+    b.do("UPDATE product SET price = 250 WHERE id = 'milk'")  # while this waits, `a` postpones its own result
+    sync(*members)
+    upgrade([a])
+    assert len(a.conflicts()) == 1  # tea has arrived, and is hidden
+    upgrade([a], add_stock, version=2)
+    a.do(SHOW_TEA)
+    assert (agreed(members, TEA), missed(members)) == ([(500,)], [])
+
+
 def test_another_device_that_shows_the_row_converts_it(tmp_path):
     members = a, b = with_hidden_tea(tmp_path)
     migrate(b, TO_CENTS)

@@ -50,11 +50,13 @@ def record_hidden(workspace: Workspace, table: BoundTable, version: AppVersion) 
 def _converted_columns(workspace: Workspace, table: BoundTable, version: AppVersion) -> tuple[set[str], set[str]]:
     """Return the columns that a migration has rewritten, and the new ones that may be computed from dropped ones."""
     binding, compare = bindings.read_binding(workspace.tx, table.no), workspace.mesh.versions.compare
-    changed = set[str]()
+    changed, rewritten = set[str](), set[str]()
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
-            changed.update(base.kept.keys() & base.unsigned.unproven)
-    rewritten = changed.difference(binding.added)
+            names = base.kept.keys() & base.unsigned.unproven
+            changed.update(names)
+            # The postponed columns changed with an earlier migration.
+            rewritten.update(names.difference(base.unsigned.postponed, binding.added))
     # This file may have had no row to show what the migration does.
     for name, versions in workspace.mesh.table(table.schema, table.name).rewritten_by.items():
         if any(compare(each, workspace.version).is_ahead and not compare(each, version).is_ahead for each in versions):
