@@ -40,9 +40,9 @@ def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any, status:
 
 def add_or_renew(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any) -> None:
     """Like `add`, but open a resolved conflict again if the value has since lost to another write."""
-    new = RowConflict.of(add(tx, row, detail, now_ms, *identity), row, detail, Status.OPEN, now_ms)
+    new = RowConflict.of(_id(tx, row, detail.kind, *identity), row, detail, Status.OPEN, now_ms)
     known = conflict_store.get(tx, new.id)
-    if known is not None and known.status is Status.RESOLVED and known.theirs.rank != new.theirs.rank:
+    if known is None or (known.status is Status.RESOLVED and known.theirs.rank != new.theirs.rank):
         conflict_store.put(tx, new)
         repeats.join(tx, row)
 
