@@ -147,7 +147,7 @@ def _empty_table(context: Context, tx: Tx, number: int, *, keep_deletes: bool) -
         ]
         row_states.remove(tx, number, dropped)
     tx.execute(f"DELETE FROM main.{quote(entry.text)}")  # noqa: S608
-    garbage.keep_until_read(tx, number, context.env.wall_ms())
+    garbage.pin_unread(tx, number)
     changes.inline_all(tx)  # the change feed must not point to the events deleted below
     for name in ("log", "pending", "conflicts"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (number,))  # noqa: S608

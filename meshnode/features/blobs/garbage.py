@@ -8,15 +8,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from meshnode.model.blobs import Blob, attachments_in, blobs_in
+from meshnode.model.blobs import Attachment, Blob, attachments_in, blobs_in
 from meshnode.store.blobs import holders
+from meshnode.store.log import history_gaps
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, file_rows, queries, whole_files
 from meshnode.store.tables.conflict_needs import ConflictNeeds
 from meshnode.store.tables.definition import quote
 
 CHUNKS_PER_STEP: Final = 8
-_WHILE_SHOWN: Final = 2**63 - 1  # the `kept_until_ms` of an attachment whose row has lost its event
+UNREAD_PIN: Final = "unread_attachments_"  # with a table's number, the meta key that `pin_unread` writes
 
 _UNREFERENCED: Final = """
     SELECT no, hash, size, kept_until_ms FROM meshnode_blobs
@@ -25,20 +27,20 @@ _UNREFERENCED: Final = """
 
 def exists(tx: Tx, now_ms: int) -> bool:
     """Return whether `collect` has anything to do."""
-    return _next_unused(tx, now_ms) is not None
+    return bool(_unused(tx, now_ms))
 
 
 def collect(tx: Tx, now_ms: int) -> bool:
-    """Remove part of an unused blob. Return whether more may remain.
+    """Do one short step of removing the unused blobs. Return whether more may remain.
 
-    The blob loses its address first, so that a new reference starts afresh instead of finding it partly removed.
+    They lose their addresses first, so that a new reference starts afresh instead of finding one partly removed.
     """
-    number = _next_unused(tx, now_ms)
-    if number is None:
-        return False
-    tx.execute("UPDATE meshnode_blobs SET hash = NULL, missing = 0 WHERE no = ?", (number,))
-    _remove_some(tx, number)
-    return True
+    if remove_abandoned(tx):
+        return True
+    unused = _unused(tx, now_ms)
+    sql = "UPDATE meshnode_blobs SET hash = NULL, missing = 0, kept_until_ms = 0 WHERE no = ?"
+    tx.executemany(sql, [(number,) for number in unused])
+    return bool(unused)
 
 
 def release_row(tx: Tx, table_no: int, key: bytes) -> None:
@@ -50,26 +52,21 @@ def release_row(tx: Tx, table_no: int, key: bytes) -> None:
     )
 
 
-def keep_until_read(tx: Tx, table_no: int, now_ms: int) -> None:
-    """Let a table's attachments outlast its events, until its file has been read again. The file has no content."""
-    tx.execute(
-        "UPDATE meshnode_blobs SET kept_until_ms = max(kept_until_ms, ?)"
+def pin_unread(tx: Tx, table_no: int) -> None:
+    """Let an adopted table's attachments outlast its events. Its file has only their descriptions."""
+    found = tx.execute(
+        "SELECT hash, size FROM meshnode_blobs"
         " WHERE no IN (SELECT blob_no FROM meshnode_blob_refs WHERE table_no = ? AND attachment)",
-        (now_ms, table_no),
+        (table_no,),
     )
+    if descriptions := "".join(f"{Attachment(hash_.hex(), size)}\n" for hash_, size in found):
+        key = f"{UNREAD_PIN}{table_no}"
+        meta.write(tx, key, (meta.read(tx, key) or b"") + descriptions.encode())
 
 
-def keep_shown(tx: Tx) -> None:
-    """After damage to the log, keep the attachments that rows still show although no event refers to them."""
-    if unreferenced := {Blob(hash_, size): no for no, hash_, size, _ in tx.execute(_UNREFERENCED, (_WHILE_SHOWN,))}:
-        shown = {unreferenced[blob] for blob in _shown_attachments(tx) if blob in unreferenced}
-        tx.executemany("UPDATE meshnode_blobs SET kept_until_ms = ? WHERE no = ?", [(_WHILE_SHOWN, no) for no in shown])
-
-
-def release_unshown(tx: Tx) -> None:
-    """Undo `keep_shown` for the attachments that no row shows any more."""
-    if tx.execute("UPDATE meshnode_blobs SET kept_until_ms = 0 WHERE kept_until_ms = ?", (_WHILE_SHOWN,)).rowcount:
-        keep_shown(tx)
+def unpin_unread(tx: Tx, table_no: int) -> None:
+    """Undo `pin_unread`, once the table's rows have been read from its file again."""
+    meta.remove(tx, f"{UNREAD_PIN}{table_no}")
 
 
 def remove_abandoned(tx: Tx) -> bool:
@@ -97,26 +94,31 @@ def _remove_some(tx: Tx, number: int) -> None:
         tx.execute("DELETE FROM meshnode_blobs WHERE no = ?", (number,))
 
 
-def _next_unused(tx: Tx, now_ms: int) -> int | None:
-    """Return the number of a blob that no event, conflict, pinned version or unsigned write needs, or None."""
+def _unused(tx: Tx, now_ms: int) -> list[int]:
+    """Return the numbers of the blobs that no event, row, conflict, pin or unsigned write needs."""
     unreferenced = tx.execute(_UNREFERENCED, (now_ms,)).fetchall()
-    for number, hash_, _, _ in unreferenced:
-        if hash_ is None:  # an unfinished upload, to which nothing can refer
-            return int(number)
     pinned = whole_files.pinned_blobs(tx) if unreferenced else set()
     unreferenced = [each for each in unreferenced if Blob(*each[1:3]) not in pinned]
     if not unreferenced:
-        return None
-    needed = ConflictNeeds(tx).attachments() | _unsigned_attachments(tx)
+        return []
+    needed = ConflictNeeds(tx).attachments() | _unsigned_attachments(tx) | _unread_attachments(tx)
+    if history_gaps.any_loss(tx):  # a row outlives its damaged event
+        needed.update(_shown_attachments(tx))
     # A file that has not been read may have a row for an attachment that no event refers to yet.
     files = adopted_files.read_all(tx, released=True)
     has_unread_file = file_rows.is_scan_due(tx) or any(not file.state.is_being_captured for file in files)
+    unused = []
     for number, hash_, size, kept_until_ms in unreferenced:
-        # An upload or `keep_until_read` sets this time, and the next event that refers to the blob clears it.
-        awaits_event = bool(kept_until_ms)
+        # An upload sets this time, and the first event that refers to the blob clears it.
+        awaits_event = hash_ is not None and bool(kept_until_ms)
         if Blob(hash_, size) not in needed and not (awaits_event and has_unread_file):
-            return int(number)
-    return None
+            unused.append(number)
+    return unused
+
+
+def _unread_attachments(tx: Tx) -> set[Blob]:
+    pins = tx.execute("SELECT CAST(value AS BLOB) FROM meshnode_meta WHERE name GLOB ?", (f"{UNREAD_PIN}*",))
+    return {blob for (descriptions,) in pins for blob in attachments_in(descriptions)}
 
 
 def _shown_attachments(tx: Tx) -> Iterator[Blob]:

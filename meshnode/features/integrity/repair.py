@@ -16,7 +16,6 @@ from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_history
 from meshnode.errors import BusyError, CorruptStateError
-from meshnode.features.blobs import garbage
 from meshnode.features.blobs.damage import discard_damaged
 from meshnode.features.integrity.check_streams import reset_streams
 from meshnode.features.integrity.findings import Repairable
@@ -68,7 +67,6 @@ class RepairJob:
         if damage.damaged or damage.gaps:
             abandon(context, tx)  # rebuilds in progress may have read the events that are removed here
             event_log.remove(tx, damage.damaged)
-            garbage.keep_shown(tx)
             removed_ranges.record(tx, damage.damaged, removed_ranges.LOST)
             for first, last in damage.gaps:
                 removed_ranges.record_lost(tx, first, last)

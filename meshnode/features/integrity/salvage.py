@@ -120,7 +120,6 @@ class Rebuilder:
             engine = Engine.open(database, self._env, self._key)
             while engine.follow_schema():  # writes lost rows from the log
                 pass
-        engine.context.transact(garbage.keep_shown)
         engine.context.transact(lambda tx: self._finish(engine.context, tx))
         return self._report
 
@@ -143,8 +142,8 @@ class Rebuilder:
                 meta.write(tx, name, stored[name])
                 validate(tx)
         for name, value in stored.items():
-            if str(name).startswith(whole_files.PIN) and type(value) is bytes:  # a pin is validated when it is read
-                meta.write(tx, name, value)
+            if str(name).startswith((whole_files.PIN, garbage.UNREAD_PIN)) and type(value) is bytes:
+                meta.write(tx, name, value)  # a pin is validated when it is read
         if self._manifest.whole_files:  # their states are not kept, so each is recognized by its content
             whole_files.write_all(tx, self._manifest.whole_files)
         meta.write_clock(tx, max(meta.read_clock(tx), Hlc(self._manifest.clock_limit_ms, 0)))

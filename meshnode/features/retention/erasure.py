@@ -198,7 +198,6 @@ def _forget_row(
     row_heads.remove(tx, destination.no, key_bytes)
     waiting_rows.remove(tx, destination.no, key_bytes)
     skipped_versions.remove(tx, (destination.no, key_bytes))
-    garbage.release_unshown(tx)
     while garbage.collect(tx, context.env.wall_ms()):
         pass
     if was_visible:

@@ -68,6 +68,11 @@ def record_loss(tx: Tx, until_ms: int) -> None:
     record(tx, None, Gap(removed_ranges.LOST, until_ms))
 
 
+def any_loss(tx: Tx) -> bool:
+    """Return whether damage has ever taken events from this device's log."""
+    return bool(_read(tx, "table_name = ? AND reason = ?", _ALL_TABLES, removed_ranges.LOST))
+
+
 def end_arriving(tx: Tx) -> None:
     tx.execute("DELETE FROM meshnode_history_gaps WHERE reason = ?", (ARRIVING,))
 

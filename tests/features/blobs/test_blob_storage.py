@@ -161,6 +161,8 @@ async def test_a_row_keeps_its_attachment_after_losing_its_event(damage, tmp_pat
     async with Node.open(tmp_path, **LOCAL) as node:
         (table,) = await notes(node)
         await node.compact()
+        await table.upsert(Note("2", "a copy", file=file))  # an event refers to it for a while
+        await node.forget("notes", {"id": "2"})
         assert (await table.get("1")).file == file
         assert await chunks(node) == 1
         assert await read(node, file) == SECRET

@@ -1,10 +1,21 @@
 """Short histories in which a device has attachments before it is paired."""
 
+from dataclasses import dataclass
+
 import pytest
 
+from meshnode import Attachment
 from sim.apps.scenarios import act, play
 
 pytestmark = pytest.mark.slow
+
+FEATURES = ("late_join", "late_pairing", "database", "blobs", "compaction")
+
+
+@dataclass
+class Cover:
+    id: str
+    image: Attachment | None
 
 
 async def attach(mesh, device, name, statement):
@@ -25,4 +36,19 @@ def test_attachments_are_kept_until_the_first_sync(meanwhile):
         assert [each async for each in a.node.read_attachment(current)] == [b"current"]
         assert (await b.node.status()).blobs.stored == 1
 
-    assert play(script, "late_join", "late_pairing", "database", "blobs", "compaction").findings == []
+    assert play(script, *FEATURES).findings == []
+
+
+def test_an_attachment_outlasts_its_use_in_another_table():
+    async def script(mesh):
+        a, b = mesh.devices
+        async with mesh.pairing_later(b):
+            shared = await attach(mesh, b, "shared", "INSERT INTO t0 (tag, a) VALUES ('v1', '{}')")
+        await act(mesh, b, "cut")
+        covers = await b.node.table("covers", Cover).create(key="id")
+        await covers.upsert(Cover("1", shared))
+        await covers.upsert(Cover("1", None))
+        await act(mesh, b, "compact", "sync")
+        assert [each async for each in a.node.read_attachment(shared)] == [b"shared"]
+
+    assert play(script, *FEATURES).findings == []

@@ -44,6 +44,7 @@ from meshnode.features.app_files import app_file, commits, id_blocks, repeated_k
 from meshnode.features.app_files.app_file import FileRow, Key
 from meshnode.features.app_files.commits import Part
 from meshnode.features.app_files.undeclared import Suspects
+from meshnode.features.blobs import garbage
 from meshnode.limits import KIB, MIB
 from meshnode.store.tables import file_rows, row_states
 from meshnode.store.tables.adopted_files import Existing, FileState, Missing, Queue
@@ -139,6 +140,7 @@ class FileReader:
                     state.gap = None
                 for table_no in scans:
                     former_births.remove(workspace.tx, table_no)
+                    garbage.unpin_unread(workspace.tx, table_no)
                 state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
                 state.note_before_match = None
                 state.was_ahead = False
