@@ -33,7 +33,7 @@ from meshnode.features.adoption.rows import (
     read_binding,
     stored_row,
 )
-from meshnode.features.app_files.tables import Reference
+from meshnode.features.app_files.tables import Reference, differing
 from meshnode.features.conflicts import moved_edits, resolution, ruled_cell, versions
 from meshnode.features.conflicts.causes import Causes
 from meshnode.model.ancestry import Ranges
@@ -191,6 +191,8 @@ class Plan:
             if (settled := settled_ids.get(row, set())) or row in unwanted:
                 # A delete declares the edits of undecided conflicts unseen, so that those stay open.
                 unseen = dict.fromkeys(self._undecided_edits(row, settled), DELETED)
+                if row in unwanted:
+                    unseen |= dict.fromkeys(self._unshown_edits(row), DELETED)
                 if change.columns is None and change.view is not None:
                     unseen = {**change.view.stale, **unseen}
                 undoes = self._undoes[row]
@@ -214,6 +216,17 @@ class Plan:
             return []
         others = (each for each in conflict_store.derived(self._tx, *row) if each.watched and each.id not in settled)
         return [name for each in others for name, rank in each.cells.items() if state.columns.get(name) == rank]
+
+    def _unshown_edits(self, row: RowId) -> list[str]:
+        """Return the cells that neither the file nor a picked conflict shows, such as those that await an upgrade."""
+        workspace, base = self._scope.workspace, base_of(self._tx, row)
+        if workspace is None or base is None:
+            return []
+        stored = stored_row(self._tx, workspace.tables[row[0]], row[1])
+        if stored is None:
+            return []
+        listed = {name for entry, _ in self._picks if entry.row == row and entry.between_events for name in entry.cells}
+        return differing(base.values, stored.values, [name for name in stored.state.columns if name not in listed])
 
     def _close_conflicts(self) -> tuple[dict[RowId, set[bytes]], list[LocalChange]]:
         """Close the picked conflicts on this device. Return the IDs to close elsewhere by row, and the confirmations.

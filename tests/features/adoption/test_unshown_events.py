@@ -3,7 +3,7 @@
 import pytest
 from support.blobs import data, stall, supply
 from support.engines import members
-from support.working_copies import adopted, agreed, contested, migrate, open_conflicts, sync
+from support.working_copies import adopted, agreed, contested, listed, migrate, open_conflicts, sync, with_profile
 
 from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
 from meshnode.engine.core import ancestry_periods
@@ -275,3 +275,25 @@ def test_every_device_lists_an_edit_that_brings_back_a_deleted_row(tmp_path):
     ids = "SELECT id FROM meshnode_conflicts WHERE status = 'open' AND detail IS NULL"
     assert a.bench.sql(ids) == b.bench.sql(ids)
     assert len(open_conflicts(a)) == len(open_conflicts(b)) == 1
+
+
+@pytest.mark.parametrize("delay", ["upgrade", "changeset"])
+def test_choosing_a_delete_keeps_an_unshown_edit_as_a_conflict(delay, tmp_path):
+    devices = a, b, c = with_profile(tmp_path, SCHEMA.format("TEXT"), None, "INSERT INTO t VALUES (1, 1, 'x')", 3)
+    a.do("DELETE FROM t")
+    a.settle()
+    b.time.now_ms += 1000
+    b.do("UPDATE t SET price = 2")
+    b.receive(a)  # its later edit brings the row back
+    c.do("INSERT INTO log VALUES ('first')")
+    assert agreed(devices, PRICES) == [(2,)]
+    if delay == "upgrade":
+        migrate(c, "ALTER TABLE t ADD note")
+        sync(*devices)
+    write_unshown(c, b, delay, "UPDATE t SET data = 'unshown'")
+    (conflict,) = listed([b])
+    b.resolve(conflict, first=conflict.sides[0] is conflict.delete)
+    for device in (a, b) if delay == "upgrade" else ():
+        migrate(device, "ALTER TABLE t ADD note")
+    sync(*devices)
+    assert [each.write.value for each in listed(devices)] == [{"data": "unshown"}]
