@@ -212,10 +212,13 @@ class Device:
         """Return the open conflicts between a delete's event and others, listed or joined."""
         return self.bench.read(conflict_store.select, "watched AND status = 'open' AND column_name IS NULL")
 
-    def resolve(self, conflict, *, first):
+    def resolve(self, conflict, *, first, cascades=False):
         def choose(workspace):
             entry, causes = conflict, Causes(workspace.tx, workspace.context.membership)
-            Plan(Scope(workspace.context, causes, workspace), [Pick(entry, entry.sides[not first])]).carry_out()
+            plan = Plan(Scope(workspace.context, causes, workspace), [Pick(entry, entry.sides[not first])])
+            if cascades:
+                plan.delete_descendants()
+            plan.carry_out()
 
         self.copy.session.run(choose)
         self.settle()

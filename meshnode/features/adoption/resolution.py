@@ -5,6 +5,8 @@ A hidden row is its conflict's *first* side.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from meshnode.engine.apply.local_changes import LocalChange, View
@@ -13,6 +15,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption.authoring import cycles, merged_rows
+from meshnode.features.adoption.authoring.comparison import Comparison
 from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.repairing import moves, renumbering, repairs
 from meshnode.features.adoption.repairing.repairs import (
@@ -61,6 +64,7 @@ __all__ = [
     "share_choice",
     "sign_now",
     "trace_key",
+    "unshown_edits",
     "write_version",
 ]
 
@@ -121,6 +125,24 @@ def close(tx: Tx, conflict: Conflict, *, wants_row: bool) -> None:
         pending_rows.add(tx, [conflict.row])
     if not waits:
         conflict_store.set_status(tx, conflict.id, Status.RESOLVED)
+
+
+def unshown_edits(workspace: Workspace, row: RowId, decided: Sequence[Conflict]) -> list[str]:
+    """Return the columns whose values neither the file nor the row's `decided` conflicts show.
+
+    For example, an edit may await an upgrade. A user who chooses to delete the row has not decided against it.
+    """
+    table = workspace.tables[row[0]]
+    base, stored = base_rows.get(workspace.tx, row), store_rows.load(workspace.tx, table, row[1])
+    if base is None or stored is None:
+        return []
+    missed = Comparison(workspace, row, base, stored, workspace.now_ms).missed_by_delete()
+    writes = {name: each.rank for name, each in missed.items()}
+    # The conflict that hides a row lists all of it, but one between events lists only their cells.
+    if base.hidden not in (Hidden.NO, Hidden.DUPLICATE) and all(each.between_events for each in decided):
+        writes |= {name: stored.newest([name]) for name in table.app.columns if stored.values.get(name) is not None}
+    listed = {write for each in decided if each.between_events for write in each.cells.items()}
+    return [name for name, rank in writes.items() if (name, rank) not in listed]
 
 
 def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Values) -> None:

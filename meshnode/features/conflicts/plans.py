@@ -33,7 +33,7 @@ from meshnode.features.adoption.rows import (
     read_binding,
     stored_row,
 )
-from meshnode.features.app_files.tables import Reference, differing
+from meshnode.features.app_files.tables import Reference
 from meshnode.features.conflicts import moved_edits, resolution, ruled_cell, versions
 from meshnode.features.conflicts.causes import Causes
 from meshnode.model.ancestry import Ranges
@@ -115,9 +115,13 @@ class Plan:
         self._scope, self._tx, self._picks = scope, scope.causes.tx, picks
         self._ordered: list[LocalChange] = []  # the order of a key change has a meaning
         self._moved: dict[RowId, RowId] = {}  # the present key of each picked row that has got another
+        self._cascaded: set[RowId] = set()  # the rows that are deleted with a picked one
         self._cell_picks = defaultdict[RowId, list[Pick]](list)  # those of one row make one write
-        for pick in (each for each in picks if each.entry.kind is Kind.CELL):
-            self._cell_picks[pick.entry.row].append(pick)
+        self._picked = defaultdict[RowId, list[Conflict]](list)
+        for pick in picks:
+            self._picked[pick.entry.row].append(pick.entry)
+            if pick.entry.kind is Kind.CELL:
+                self._cell_picks[pick.entry.row].append(pick)
         skipped = scope.causes.family.skipped
         if scope.workspace is not None:
             self._add_moved_edits(scope.workspace, {each.entry.row for each in copies})
@@ -177,6 +181,7 @@ class Plan:
         if (workspace := self._scope.workspace) is not None:
             for row in shown_descendants(workspace, self.deleted, _cannot_outlive_parent):
                 self._add(file_resolution.write_version(workspace, row, None))
+                self._cascaded.add(row)
 
     def carry_out(self) -> Event | None:
         """Close the conflicts and sign the changes. Return the last event, or None if no row changes."""
@@ -188,11 +193,13 @@ class Plan:
         # Each event lists the conflicts that it settles, so that other devices close them too.
         for at, change in enumerate(changes):
             row = self._row_of(change)
-            if (settled := settled_ids.get(row, set())) or row in unwanted:
-                # A delete declares the edits of undecided conflicts unseen, so that those stay open.
-                unseen = dict.fromkeys(self._undecided_edits(row, settled), DELETED)
-                if row in unwanted:
-                    unseen |= dict.fromkeys(self._unshown_edits(row), DELETED)
+            settled = settled_ids.get(row, set())
+            unshown = []
+            if workspace is not None and (row in unwanted or row in self._cascaded):
+                unshown = file_resolution.unshown_edits(workspace, row, self._picked[row])
+            if settled or unshown or row in unwanted:
+                # A delete declares the edits that the user has not decided against unseen, so that they conflict.
+                unseen = dict.fromkeys([*self._undecided_edits(row, settled), *unshown], DELETED)
                 if change.columns is None and change.view is not None:
                     unseen = {**change.view.stale, **unseen}
                 undoes = self._undoes[row]
@@ -216,17 +223,6 @@ class Plan:
             return []
         others = (each for each in conflict_store.derived(self._tx, *row) if each.watched and each.id not in settled)
         return [name for each in others for name, rank in each.cells.items() if state.columns.get(name) == rank]
-
-    def _unshown_edits(self, row: RowId) -> list[str]:
-        """Return the cells that neither the file nor a picked conflict shows, such as those that await an upgrade."""
-        workspace, base = self._scope.workspace, base_of(self._tx, row)
-        if workspace is None or base is None:
-            return []
-        stored = stored_row(self._tx, workspace.tables[row[0]], row[1])
-        if stored is None:
-            return []
-        listed = {name for entry, _ in self._picks if entry.row == row and entry.between_events for name in entry.cells}
-        return differing(base.values, stored.values, [name for name in stored.state.columns if name not in listed])
 
     def _close_conflicts(self) -> tuple[dict[RowId, set[bytes]], list[LocalChange]]:
         """Close the picked conflicts on this device. Return the IDs to close elsewhere by row, and the confirmations.

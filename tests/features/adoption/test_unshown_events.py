@@ -277,9 +277,10 @@ def test_every_device_lists_an_edit_that_brings_back_a_deleted_row(tmp_path):
     assert len(open_conflicts(a)) == len(open_conflicts(b)) == 1
 
 
-@pytest.mark.parametrize("delay", ["upgrade", "changeset"])
-def test_choosing_a_delete_keeps_an_unshown_edit_as_a_conflict(delay, tmp_path):
-    devices = a, b, c = with_profile(tmp_path, SCHEMA.format("TEXT"), None, "INSERT INTO t VALUES (1, 1, 'x')", 3)
+def edited_and_deleted(folder):
+    """Return three devices that list an edit of row 1 against its delete."""
+    schema = SCHEMA.format("TEXT").replace("data)", "data UNIQUE, parent TEXT REFERENCES t)")
+    devices = a, b, c = with_profile(folder, schema, None, "INSERT INTO t VALUES (1, 1, 'x', NULL)", 3)
     a.do("DELETE FROM t")
     a.settle()
     b.time.now_ms += 1000
@@ -287,13 +288,50 @@ def test_choosing_a_delete_keeps_an_unshown_edit_as_a_conflict(delay, tmp_path):
     b.receive(a)  # its later edit brings the row back
     c.do("INSERT INTO log VALUES ('first')")
     assert agreed(devices, PRICES) == [(2,)]
+    return devices
+
+
+@pytest.mark.parametrize(("delay", "column"), [("upgrade", "data"), ("upgrade", "note"), ("changeset", "data")])
+@pytest.mark.parametrize("row", [1, 2], ids=["itself", "child"])
+def test_choosing_a_delete_keeps_an_unshown_edit_as_a_conflict(delay, column, row, tmp_path):
+    devices = a, b, c = edited_and_deleted(tmp_path)
+    b.do("INSERT INTO t VALUES (2, 1, 'y', 1)")
+    sync(*devices)
     if delay == "upgrade":
         migrate(c, "ALTER TABLE t ADD note")
         sync(*devices)
-    write_unshown(c, b, delay, "UPDATE t SET data = 'unshown'")
+    write_unshown(c, b, delay, f"UPDATE t SET {column} = 'unshown' WHERE id = {row}")
     (conflict,) = listed([b])
-    b.resolve(conflict, first=conflict.sides[0] is conflict.delete)
+    b.resolve(conflict, first=conflict.sides[0] is conflict.delete, cascades=True)
     for device in (a, b) if delay == "upgrade" else ():
         migrate(device, "ALTER TABLE t ADD note")
+    assert [each.write.value for each in listed(devices)] == [{column: "unshown"}]
+
+
+def test_choosing_a_delete_ignores_dropped_columns(tmp_path):
+    devices = _, b, _ = edited_and_deleted(tmp_path)
+    for device in devices:
+        migrate(device, "ALTER TABLE t ADD note")
+    b.do("UPDATE t SET note = 'dropped'")
     sync(*devices)
-    assert [each.write.value for each in listed(devices)] == [{"data": "unshown"}]
+    for device in devices:
+        migrate(device, "ALTER TABLE t DROP note", 2)
+    (conflict,) = listed(devices)
+    b.resolve(conflict, first=conflict.sides[0] is conflict.delete)
+    assert listed(devices) == []
+
+
+def test_choosing_to_delete_a_hidden_row_keeps_its_unlisted_edit_as_a_conflict(tmp_path):
+    devices = a, b, c = edited_and_deleted(tmp_path)
+    a.do("INSERT INTO t VALUES (2, 5, 'taken', NULL)")
+    a.settle()
+    c.time.now_ms += 1000
+    c.do("UPDATE t SET data = 'taken'")
+    assert agreed(devices, PRICES) == [(5,)]
+    (conflict,) = (each for each in listed(devices) if each.between_events)
+    assert conflict.write.value == {"price": 2}
+    b.resolve(conflict, first=conflict.sides[0] is conflict.delete)
+    (conflict,) = listed(devices)
+    assert conflict.write.value == {"data": "taken"}
+    b.resolve(conflict, first=conflict.sides[0] is conflict.delete)
+    assert listed(devices) == []
