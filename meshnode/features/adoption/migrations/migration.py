@@ -195,8 +195,7 @@ def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersio
     binding, changed = bindings.read_binding(workspace.tx, table.no), Counter[str]()
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
-            # The postponed columns changed with an earlier migration.
-            changed.update(set(base.unsigned.unproven).difference(base.unsigned.postponed, binding.added))
+            changed.update(base.unsigned.migrated.difference(binding.added))
     # Outside a block, one changed row among several is more likely an edit.
     least = 1 if is_declared else file_rows.count_shown(workspace.tx, table.no, 2)
     rewritten_by = dict(binding.rewritten_by)

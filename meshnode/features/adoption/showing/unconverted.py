@@ -53,10 +53,8 @@ def _converted_columns(workspace: Workspace, table: BoundTable, version: AppVers
     changed, rewritten = set[str](), set[str]()
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
-            names = base.kept.keys() & base.unsigned.unproven
-            changed.update(names)
-            # The postponed columns changed with an earlier migration.
-            rewritten.update(names.difference(base.unsigned.postponed, binding.added))
+            changed.update(base.kept.keys() & base.unsigned.unproven)
+            rewritten.update(base.kept.keys() & base.unsigned.migrated.difference(binding.added))
     # This file may have had no row to show what the migration does.
     for name, versions in workspace.mesh.table(table.schema, table.name).rewritten_by.items():
         if any(compare(each, workspace.version).is_ahead and not compare(each, version).is_ahead for each in versions):

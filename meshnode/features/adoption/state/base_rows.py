@@ -63,6 +63,11 @@ class Unsigned(msgspec.Struct, array_like=True):
     may_be_other_row: bool = False  # so even unchanged cells are signed, and any concurrent edit is a conflict
 
     @property
+    def migrated(self) -> set[str]:
+        """The columns that the latest migration may have changed."""
+        return set(self.unproven).difference(self.postponed)
+
+    @property
     def is_unedited_insert(self) -> bool:
         """Whether the row is new, and no user is known to have written it."""
         return self.action in (Action.INSERT, Action.FOUND) and not self.written
