@@ -8,7 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from meshnode.model.blobs import Attachment, Blob, attachments_in, blobs_in
+import msgspec
+
+from meshnode.model.blobs import Blob, attachments_in, blobs_in
 from meshnode.store.blobs import holders
 from meshnode.store.log import history_gaps
 from meshnode.store.sqlite import meta
@@ -31,7 +33,7 @@ def exists(tx: Tx, now_ms: int) -> bool:
 
 
 def collect(tx: Tx, now_ms: int) -> bool:
-    """Do one short step of removing the unused blobs. Return whether more may remain.
+    """Find the unused blobs, or remove a few chunks of one that was found earlier. Return whether more may remain.
 
     They lose their addresses first, so that a new reference starts afresh instead of finding one partly removed.
     """
@@ -59,9 +61,10 @@ def pin_unread(tx: Tx, table_no: int) -> None:
         " WHERE no IN (SELECT blob_no FROM meshnode_blob_refs WHERE table_no = ? AND attachment)",
         (table_no,),
     )
-    if descriptions := "".join(f"{Attachment(hash_.hex(), size)}\n" for hash_, size in found):
+    if pinned := {Blob(*each) for each in found}:
         key = f"{UNREAD_PIN}{table_no}"
-        meta.write(tx, key, (meta.read(tx, key) or b"") + descriptions.encode())
+        pinned.update(meta.read_records(tx, list[Blob], key).get(key, ()))
+        meta.write(tx, key, msgspec.msgpack.encode(sorted(pinned)))
 
 
 def unpin_unread(tx: Tx, table_no: int) -> None:
@@ -110,6 +113,7 @@ def _unused(tx: Tx, now_ms: int) -> list[int]:
     unused = []
     for number, hash_, size, kept_until_ms in unreferenced:
         # An upload sets this time, and the first event that refers to the blob clears it.
+        # No row can refer to an unfinished upload, which has no hash.
         awaits_event = hash_ is not None and bool(kept_until_ms)
         if Blob(hash_, size) not in needed and not (awaits_event and has_unread_file):
             unused.append(number)
@@ -117,8 +121,7 @@ def _unused(tx: Tx, now_ms: int) -> list[int]:
 
 
 def _unread_attachments(tx: Tx) -> set[Blob]:
-    pins = tx.execute("SELECT CAST(value AS BLOB) FROM meshnode_meta WHERE name GLOB ?", (f"{UNREAD_PIN}*",))
-    return {blob for (descriptions,) in pins for blob in attachments_in(descriptions)}
+    return {blob for pin in meta.read_records(tx, list[Blob], UNREAD_PIN).values() for blob in pin}
 
 
 def _shown_attachments(tx: Tx) -> Iterator[Blob]:

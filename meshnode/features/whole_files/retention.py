@@ -52,7 +52,7 @@ def unneeded(graph: Graph, budget_bytes: int) -> list[Version]:
 
 def kept(tx: Tx, table: version_table.VersionTable) -> dict[str, Stored]:
     """Return the versions whose content this device has, by id and newest first."""
-    pins = whole_files.read_pins(tx, Stored, whole_files.pin_key(table.schema)).values()
+    pins = meta.read_records(tx, Stored, whole_files.pin_key(table.schema)).values()
     found = [*pins, *filter(None, map(table.graph.stored, table.graph.versions))]
     return {each.version.id: each for each in sorted(found, key=lambda each: each.version.order, reverse=True)}
 
@@ -67,7 +67,7 @@ def pin(tx: Tx, schema: str, in_use: Iterable[Version | None], membership: Membe
     required = filter(None, (*heads, *in_use, fork, *table.graph.versions[:KEPT_VERSIONS]))
     wanted = [known[each.id] for each in worth_keeping(versions, now_ms)]
     chosen = _fitting([known[each.id] for each in required if each.id in known], wanted, budget(tx, versions))
-    before = whole_files.read_pins(tx, Stored, whole_files.pin_key(schema))
+    before = meta.read_records(tx, Stored, whole_files.pin_key(schema))
     after = {whole_files.pin_key(schema, each.version.id): each for each in chosen}
     for key in before.keys() - after.keys():
         meta.remove(tx, key)

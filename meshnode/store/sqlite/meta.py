@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping
+from contextlib import suppress
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, TypeVar
+
+import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.model.hlc import ZERO, Hlc, Stride
 from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
+
+T = TypeVar("T")
 
 MESH_ID: Final = "mesh_id"
 FOUNDER: Final = "founder"  # public key
@@ -46,6 +51,15 @@ def read_bytes(tx: Tx, name: str) -> bytes:
     if not isinstance(value, bytes):
         raise CorruptStateError(f"{name} is missing or invalid in the database: {REPAIR_ADVICE}")
     return value
+
+
+def read_records(tx: Tx, kind: type[T], prefix: str) -> dict[str, T]:
+    """Decode the MessagePack values whose names have a prefix, by name. An unreadable one is left out."""
+    records = {}
+    for name, value in tx.execute("SELECT name, value FROM meshnode_meta WHERE instr(name, ?) = 1", (prefix,)):
+        with suppress(msgspec.DecodeError, TypeError):
+            records[name] = msgspec.msgpack.decode(value, type=kind)
+    return records
 
 
 def write(tx: Tx, name: str, value: int | str | bytes) -> None:

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -15,8 +14,6 @@ from meshnode.model.blobs import Blob
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
-
-T = TypeVar("T")
 
 TABLE: Final = "meshnode-versions"  # in the file's schema
 LIST: Final = "whole_files"  # the key in `meshnode_meta`
@@ -89,21 +86,12 @@ def pin_key(schema: str, version_id: str = "") -> str:
     return f"{PIN}{schema}.{version_id}"
 
 
-def read_pins(tx: Tx, kind: type[T], prefix: str = PIN) -> dict[str, T]:
-    """Decode the pinned versions whose keys have a prefix, by key. An unreadable one is left out."""
-    pins = {}
-    for key, value in tx.execute("SELECT name, value FROM meshnode_meta WHERE instr(name, ?) = 1", (prefix,)):
-        with suppress(msgspec.DecodeError, TypeError):
-            pins[key] = msgspec.msgpack.decode(value, type=kind)
-    return pins
-
-
 class _Pin(msgspec.Struct):
     blobs: list[Blob]
 
 
 def pinned_blobs(tx: Tx) -> set[Blob]:
-    return {blob for pin in read_pins(tx, _Pin).values() for blob in pin.blobs}
+    return {blob for pin in meta.read_records(tx, _Pin, PIN).values() for blob in pin.blobs}
 
 
 def version_tables(tx: Tx) -> list[TableEntry]:
