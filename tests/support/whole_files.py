@@ -72,6 +72,11 @@ class Device:
         """Sync the file with this device's store, without waiting for the file to be quiet."""
         await self.node._runtime.sync_whole_files(PATIENCE_S)
 
+    def between_rounds(self):
+        """Return a context in which the node leaves the file alone."""
+        (follower,) = self.node._services.whole_files._followers.values()
+        return follower.lock
+
     async def write(self, body):
         """Add a note, as one version."""
         self.add(body)

@@ -17,6 +17,6 @@ therefore becomes a second head, and is never overwritten. A *stamp*, the file's
 a file that has not changed.
 
 `versions`, `state`, `retention` and `pages` decide. `follower` and `installer` carry that out, with `handles`,
-`snapshots`, `inspection` and `replacement` for the files, and `version_table` and `writing` for the store. The other
-modules serve the node's operations.
+`snapshots`, `inspection`, `repair` and `replacement` for the files, and `version_table` and `writing` for the store.
+The other modules serve the node's operations.
 """

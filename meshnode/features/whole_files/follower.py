@@ -135,9 +135,9 @@ class Follower:
     def _is_open(self, stamps: tuple[Stamp, ...]) -> bool:
         """Return whether a program has the file open. One without a sign of use is left alone. This blocks."""
         with suppress(MeshError, OSError):
-            return (self.unit.state.is_open or stamps != self.unit.state.stamps or self._has_wal()) and is_open(
-                self.unit.paths
-            )
+            known = self.unit.state
+            may_be_open = known.is_open or known.may_need_repair or stamps != known.stamps or self._has_wal()
+            return may_be_open and is_open(self.unit.paths)
         return False
 
     async def _run_pass(self, *, only_if_closed: bool) -> bool:
@@ -146,7 +146,8 @@ class Follower:
         graph, is_writer = await self._read_table()
         stamps = await asyncio.to_thread(snapshots.stamps_of, unit.paths)
         await unit.save(replace(unit.state, is_open=await unit.in_thread(partial(self._is_open, stamps))))
-        if stamps != unit.state.stamps or await self._has_content_to_store(graph, is_writer=is_writer):
+        must_read = stamps != unit.state.stamps or (unit.state.may_need_repair and not unit.state.is_open)
+        if must_read or await self._has_content_to_store(graph, is_writer=is_writer):
             if only_if_closed and unit.state.is_open:
                 raise access.InUseError
             with ExitStack() as stack:
@@ -157,6 +158,8 @@ class Follower:
                     if await self._has_content_to_store(graph, is_writer=is_writer):
                         await self._publish(graph, copy)
                         graph, _ = await self._read_table()
+                    if copy.repaired and unit.state.stamps and not unit.state.is_open:
+                        await installer.install_repairs(unit, copy)
                 finally:
                     await run_in_thread_shielded(stack.close)  # deleting a large copy takes a while
         if unit.state.stamps is None:
@@ -223,6 +226,9 @@ class Follower:
             if copy.stamps != await asyncio.to_thread(snapshots.stamps_of, unit.paths):
                 raise ChangedError
         read = replace(unit.state, digests=copy.digests, stamps=copy.stamps, identities=copy.identities)
+        read = replace(read, may_need_repair=bool(copy.repaired))
+        if copy.repaired and state.is_only_repaired(unit.state, copy.identities):
+            read = replace(read, is_suspect=False)
         if read.installation:
             await installer.recover(unit, read, copy.reading)
         else:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from meshnode.api.views.history import CellChange, ChangedRow, RevertedRow, RevertReport, TransactionView
 from meshnode.codec import cbor
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.whole_files import retention, version_table
+from meshnode.features.whole_files import repair, retention, version_table
 from meshnode.features.whole_files.conflicts import NOT_ARRIVED
 from meshnode.features.whole_files.version_table import VersionTable, device_names
 from meshnode.features.whole_files.versions import Stored, Version, line_of
@@ -110,8 +110,8 @@ def save(tx: Tx, home: Home, version_id: str, path: Path) -> list[Path]:
         check_output_path(home, each)
     with ExitStack() as stack:
         outputs = [stack.enter_context(closing(OutputFile(each, force=False))) for each in paths]
-        for file_no, output in enumerate(outputs):
-            version_table.write_file(tx, stored, file_no, output.write)
+        for file_no, (output, content) in enumerate(zip(outputs, stored.content.files, strict=True)):
+            version_table.write_file(tx, stored, file_no, repair.repairing_header(output.write, content))
         for output in outputs:
             output.commit()
     return paths

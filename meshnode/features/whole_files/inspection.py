@@ -6,7 +6,7 @@ import re
 import sqlite3
 import zlib
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -22,6 +22,8 @@ from meshnode.util.paths import file_size
 from meshnode.util.sqlite_uri import sqlite_uri
 
 _DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+_LEAKED_PAGE: Final = re.compile(r"Page (\d+)(?::| is) never used")
+_MAX_FAULTS: Final = 1_000_000  # that are read from one check
 _MISSING_CODE: Final = re.compile(r"no such collation sequence: (.+)|(?:unknown|no such) function: (.+?)(?:\(\))?")
 
 
@@ -56,6 +58,15 @@ def defect_of(copy: Path) -> Defect | None:
         if is_damage(error):
             return Defect.DAMAGED
         raise StoreError(f"cannot check the copy {copy}: {error}") from error
+
+
+def leaked_pages(copy: Path) -> set[int]:
+    """Return the pages that are neither in use nor free, or none if a database may have any other fault."""
+    with suppress(sqlite3.DatabaseError), open_copy(copy) as db:
+        leaks = list(map(_LEAKED_PAGE.fullmatch, _structural_faults(db, _MAX_FAULTS)))
+        if all(leaks) and len(leaks) < _MAX_FAULTS:
+            return {int(each[1]) for each in leaks if each}
+    return set()
 
 
 def as_plain_file(copy: Path, as_database: Reading) -> Content | None:
@@ -124,17 +135,21 @@ def _check(db: sqlite3.Connection) -> Defect | None:
         db.execute("PRAGMA writable_schema = ON")  # skips the definitions that this SQLite cannot parse
     if not db.execute("SELECT 1 FROM sqlite_master").fetchone():
         return Defect.EMPTY
-    db.execute("PRAGMA ignore_check_constraints = ON")
     try:
-        # Structural damage is reported first, under a heading. Other rows are about the application's constraints.
-        (report,) = with_stand_ins(db, "PRAGMA quick_check").fetchone()
-        faults = str(report).splitlines()[1:] if str(report).startswith("***") else []
-        if any(is_parsed or not each.endswith("never used") for each in faults):  # as a skipped table's pages are
+        # A skipped table's pages seem to have leaked.
+        if any(is_parsed or not _LEAKED_PAGE.fullmatch(each) for each in _structural_faults(db)):
             return Defect.DAMAGED
     except sqlite3.OperationalError as error:
         if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_ERROR:
             raise
     return None
+
+
+def _structural_faults(db: sqlite3.Connection, limit: int = 100) -> list[str]:
+    db.execute("PRAGMA ignore_check_constraints = ON")
+    # These are reported first, under a heading. Other rows are about the application's constraints.
+    (report,) = with_stand_ins(db, f"PRAGMA quick_check({limit})").fetchone()
+    return str(report).splitlines()[1:] if str(report).startswith("***") else []
 
 
 def _count_rows(db: sqlite3.Connection, table: str) -> int:

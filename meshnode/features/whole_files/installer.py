@@ -11,9 +11,10 @@ from msgspec.structs import replace
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, CodecError, StoreError
 from meshnode.features.app_files import access
-from meshnode.features.whole_files import retention, state, status, version_table
+from meshnode.features.whole_files import inspection, retention, state, status, version_table
 from meshnode.features.whole_files.handles import ChangedError, is_open
 from meshnode.features.whole_files.replacement import Replacement, keep_copy, remove_database
+from meshnode.features.whole_files.snapshots import Copy
 from meshnode.features.whole_files.state import Defect, FileState, Installation, Reading, Stamp
 from meshnode.features.whole_files.unit import Unit
 from meshnode.features.whole_files.versions import Graph, Version
@@ -68,6 +69,25 @@ async def recover(unit: Unit, read: FileState, reading: Reading) -> None:
     else:
         installation = None if read.installation.is_void(read.digests) else read.installation
         await unit.save(state.with_reading(replace(read, installation=installation), reading))
+
+
+async def install_repairs(unit: Unit, copy: Copy) -> None:
+    """Give closed files the content of their repaired copies. Raises InUseError or ChangedError to wait.
+
+    This needs no record, because a file gives the same reading before and after.
+    """
+    stamps = {path: stamp for path, stamp in zip(unit.paths, copy.stamps or (), strict=False) if path in copy.repaired}
+    if not stamps or any(each.wal for each in stamps.values()):
+        raise ChangedError
+
+    def write() -> None:
+        with Replacement(stamps) as job:
+            for path, content in copy.repaired.items():
+                job.stage(path, inspection.chunks_of(copy.files[path]), content, unit.progress("writing"))
+            job.install()
+
+    await unit.in_thread(write)
+    await unit.save(replace(unit.state, stamps=None))
 
 
 def _stage(unit: Unit, job: Replacement, version: Version, tx: Tx) -> Installation:

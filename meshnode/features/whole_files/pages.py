@@ -25,11 +25,15 @@ HEADER_BYTES: Final = 100
 JOURNAL_MODE: Final = slice(18, 20)
 CHANGE_COUNTER: Final = slice(24, 28)
 PAGE_COUNT: Final = slice(28, 32)
+CACHE_CHECK: Final = slice(24, 40)  # a connection without a WAL keeps its cached pages while these bytes stay the same
 SCHEMA_COOKIE: Final = slice(40, 44)
+VALID_FOR: Final = slice(92, 96)  # repeats the change counter, or else SQLite ignores the page count
+CHECKSUM_BYTES: Final = 8  # SQLite's checksum VFS reserves these at the end of each page
+LOCK_BYTES: Final = range(2**30, 2**30 + 512)  # SQLite locks these, and stores nothing in their page
 MAGIC: Final = b"SQLite format 3\0"
 
 _PAGE_SIZE: Final = slice(16, 18)
-_VALID_FOR: Final = slice(92, 96)  # the change counter at which the page count was written
+_RESERVED_SIZE: Final = slice(20, 21)
 _INDEXES_PER_FILE: Final = 2**26
 _INDEX_BYTES: Final = 4
 # The header fields that change although the data does not. The last is about the SQLite that wrote most recently.
@@ -40,21 +44,47 @@ def no_progress(_done: int, _total: int) -> None:
     """Report nothing."""
 
 
-def page_size_of(header: bytes) -> int:
+def page_size_of(header: bytes | bytearray) -> int:
     """Return a database's page size, or 0 if this is no database."""
     stated = int.from_bytes(header[_PAGE_SIZE])
     size = PAGE_SIZES[-1] if stated == 1 else stated
     return size if header.startswith(MAGIC) and size in PAGE_SIZES else 0
 
 
-def stated_size(header: bytes) -> int:
+def stated_size(header: bytes | bytearray) -> int:
     """Return a database's size, or 0 if its header does not tell. Its file may be larger."""
-    is_valid = header[CHANGE_COUNTER] == header[_VALID_FOR]
+    is_valid = header[CHANGE_COUNTER] == header[VALID_FOR]
     return int.from_bytes(header[PAGE_COUNT]) * page_size_of(header) if is_valid else 0
 
 
 def is_wal(header: bytes) -> bool:
     return header.startswith(MAGIC) and header[JOURNAL_MODE] == b"\2\2"
+
+
+def reserved_size(header: bytes | bytearray) -> int:
+    """Return how many bytes at the end of each page belong to an extension, which may derive them from the rest."""
+    return int.from_bytes(header[_RESERVED_SIZE])
+
+
+def has_checksum(first_page: bytes | bytearray) -> bool:
+    """Return whether a database seems to be written through SQLite's checksum VFS."""
+    return reserved_size(first_page) == CHECKSUM_BYTES and any(first_page[-CHECKSUM_BYTES:])
+
+
+def with_added(header: bytes | bytearray, amount: int, *counters: slice) -> bytearray:
+    """Return a header with an amount added to some of its counters."""
+    changed = bytearray(header)
+    for field in counters:
+        changed[field] = ((int.from_bytes(header[field]) + amount) % 2**32).to_bytes(4)
+    return changed
+
+
+def without_volatile(start: bytes) -> bytearray:
+    """Return the start of a database, with the volatile fields of its header as zeros."""
+    changed = bytearray(start)
+    for field in _VOLATILE:
+        changed[field] = bytes(len(changed[field]))
+    return changed
 
 
 def hash_of(chunks: Iterable[bytes]) -> str:
@@ -67,10 +97,7 @@ def hash_of(chunks: Iterable[bytes]) -> str:
 def digest_of(chunks: Iterable[bytes]) -> str:
     """Return the BLAKE3 hash of a database, with the volatile fields of its header as zeros."""
     rest = iter(chunks)
-    first = bytearray(next(rest, b""))
-    for field in _VOLATILE:
-        first[field] = bytes(len(first[field]))
-    return hash_of(chain([bytes(first)], rest))
+    return hash_of(chain([bytes(without_volatile(next(rest, b"")))], rest))
 
 
 def write_verified(write: Write, chunks: Iterable[bytes], expected: Content, progress: Progress) -> None:

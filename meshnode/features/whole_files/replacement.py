@@ -24,7 +24,7 @@ from typing import Final
 from meshnode.errors import CodecError, MeshError, StoreError
 from meshnode.features.app_files import access, app_file
 from meshnode.features.retention.adoption_copies import unused_path
-from meshnode.features.whole_files import inspection, pages, snapshots
+from meshnode.features.whole_files import inspection, pages, repair, snapshots
 from meshnode.features.whole_files.handles import ChangedError, Handle, open_all
 from meshnode.features.whole_files.pages import Progress
 from meshnode.features.whole_files.state import Defect, Identity, Stamp
@@ -38,7 +38,6 @@ from meshnode.util.temp_files import TempFile
 
 _LEASE_S: Final = 40.0  # by default, Linux ends a lease after delaying a program for 45 seconds
 _SETTLE_S: Final = 0.1  # the longest that the locks are kept only to save reading the files again
-_LOCK_BYTES: Final = range(2**30, 2**30 + 512)  # SQLite locks these, and stores nothing in their page
 _JOURNAL_HEADER: Final = struct.Struct(">8siIIII484x")  # magic, records, nonce, pages, sector size, page size
 _JOURNAL_MAGIC: Final = bytes.fromhex("d9d505f920a163d7")
 _ALL_RECORDS: Final = -1
@@ -55,6 +54,7 @@ class Replacement(ExitStack):
         self.new_stamps: dict[Path, Stamp] = {}  # empty if the application may have written before they were taken
         self.staged: dict[Path, _Staged] = {}
         self._stamps = stamps
+        self._has_repaired = False  # a new checksum changes the digest, so the files must be read again
 
     def stage(self, path: Path, chunks: Iterable[bytes], expected: Content, progress: Progress) -> None:
         """Prepare one file. Raises CodecError unless the new content is intact and has the expected digest."""
@@ -63,6 +63,8 @@ class Replacement(ExitStack):
         draft = self._create_beside(path)
         pages.write_verified(draft.file.write, chunks, expected, progress)
         draft.file.flush()
+        if expected.is_database and repair.repair_header(draft.path):
+            self._has_repaired = True
         if expected.is_database and inspection.defect_of(draft.path):
             raise CodecError("it is not an intact database")
         staged = self.staged[path] = _Staged(draft, expected)
@@ -132,7 +134,8 @@ class Replacement(ExitStack):
     def _record(self, handles: Mapping[Path, Handle], written: Mapping[Path, Stamp]) -> None:
         headers = (handles[path].header() if path in handles else self.staged[path].header for path in self._stamps)
         self.identities = tuple(map(snapshots.identity_of, self._stamps, headers))
-        if snapshots.settles_in_s(written.values()) < _SETTLE_S and all(each.journal for each in self.staged.values()):
+        is_known = not self._has_repaired and all(each.journal for each in self.staged.values())
+        if is_known and snapshots.settles_in_s(written.values()) < _SETTLE_S:
             snapshots.settle(written.values())
             self.new_stamps = {**self._stamps, **written}
 
@@ -164,7 +167,7 @@ class _Staged:
             header_page = {0} if start == 0 else set()  # `overwrite` may change it, even if it does not differ
             for at in sorted(header_page.union(pages.differing(old, new, size))):
                 self._offsets.append(start + at)
-                if at < len(old) and start + at not in _LOCK_BYTES:
+                if at < len(old) and start + at not in pages.LOCK_BYTES:
                     page = old[at : at + size].ljust(size, b"\0")
                     checksum = sum(page[-_CHECKSUM_STEP::-_CHECKSUM_STEP])
                     journal.file.write(((start + at) // size + 1).to_bytes(4) + page + checksum.to_bytes(4))
@@ -182,7 +185,7 @@ class _Staged:
             sync_folder(handle.path.parent)
         with self.draft.path.open("rb") as draft, open(handle.descriptor, "r+b", closefd=False) as file:
             for offset in self._offsets:
-                start = _LOCK_BYTES.stop if offset in _LOCK_BYTES else offset  # Windows refuses to write those
+                start = pages.LOCK_BYTES.stop if offset in pages.LOCK_BYTES else offset  # Windows cannot write those
                 file.seek(draft.seek(start))
                 file.write(draft.read(offset + self._page_size - start))
             file.seek(0)
@@ -206,14 +209,21 @@ class _Staged:
         return is_intact and os.path.samestat(handle.path.stat(), handle.status)
 
     def _header_for(self, handle: Handle) -> bytes:
-        """Return the draft's header, with counters that make a connection which was overlooked drop its caches."""
-        header, old, counters = bytearray(self.header), handle.header(), [pages.CHANGE_COUNTER]
-        with suppress(sqlite3.DatabaseError), inspection.open_copy(self.draft.path) as draft:
-            if inspection.schema_of(draft) != inspection.schema_of(handle.db):
-                counters.append(pages.SCHEMA_COOKIE)
-        for field in (each for each in counters if header[each] == old[each]):
-            header[field] = ((int.from_bytes(old[field]) + 1) % 2**32).to_bytes(4)
-        return bytes(header)
+        """Return the draft's header, changed only if an overlooked connection would otherwise keep a stale cache.
+
+        With a WAL there is none, because its lock would have kept this one out. A page with reserved bytes is never
+        changed, since they may be its checksum.
+        """
+        header, old, counters = self.header, handle.header(), []
+        if pages.is_wal(old) or pages.reserved_size(header):
+            return header
+        if header[pages.CACHE_CHECK] == old[pages.CACHE_CHECK]:
+            counters += [pages.CHANGE_COUNTER, pages.VALID_FOR]
+        if header[pages.SCHEMA_COOKIE] == old[pages.SCHEMA_COOKIE]:
+            with suppress(sqlite3.DatabaseError), inspection.open_copy(self.draft.path) as draft:
+                if inspection.schema_of(draft) != inspection.schema_of(handle.db):
+                    counters.append(pages.SCHEMA_COOKIE)
+        return bytes(pages.with_added(header, 1, *counters))
 
 
 def _give_way(paths: Iterable[Path]) -> None:

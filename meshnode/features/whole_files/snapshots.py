@@ -10,16 +10,16 @@ from __future__ import annotations
 import sqlite3
 import threading
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.errors import BusyError, UsageError
+from meshnode.errors import BusyError, StoreError, UsageError
 from meshnode.features.app_files import access, app_file
-from meshnode.features.whole_files import pages
+from meshnode.features.whole_files import pages, repair
 from meshnode.features.whole_files.handles import ChangedError, Handle, open_all
 from meshnode.features.whole_files.inspection import as_plain_file, examine, is_damage
 from meshnode.features.whole_files.pages import Progress
@@ -32,6 +32,8 @@ from meshnode.util.file_locks import is_being_written
 from meshnode.util.paths import file_size
 
 _COPY_PAGES: Final = 4096
+_WAL_HEADER_BYTES: Final = 32
+_FRAME_HEADER_BYTES: Final = 24
 _TICK_S: Final = 0.02  # two writes within one tick of the kernel's clock get the same time
 _COARSE_TICK_S: Final = 2.0  # of FAT, the coarsest of the file systems that store whole seconds
 _COMMIT_S: Final = 1.0  # a commit becomes visible only after its WAL is on disk
@@ -45,6 +47,7 @@ class Copy(NamedTuple):
     identities: tuple[Identity, ...]  # in the same order
     digests: tuple[str, ...]  # each file's digest or defect, in this device's order
     stamps: tuple[Stamp, ...] | None  # in this device's order; None if the files have changed since
+    repaired: dict[Path, Content]  # the files whose copies needed a repair, and what those hold now
 
 
 def stamps_of(paths: Iterable[Path]) -> tuple[Stamp, ...]:
@@ -92,16 +95,18 @@ def settle(stamps: Iterable[Stamp]) -> None:
 def take(path: Path, copy: Path, progress: Progress) -> Reading:
     """Copy one database to a new file, and describe it. Raises BusyError or StoreError."""
     _copy_all({path: copy}, progress)
-    return examine(copy)
+    return _examine_repaired(copy, MAX_TABLES)[0]
 
 
 def take_unit(paths: Sequence[Path], folder: Path, like: Content | None, progress: Progress) -> Copy:
     """Copy files into a folder, and describe them in the order and with the names of `like`, which has as many."""
     copies = {path: folder / f"copy{number}" for number, path in enumerate(like.arrange(paths) if like else paths)}
     stamps, identities = _copy_all(copies, progress)
-    digests, readings = {}, list[Reading]()
+    digests, readings, repaired = {}, list[Reading](), {}
     for number, (path, copy) in enumerate(copies.items()):
-        as_database = examine(copy, MAX_TABLES // len(paths))
+        as_database, is_repaired = _examine_repaired(copy, MAX_TABLES // len(paths))
+        if is_repaired and isinstance(as_database, Content):
+            repaired[path] = as_database
         found = as_plain_file(copy, as_database) or as_database
         digests[path] = found.value if isinstance(found, Defect) else found.digest
         if path == paths[0] or (like and like.files[number].is_database):
@@ -111,7 +116,16 @@ def take_unit(paths: Sequence[Path], folder: Path, like: Content | None, progres
         readings.append(found)
     taken_at = tuple(stamps[each] for each in paths)
     still_valid = taken_at if taken_at == stamps_of(paths) else None
-    return Copy(_joined(readings), copies, identities, tuple(digests[each] for each in paths), still_valid)
+    return Copy(_joined(readings), copies, identities, tuple(digests[each] for each in paths), still_valid, repaired)
+
+
+def _examine_repaired(copy: Path, max_tables: int) -> tuple[Reading, bool]:
+    """Describe a copy after any repair that it needs. Also return whether it needed one."""
+    is_repaired = repair.repair_header(copy)
+    reading = examine(copy, max_tables)
+    if reading is Defect.DAMAGED and repair.release_stray_pages(copy):
+        return examine(copy, max_tables), True
+    return reading, is_repaired
 
 
 def _joined(readings: Sequence[Reading]) -> Reading:
@@ -159,9 +173,11 @@ def _copy(handle: Handle, copy: Path, progress: Progress) -> bool:
     """Copy one file. Return whether a read transaction has isolated the copy from the application's commits."""
     header, wal = handle.header(), handle.beside("-wal")
     create_private(copy)
-    if (pages.is_wal(header) and wal.exists()) or (header and file_size(wal)):
+    if pages.has_checksum(handle.read(0, pages.page_size_of(header))):
+        _check_checkpointed(handle)
+    elif (pages.is_wal(header) and wal.exists()) or (header and file_size(wal)):
         try:
-            _copy_with_wal(handle.db, header[pages.CHANGE_COUNTER], copy, progress)
+            _copy_with_wal(handle, copy, progress)
         except sqlite3.DatabaseError as error:
             if not is_damage(error):
                 raise
@@ -187,6 +203,15 @@ def _check_at_rest(handle: Handle, header: bytes) -> None:
         raise ChangedError
 
 
+def _check_checkpointed(handle: Handle) -> None:
+    """Raise if a database with checksums has pages in its WAL. Only the application's checkpoint adds theirs."""
+    if not file_size(handle.beside("-wal")):
+        return
+    if not handle.is_alone:
+        raise access.InUseError
+    raise StoreError(f"{handle.path} has checksums, and was not closed properly: open and close its application")
+
+
 def _has_journal(handle: Handle) -> bool:
     """Return whether a database has a journal to roll back. Until it is written to, its journal starts with zeros."""
     with suppress(FileNotFoundError), handle.beside("-journal").open("rb") as journal:
@@ -194,8 +219,9 @@ def _has_journal(handle: Handle) -> bool:
     return False
 
 
-def _copy_with_wal(db: sqlite3.Connection, counter: bytes, copy: Path, progress: Progress) -> None:
+def _copy_with_wal(handle: Handle, copy: Path, progress: Progress) -> None:
     """Copy the pages. The copy is not flushed, because that would hold up the application's checkpoints."""
+    db = handle.db
     with app_file.transaction(db):
         cookie = app_file.schema_version(db)  # also pins the snapshot, or every commit would restart the copy
         page_size = db.execute("PRAGMA page_size").fetchone()[0]
@@ -206,7 +232,39 @@ def _copy_with_wal(db: sqlite3.Connection, counter: bytes, copy: Path, progress:
                 pages=_COPY_PAGES,
                 progress=lambda _, left, total: progress((total - left) * page_size, total * page_size),
             )
-    with copy.open("r+b") as file:  # the backup API has replaced both fields
-        for field, value in ((pages.CHANGE_COUNTER, counter), (pages.SCHEMA_COOKIE, cookie.to_bytes(4, signed=True))):
-            file.seek(field.start)
-            file.write(value)
+        with copy.open("r+b") as file:  # the backup API has written a header of its own
+            own = _own_first_page(handle, file.read(page_size), cookie)
+            file.seek(0)
+            file.write(own)
+
+
+def _own_first_page(handle: Handle, copied: bytes, cookie: int) -> bytes:
+    """Return page 1 as the application wrote it, given the backup API's copy and the snapshot's schema cookie."""
+
+    def comparable(page: bytes) -> bytearray:
+        rest = pages.without_volatile(page)
+        del rest[pages.PAGE_COUNT]
+        return rest
+
+    found, wanted = None, comparable(copied)
+    for page in _first_pages(handle, len(copied)):
+        if int.from_bytes(page[pages.SCHEMA_COOKIE], signed=True) == cookie and comparable(page) == wanted:
+            is_same_size = page[pages.PAGE_COUNT] == copied[pages.PAGE_COUNT] or not pages.stated_size(page)
+            found = page if is_same_size else found
+    if found is None:
+        raise ChangedError
+    return found
+
+
+def _first_pages(handle: Handle, page_size: int) -> Iterator[bytes]:
+    """Yield page 1 of a database, and then each later state of it in the WAL. SQLite has no lock there to lose."""
+    yield handle.read(0, page_size)
+    with suppress(FileNotFoundError), handle.beside("-wal").open("rb", buffering=0) as wal:
+        salts = wal.read(_WAL_HEADER_BYTES)[16:24]
+        for offset in range(_WAL_HEADER_BYTES, file_size(handle.beside("-wal")), _FRAME_HEADER_BYTES + page_size):
+            wal.seek(offset)
+            frame = wal.read(_FRAME_HEADER_BYTES)
+            if frame[8:16] != salts:  # the rest is from before the WAL was last restarted
+                return
+            if int.from_bytes(frame[:4]) == 1:
+                yield wal.read(page_size)

@@ -76,6 +76,7 @@ class FileState(msgspec.Struct, frozen=True, kw_only=True):
     stamps: tuple[Stamp, ...] | None = None  # while the files have these, `reading` holds; None to read them again
     identities: tuple[Identity, ...] = ()  # at the last reading, in its order
     base_identities: tuple[Identity, ...] = ()  # when the files last had the base's content
+    may_need_repair: bool = True  # until a reading finds none of the faults in `repair`; 0.4.0 did not store this
     gives_way: bool = False  # the file is to be replaced, whatever it holds
     is_suspect: bool = False  # it has had a defect, so other content at its path may be an unrelated database
     is_confirmed: bool = False  # the user wants to sync what the next reading finds, even if it is suspect
@@ -121,6 +122,15 @@ def with_reading(state: FileState, reading: Reading) -> FileState:
     """Return the state of a file that has just been read."""
     confirmed = reading.digest if state.is_confirmed and isinstance(reading, Content) else state.confirmed
     return replace(state, reading=reading, is_confirmed=False, confirmed=confirmed)
+
+
+def is_only_repaired(earlier: FileState, identities: tuple[Identity, ...]) -> bool:
+    """Return whether files that counted as damaged, and have been repaired, are still those that had the base."""
+    if earlier.reading is not Defect.DAMAGED or len(identities) != len(earlier.base_identities):
+        return False
+    return all(
+        now == then or now.continues(then) for now, then in zip(identities, earlier.base_identities, strict=True)
+    )
 
 
 def at_version(state: FileState, version: Version) -> FileState:
