@@ -14,12 +14,15 @@ import re
 import sys
 from collections.abc import Sequence
 from types import CoroutineType
-from typing import NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 from meshnode import __version__
 from meshnode.cli.arguments import NODE_OPTION, Run, add_global_options, configure
 from meshnode.cli.registry import COMMANDS
 from meshnode.errors import MembershipError, MeshError, UsageError, reason_of
+
+if TYPE_CHECKING:
+    from _typeshed import SupportsWrite
 
 FAILED, MISUSED, INTERRUPTED = 1, 2, 130
 DEBUG_VARIABLE = "MESHNODE_DEBUG"
@@ -46,6 +49,15 @@ class Parser(argparse.ArgumentParser):
 
         add_help_sections(self)
         return super().format_help()
+
+
+class _MainParser(Parser):
+    """The program's own parser. `--help` prints an overview, and `format_help` returns everything."""
+
+    def print_help(self, file: SupportsWrite[str] | None = None) -> None:
+        from meshnode.cli.help.formatter import overview
+
+        print(overview(self), end="", file=file)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -140,7 +152,7 @@ def _split(arguments: list[str]) -> tuple[list[str], str | None, list[str]]:
 
 
 def main_parser() -> Parser:
-    parser = Parser(
+    parser = _MainParser(
         prog="meshnode",
         usage="meshnode [--home DIR | --app NAME] COMMAND … [--output table|json|jsonl]",
         description="A peer-to-peer mesh node: plain SQLite tables that sync.",

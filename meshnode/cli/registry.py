@@ -26,7 +26,7 @@ COMMANDS: Final = (
     CommandSpec("service", "service", "run the node as a background service"),
     CommandSpec("status", "status", "show whether this device is up to date"),
     CommandSpec("table", "table", "add, show, alter or remove tables"),
-    CommandSpec("adopt", "adopt", "sync the tables of an existing database"),
+    CommandSpec("adopt", "adopt", "sync an existing database, as a whole file or by rows"),
     CommandSpec("release", "adopt", "stop syncing an adopted database"),
     CommandSpec("put", "rows", "insert or update one row"),
     CommandSpec("get", "rows", "show one row"),

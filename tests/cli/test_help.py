@@ -91,8 +91,31 @@ def test_reference_tables_name_existing_commands() -> None:
         assert set(table) <= set(commands())
 
 
-def test_help_leads_with_a_dozen_everyday_commands(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_fits_one_screen_and_says_where_the_rest_is(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
     assert main(["help"]) == 0
+    shown = capsys.readouterr().out
+    assert len(shown.splitlines()) < 24
+    assert max(map(len, shown.splitlines())) <= 80
+    assert re.findall(r"(?m)^  (\S+)", shown) == [spec.name for spec in commands_by_group()["everyday commands"]]
+    assert "`meshnode help --all`" in shown
+
+
+def test_help_for_all_lists_every_command_and_option(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help", "--all"]) == 0
+    listed = set(re.findall(r"(?m)^  (\S+)", capsys.readouterr().out))
+    assert listed >= {*(spec.name for spec in COMMANDS), "--version", "--passphrase-fd", "130", "MESHNODE_HOME"}
+
+
+def test_adopt_leads_with_the_whole_file() -> None:
+    assert examples_of("adopt")[0].endswith("--whole")
+    assert re.search("whole.*rows", commands()["adopt"].about)
+
+
+def test_help_leads_with_a_dozen_everyday_commands(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["help", "--all"]) == 0
     everyday, diagnostic = (part.splitlines() for part in capsys.readouterr().out.split("\n\n")[2:4])
     assert (everyday[0], len(everyday[1:])) == ("everyday commands:", 12)
     assert (diagnostic[1].split()[0], len(diagnostic[1:])) == ("doctor", 10)

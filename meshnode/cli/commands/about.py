@@ -6,7 +6,7 @@ import argparse
 import sys
 from pathlib import Path
 
-from meshnode.cli.arguments import argument
+from meshnode.cli.arguments import argument, flag
 from meshnode.cli.main import command_parser, main_parser, subcommands
 from meshnode.errors import UsageError
 
@@ -14,6 +14,7 @@ SHELLS = ("bash", "zsh", "fish")
 
 
 @argument("words", nargs="*", metavar="COMMAND", help="command and optional subcommand (default: overview)")
+@flag("--all", "list every command, global option and exit code")
 @argument("--man", metavar="DIR", type=Path, help="write the manual pages to this folder")
 def run_help(options: argparse.Namespace) -> None:
     """Show help for a command, or write the manual pages.
@@ -28,7 +29,11 @@ def run_help(options: argparse.Namespace) -> None:
 
         print(f"Wrote {write_pages(options.man)} manual pages to {options.man}.")
         return
-    print(parser_of(options.words).format_help(), end="")
+    parser = parser_of(options.words)
+    if options.all:
+        print(parser.format_help(), end="")
+    else:
+        parser.print_help()
 
 
 def parser_of(words: list[str]) -> argparse.ArgumentParser:

@@ -17,6 +17,7 @@ PROGRAM = "meshnode"
 MAX_WIDTH = 100  # columns; longer lines are hard to read
 GLOBAL = ("home", "app", "output", "passphrase_fd", "help")  # omitted from usage lines
 _ENTRY = 2  # indentation of a list entry
+_MORE = "`meshnode help --all` lists every command, global option and exit code."
 _HANGING = re.compile(r" *(\S+ {2,})?")
 
 
@@ -72,6 +73,15 @@ def _wrapped(text: str, width: int, hanging: str = "") -> list[str]:
     )
 
 
+def overview(parser: argparse.ArgumentParser) -> str:
+    """Return the program's help on one screen, with only the everyday commands."""
+    formatter = Paragraphs(parser.prog)
+    formatter.add_usage(parser.usage, [], [])
+    for text in (parser.description, _command_lists()[0], parser.epilog, _MORE):
+        formatter.add_text(text)
+    return formatter.format_help()
+
+
 def add_help_sections(parser: argparse.ArgumentParser) -> None:
     """Attach the formatter and the extra sections to a parser that is about to show its help."""
     if parser.formatter_class is Paragraphs:
@@ -85,7 +95,7 @@ def add_help_sections(parser: argparse.ArgumentParser) -> None:
                 action._ChoicesPseudoAction(sub, [], first_clause(each)) for sub, each in action.choices.items()
             ]
     if not name:  # the program's own help
-        parser.description = f"{parser.description}\n\n{_command_list()}"
+        parser.description = "\n\n".join([parser.description or "", *_command_lists()])
     parser.epilog = "\n\n".join(part for part in (parser.epilog, *sections(name)) if part)
 
 
@@ -116,9 +126,9 @@ def _listed(title: str, entries: Mapping[str, str]) -> str:
     return "\n".join([f"{title}:", *(f"  {name:{width}}  {what}" for name, what in entries.items())])
 
 
-def _command_list() -> str:
+def _command_lists() -> list[str]:
     width = max(len(spec.name) for spec in COMMANDS)
-    return "\n\n".join(
+    return [
         _listed(title, {spec.name.ljust(width): spec.summary for spec in specs})
         for title, specs in commands_by_group().items()
-    )
+    ]

@@ -54,5 +54,5 @@ def hint_for(word: str) -> str:
             meanings.setdefault(synonym, []).append(spec)
     near = difflib.get_close_matches(word.lower(), meanings, n=1, cutoff=0.65)
     if not near:
-        return "; see `meshnode --help`"
+        return "; see `meshnode help --all`"
     return f", did you mean {' or '.join(f'{spec.name!r} ({spec.summary})' for spec in meanings[near[0]])}?"

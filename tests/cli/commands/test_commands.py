@@ -346,7 +346,7 @@ async def test_write_command_uses_a_node_that_starts_while_it_waits(home: Home) 
 @pytest.mark.slow
 async def test_version_and_help(home: Home) -> None:
     assert (await meshnode_afresh("--version", home=home.path)).out.startswith("meshnode 0.")
-    shown = await meshnode("--help", home=home.path)
+    shown = await meshnode("help", "--all", home=home.path)
     assert shown.code == 0
     for verb in ("init", "up", "invite", "join", "table", "put", "get", "rm", "rows", "import", "watch", "peers"):
         assert f"  {verb}" in shown.out
