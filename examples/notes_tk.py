@@ -189,7 +189,7 @@ class Conflict(Sheet):
         self.add_button("Later", self.destroy)
 
     def choose(self, conflict: str, site: str) -> None:
-        self.window.node.resolve_conflict(conflict, prefer=site)
+        self.window.node.settle_conflicts([conflict], prefer=site)
         self.destroy()
 
 

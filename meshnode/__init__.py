@@ -1,6 +1,10 @@
 """meshnode: plain SQLite tables that sync between the devices of one person or team, without a server.
 
-Only the names in `__all__` are public. They are imported on first use, so a program loads only the code it needs.
+Start with `BlockingNode.open`, or `Node.open` under asyncio. Keep rows in your own SQLite file with `node.database`,
+or in a typed `node.table`. Add a device with `node.pairing`, and follow the state of sync with `node.on_status`.
+
+`dir` and `help` show the names that most applications need, and `__all__` lists every public one. They are imported on
+first use, so a program loads only the code it needs.
 """
 
 from __future__ import annotations
@@ -252,8 +256,18 @@ _MODULES = {
 }
 """The public names of each module."""
 
+_EVERYDAY = (
+    "Attachment BehindError BlockingDatabase BlockingNode BlockingTable BusyError CallQueue Database MeshError Node "
+    "Pairing PairingState SyncStatus Table Transaction Where"
+)
+
 if not TYPE_CHECKING:  # type checkers would take a computed list for an empty one
     __all__ = sorted(" ".join(_MODULES.values()).split())
+
+
+def __dir__() -> list[str]:
+    """List the everyday names, for completion and `help`."""
+    return [*_EVERYDAY.split(), *(name for name in globals() if name.startswith("__"))]
 
 
 def __getattr__(name: str) -> Any:

@@ -129,11 +129,17 @@ class Operations:
 
     @operation("status", reads=True)
     async def status(self) -> Status:
-        """Return the node's identity, network state and summary counts."""
+        """Return the node's identity, network state and summary counts.
+
+        For an indicator, use `on_status` in Python, or else `follow_status`.
+        """
 
     @operation("status", reads=True)
     def follow_status(self) -> AsyncIterator[SyncStatus]:
-        """Yield the state of sync in brief, for an indicator: now and whenever it changes, until the node closes."""
+        """Yield the state of sync in brief, for an indicator: now and whenever it changes, until the node closes.
+
+        In Python, use `on_status`, unless you want an iterator.
+        """
 
     @operation("status", reads=True)
     async def metrics(self) -> list[MetricView]:
@@ -210,6 +216,8 @@ class Operations:
 
         `renamed` maps former column names to new ones. A column that still has a former name is renamed, and values
         that other devices write under that name reach the column. `merge` sets merge rules, as in `alter_table`.
+
+        In Python, use `Table.create`.
         """
 
     @operation("table_details", raises=(NotFoundError,), reads=True)
@@ -266,19 +274,30 @@ class Operations:
 
         `base` has the row's columns as you read them. Only those that differ from it are then written, and whatever
         another device has written since is kept or becomes a conflict.
+
+        In Python, use `Table.upsert`.
         """
 
     @operation("tables", raises=_WRITING)
     async def remove(self, table: str, key: Values) -> Receipt:
-        """Delete a row. Raises NotFoundError if it does not exist."""
+        """Delete a row. Raises NotFoundError if it does not exist.
+
+        In Python, use `Table.delete`.
+        """
 
     @operation("tables", raises=_WRITING)
     async def import_rows(self, table: str, rows: Sequence[RowChange]) -> ImportReport:
-        """Write rows in one atomic transaction. The control API accepts at most 500 rows per call."""
+        """Write rows in one atomic transaction. The control API accepts at most 500 rows per call.
+
+        In Python, use `transaction`.
+        """
 
     @operation("table_queries", raises=(NotFoundError, RegistrationError))
     async def get(self, table: str, key: Values) -> RowView | None:
-        """Return the row with this key, or None if it does not exist."""
+        """Return the row with this key, or None if it does not exist.
+
+        In Python, use `Table.get`.
+        """
 
     @operation("table_queries", raises=(NotFoundError, RegistrationError))
     async def explain(self, table: str, key: Values) -> RowExplanation | None:
@@ -299,6 +318,8 @@ class Operations:
         """Return up to `limit` rows after the key `after`, or just before the key `before`, in encoded key order.
 
         A page ends early after 1 MiB of keys and values, so only an empty page marks the end.
+
+        In Python, use `Table.rows`.
         """
 
     @operation("table_queries", raises=(NotFoundError, RegistrationError), reads=True)
@@ -360,6 +381,8 @@ class Operations:
 
         Write the attachment to a row within a day, or it is removed again. Raises UsageError if the file is over the
         size limit, and NoRoomError if the quota or the disk cannot take it.
+
+        In Python, use `add_attachment`, which also takes bytes and streams.
         """
 
     @operation("attachments", raises=_DOWNLOADING, waits=True)
@@ -440,6 +463,8 @@ class Operations:
         """Run one SELECT on the tables of this device, with `params` as the values of its `?` placeholders.
 
         Raises UsageError for any other statement, after `timeout_s` seconds, and beyond 100,000 rows or 64 MiB.
+
+        In Python, use `query`, which returns dicts or your own row type, unless you need a time limit.
         """
 
     @operation("app_queries", waits=True)
@@ -449,6 +474,8 @@ class Operations:
         """Run a live query: yield the result of `run_query` now and whenever it changes, until the node closes.
 
         Writes in quick succession produce one result. `timeout_s` limits each run.
+
+        In Python, use `live`, which yields dicts or your own row type, unless you need a time limit.
         """
 
     @operation("history_queries", raises=(NotFoundError,), waits=True)
@@ -562,11 +589,16 @@ class Operations:
         `conflict_id` may also be a content ID. Between origins, this prefers that device's version to all current ones,
         on this device only, and changes no row. Raises UsageError if that device has no value in the conflict, or if
         the conflict is closed.
+
+        Use `settle_conflicts` instead, except to choose between origins by a content ID.
         """
 
     @operation("conflicts", raises=(NotFoundError,))
     async def acknowledge_conflict(self, conflict_id: str) -> ConflictReceipt:
-        """Close a conflict and keep the current value. The same two writes are not reported again."""
+        """Close a conflict and keep the current value. The same two writes are not reported again.
+
+        Use `settle_conflicts` with the choice `current` instead, which closes every conflict on the card.
+        """
 
     @operation("conflicts", raises=(NotFoundError,))
     async def explain_conflicts(self, conflict_ids: Sequence[str]) -> list[ConflictCard]:
@@ -585,6 +617,8 @@ class Operations:
         `choice` is the name of a card's choice, or `current` to keep what the application sees. The choice `value`
         takes `value`. Instead of a choice, `prefer` takes one device's side. A card on which the choice cannot be made
         stays as it is, and its receipt says why.
+
+        Use this rather than `resolve_conflict` or `acknowledge_conflict`, which act on a single conflict.
         """
 
     # --- Adopted files
@@ -634,6 +668,8 @@ class Operations:
 
         Raises RegistrationError, and changes nothing, if a table in `tables` cannot sync, a table refers to one that
         cannot, or a name is taken.
+
+        Use this for another application's file. A Python program opens its own with `database`.
         """
 
     @operation("adoption", raises=(NotFoundError, BusyError), waits=True)
@@ -678,6 +714,8 @@ class Operations:
 
         `live_only` considers only connected members. A timeout is not an error: check `complete` in the result.
         The result also lists `mismatches`, which can keep delivered values out of a table.
+
+        In Python, use `wait_synced`, which raises an error at the timeout, unless you need `live_only` or `sent`.
         """
 
     @operation("replication")
@@ -764,6 +802,8 @@ class Operations:
 
         While this runs, show the user the digits from `join_status`, and pass the answer to `pair_answer`. The name
         `*` stands for the only device that is open.
+
+        In Python, use `pairing`, which takes these steps for you.
         """
 
     @operation("joining", reads=True)
@@ -811,6 +851,8 @@ class Operations:
         """Allow one nearby device to pair without an invite within `ttl_ms`. Cancels any pairing in progress.
 
         The device joins with `role` (default: "member"). Raises NotFoundError if the node is not running.
+
+        In Python, use `pairing`, which takes this and the following steps for you.
         """
 
     @operation("pairing", waits=True)
@@ -941,6 +983,8 @@ class Operations:
 
         For example, `writes` may be `[{"table": "entries", "intent": "put", "key": {"id": "e1"}, "columns": {"memo":
         "Rent"}}, {"table": "drafts", "intent": "delete", "key": {"id": "d1"}}]`. If one write fails, none is made.
+
+        In Python, use `transaction`.
         """
 
 

@@ -18,6 +18,7 @@ from meshnode.home.lock import LOCK_WAIT_S
 from meshnode.node.blocking_table import BlockingTables
 from meshnode.node.callbacks import Deliver, ErrorCallback, Subscription
 from meshnode.node.database.blocking import BlockingDatabase
+from meshnode.node.everyday import everyday_dir
 from meshnode.node.node import Node
 from meshnode.node.open_options import Settings
 from meshnode.node.pairing import Pairing
@@ -29,10 +30,17 @@ from meshnode.util.loop_thread import LoopThread
 class BlockingNode(BlockingTables[Node]):
     """A running node with a synchronous API: `with BlockingNode.open(folder) as node:`.
 
+    Most applications need only `database` or `table` for rows, `pairing` for devices, `on_status` and `wait_synced` for
+    the state of sync, and `conflicts`, `explain_conflicts` and `settle_conflicts`. `dir(node)` lists the everyday
+    members, and `dir(BlockingNode)` lists all.
+
     It has every method of `Node`, and any thread or callback may call them. Streams are plain iterators, and the `on_*`
     methods deliver them to callbacks. Methods raise ClosedError after `close` and in a forked process, and UsageError
     if the call would deadlock.
     """
+
+    def __dir__(self) -> list[str]:
+        return everyday_dir(self, BlockingNode)
 
     @classmethod
     def open(

@@ -54,6 +54,8 @@ class LocalNode(Operations, TableAccess):
 
         This is `adopt_file` for the file that was passed to `open` as `database`. The node's own tables move out of
         that file. Raises RegistrationError, and changes nothing, if a table that is named cannot be adopted.
+
+        Use `database` instead for your application's own file, and `adopt_file` for another application's.
         """
         self.refuse_ended()
         return await self._services.adoption.adopt(*tables, own_numbers=own_numbers, table_class=table_class)
@@ -64,6 +66,8 @@ class LocalNode(Operations, TableAccess):
         A member counts as synced only if it has connected since this node came online, or a connected member relays
         its signed progress report. After `timeout_s` seconds, raises a BehindError that says who is behind and why.
         Raises NotFoundError if no member has the name or device ID `peer`.
+
+        Use this rather than `wait`, which reports a timeout only in its result.
         """
         return await self._services.waiting.wait_synced(peer, timeout_s)
 
@@ -78,6 +82,8 @@ class LocalNode(Operations, TableAccess):
 
         `name` defaults to a file's name. `progress` gets the bytes stored and the total, or 0 if that is unknown.
         Raises the errors of `import_attachment`.
+
+        Use this rather than `import_attachment`, which takes only a path and must be iterated.
         """
         return await self._services.attachments.add_attachment(source, name, progress)
 

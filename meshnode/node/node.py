@@ -46,6 +46,7 @@ from meshnode.home.network_settings import SOFTWARE, NetworkSettings
 from meshnode.model.site import SiteKey
 from meshnode.node.callbacks import ErrorCallback, Subscription, report_error, subscribe_on_loop
 from meshnode.node.control_socket import serve_control
+from meshnode.node.everyday import everyday_dir
 from meshnode.node.local import LocalNode, open_storage
 from meshnode.node.open_options import OpenOptions, Settings, has_outlived_home, use_database
 from meshnode.node.pairing import Pairing
@@ -64,6 +65,10 @@ if TYPE_CHECKING:
 
 class Node(LocalNode):
     """A running node: `async with Node.open(folder) as node:`.
+
+    Most applications need only `database` or `table` for rows, `pairing` for devices, `on_status` and `wait_synced` for
+    the state of sync, and `conflicts`, `explain_conflicts` and `settle_conflicts`. `dir(node)` lists the everyday
+    members, and `dir(Node)` lists all.
 
     Use a node from one event loop only; `BlockingNode` is for threads. Tables are named `name` or `schema.name`, and
     devices by name, site ID or short ID. Methods raise only errors from `meshnode.errors`. They raise ClosedError
@@ -96,6 +101,9 @@ class Node(LocalNode):
         self._folder: FolderSync | None = None
         self._repairing = asyncio.Lock()
         self._servers = AsyncExitStack()
+
+    def __dir__(self) -> list[str]:
+        return everyday_dir(self, Node)
 
     @classmethod
     def open(
@@ -211,6 +219,8 @@ class Node(LocalNode):
 
         `profile` is as for `adopt_file`, which has the other options. It is applied when it differs from the last one
         that this device passed, so that an older version of the application does not undo a newer one's.
+
+        Use this for a file whose schema your program controls, and `adopt_file` for another application's.
         """
         self.refuse_ended()
         from meshnode.features.adoption.embedding import arguments  # these load adoption
@@ -224,12 +234,19 @@ class Node(LocalNode):
     def on_status(
         self, callback: Callable[[SyncStatus], object], *, failed: ErrorCallback | None = None
     ) -> Subscription[SyncStatus]:
-        """Call `callback` on the event loop with the state of sync, now and whenever it changes."""
+        """Call `callback` on the event loop with the state of sync, now and whenever it changes.
+
+        Use this for an indicator. `follow_status` is its iterator form, and `status` is a full report for diagnosis.
+        """
         self.refuse_ended()
         return subscribe_on_loop(self.follow_status(), callback, failed)
 
     def pairing(self, callback: Callable[[PairingState], object]) -> Pairing:
-        """Return an object that pairs this device with another, and calls `callback` on the loop with each state."""
+        """Return an object that pairs this device with another, and calls `callback` on the loop with each state.
+
+        Use this in a user interface, rather than `nearby_open`, `pair` and their steps. A script needs only `invite`
+        and `join`.
+        """
         self.refuse_ended()
         return Pairing(self, self._runtime, lambda call: call(), callback)
 

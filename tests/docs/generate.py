@@ -11,11 +11,13 @@ from pathlib import Path
 import meshnode
 import meshnode.memory
 import meshnode.testing
+from meshnode import Node
 from meshnode.cli.help.command_tree import all_commands, build_command_tree
 from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES, examples_of
 from meshnode.cli.registry import commands_by_group
 from meshnode.home.config import SETTINGS
 from meshnode.home.config_toml import value_text
+from meshnode.node.everyday import EVERYDAY, TASKS
 from meshnode.util.log_events import LogEvent
 
 ROOT = Path(__file__).parents[2]
@@ -36,17 +38,11 @@ INTERNAL = {
     *(f"{name}.__init__" for name in ("Table", "BlockingTable", "WritableTable", "Database", "BlockingDatabase")),
 }
 
-# What most applications need. The Python reference lists it first.
-EVERYDAY = {
-    "Start and stop": "Node.open BlockingNode.open Node.close",
-    "Add a device": "Node.pairing Node.invite Node.join Node.members Node.retire",
-    "Use your own SQL": "Node.database Database.connect Database.on_changes Database.undo",
-    "Use typed tables": "Node.table Table.create Table.upsert Table.get Table.rows Table.delete Node.transaction",
-    "Query": "Node.query Node.live",
-    "Show the state of sync": "Node.on_status Node.status Node.wait_synced",
-    "Conflicts and undo": "Node.conflicts Node.resolve_conflict Node.history Node.revert",
-    "Find a problem": "Node.doctor",
-}
+# The classes and functions of the page for applications, in its order. It has only a node's everyday members.
+FOR_APPLICATIONS = (
+    "Node BlockingNode Database BlockingDatabase Table BlockingTable Transaction Where Attachment Pairing Subscription "
+    "CallQueue app_home as_problem"
+)
 
 
 def table(head, rows):
@@ -66,8 +62,8 @@ def fenced(language, text):
     return f"```{language}\n{text}\n```" if text else ""
 
 
-def link(heading):
-    return f"[{heading}](#{heading.lower().replace(' ', '-').replace('.', '')})"
+def link(heading, text=None):
+    return f"[{text or heading}](#{heading.lower().replace(' ', '-').replace('.', '')})"
 
 
 def cli():
@@ -97,32 +93,68 @@ def cli():
 
 
 def python_api():
-    groups = {"Functions": [], "Classes": [], "Data types": [], "Errors": []}
-    for name in sorted(meshnode.__all__):
-        groups[group_of(getattr(meshnode, name))].append(name)
-    yield "# Python API reference"
-    yield "Import these names from `meshnode`. See [Build an application](../building.md) for an introduction."
-    yield "Most applications need only the following. If something is wrong, call `Node.doctor` first."
-    yield table(["Task", "Methods"], [(task, ", ".join(map(link, names.split()))) for task, names in EVERYDAY.items()])
-    yield table(["Group", "Names"], [(title, ", ".join(map(link, names))) for title, names in groups.items()])
-    for title, names in groups.items():
+    yield "# Python for applications"
+    yield (
+        "Most applications need only this page. Import its names from `meshnode`, and see [Build an application]"
+        "(../building.md) for an introduction. Other pages cover [operating a node](python-operating.md), "
+        "[results and errors](python-types.md) and [memories](python-memory.md)."
+    )
+    rows = [
+        (
+            task,
+            ", ".join(
+                link(f"{'Node' if hasattr(Node, name) else 'BlockingNode'}.{name}", name) for name in names.split()
+            ),
+        )
+        for task, names in TASKS.items()
+    ]
+    yield table(["Task", "Members of a node"], rows)
+    for name in FOR_APPLICATIONS.split():
+        yield from describe(meshnode, name, EVERYDAY.__contains__ if name.endswith("Node") else None)
+    yield "## Testing"
+    yield "Import these names from `meshnode.testing`. See [Model your data](../modelling.md) for an example."
+    for name in meshnode.testing.__all__:
+        yield from describe(meshnode.testing, name, level=3)
+
+
+def python_operating():
+    names = [name for name in names_in("Functions", "Classes") if name not in FOR_APPLICATIONS.split()]
+    yield "# Python for operating a node"
+    yield (
+        "These calls administer, inspect and repair a node, as the commands do, or attach to one. Import them from "
+        "`meshnode`. [Python for applications](python-api.md) has the everyday calls."
+    )
+    yield ", ".join(map(link, ["Node", "BlockingNode", *names]))
+    for cls in Node, meshnode.BlockingNode:
+        yield f"## {cls.__name__}"
+        yield f"The members that are not among the [everyday ones](python-api.md#{cls.__name__.lower()})."
+        yield from describe_members(cls, lambda name: name not in EVERYDAY, level=3)
+    for name in names:
+        yield from describe(meshnode, name)
+
+
+def python_types():
+    yield "# Python results and errors"
+    yield "The values that [a node's calls](python-api.md) take, return and raise. Import them from `meshnode`."
+    titles = "Errors", "Data types"
+    yield table(["Group", "Names"], [(title, ", ".join(map(link, names_in(title)))) for title in titles])
+    for title in titles:
         yield f"## {title}"
-        for name in names:
-            value = getattr(meshnode, name)
-            yield f"### {name}"
-            yield from describe_class(value) if inspect.isclass(value) else describe_function(value)
-    yield "## Memory library"
+        for name in names_in(title):
+            yield from describe(meshnode, name, level=3)
+
+
+def python_memory():
+    yield "# Python memory library"
     yield "Import these names from `meshnode.memory`. See [Memories and ground truths](memory.md)."
     for name in meshnode.memory.__all__:
         value = getattr(meshnode.memory, name)
         if inspect.isclass(value) or inspect.isfunction(value):
-            yield f"### {name}"
-            yield from describe_class(value) if inspect.isclass(value) else describe_function(value)
-    yield "## Testing"
-    yield "Import these names from `meshnode.testing`. See [Model your data](../modelling.md) for an example."
-    for name in meshnode.testing.__all__:
-        yield f"### {name}"
-        yield from describe_class(getattr(meshnode.testing, name))
+            yield from describe(meshnode.memory, name)
+
+
+def names_in(*groups):
+    return [name for group in groups for name in meshnode.__all__ if group_of(getattr(meshnode, name)) == group]
 
 
 def group_of(value):
@@ -133,24 +165,49 @@ def group_of(value):
     return "Data types" if hasattr(value, "__struct_fields__") or issubclass(value, dict | Enum) else "Classes"
 
 
-def describe_class(cls):
-    bases = [base for base in reversed(cls.__mro__) if base.__module__.startswith("meshnode")]
-    yield prose(inspect.getdoc(cls) or "")
-    if issubclass(cls, Exception):
-        yield f"Subclass of {', '.join(f'`{base.__name__}`' for base in cls.__bases__)}."
-    yield fenced("python", "\n".join(field for base in bases for field in fields(base)))
-    members = {name: member for base in bases for name, member in vars(base).items()}
-    for name, member in sorted(members.items()):
+def describe(module, name, is_wanted=None, level=2):
+    """Describe a function or class under a heading of `level`. `is_wanted` selects members by name."""
+    value = getattr(module, name)
+    yield f"{'#' * level} {name}"
+    if not inspect.isclass(value):
+        yield from describe_function(value)
+        return
+    yield prose(inspect.getdoc(value) or "")
+    if issubclass(value, Exception):
+        yield f"Subclass of {', '.join(f'`{base.__name__}`' for base in value.__bases__)}."
+    yield fenced("python", "\n".join(field for base in own_bases(value) for field in fields(base)))
+    yield from describe_members(value, is_wanted, level + 1)
+
+
+def own_bases(cls):
+    return [base for base in reversed(cls.__mro__) if base.__module__.startswith("meshnode")]
+
+
+def describe_members(cls, is_wanted, level):
+    members = {name: member for base in own_bases(cls) for name, member in vars(base).items()}
+    # A blocking class repeats the members of its asyncio form, and only `open` has other arguments.
+    form = getattr(meshnode, cls.__name__.removeprefix("Blocking"), None) if "Blocking" in cls.__name__ else None
+    repeated = []
+    for name, member in sorted(members.items(), key=lambda item: (item[0] != "open", item[0])):
         function = getattr(member, "fget", None) or getattr(member, "__func__", member)
         public = (name == "__init__" or not name.startswith("_")) and not is_internal(cls, name)
-        if public and inspect.isfunction(function) and inspect.unwrap(function).__code__.co_filename.endswith(".py"):
-            yield f"#### `{cls.__name__}.{name}`"
-            if is_derived(function):
-                yield f"The blocking form of [`Node.{name}`](#node{name})."
-            elif function.__qualname__.startswith("_file."):  # a file of the home
-                yield from (fenced("python", f"@property\ndef {name}(self) -> Path"), prose(member.__doc__))
-            else:
-                yield from describe_function(function)
+        if not public or (is_wanted and not is_wanted(name)):
+            continue
+        if not (inspect.isfunction(function) and inspect.unwrap(function).__code__.co_filename.endswith(".py")):
+            continue
+        if form and name != "open" and hasattr(form, name):
+            repeated.append(name)
+            continue
+        yield f"{'#' * level} `{cls.__name__}.{name}`"
+        if is_derived(function):
+            yield f"The blocking form of `Node.{name}`."
+        elif function.__qualname__.startswith("_file."):  # a file of the home
+            yield from (fenced("python", f"@property\ndef {name}(self) -> Path"), prose(member.__doc__))
+        else:
+            yield from describe_function(function)
+    if repeated := ", ".join(f"`{name}`" for name in repeated if name != "__init__"):
+        yield f"{'#' * level} Members that {cls.__name__} shares with {form.__name__}"
+        yield f"These block, and otherwise work as on {link(form.__name__)}: {repeated}."
 
 
 def is_internal(cls, name):
@@ -261,6 +318,9 @@ def log_events():
 PAGES = {
     "cli.md": cli,
     "python-api.md": python_api,
+    "python-operating.md": python_operating,
+    "python-types.md": python_types,
+    "python-memory.md": python_memory,
     "control-api.md": control_api,
     "settings.md": settings,
     "log-events.md": log_events,

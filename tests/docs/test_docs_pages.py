@@ -35,7 +35,9 @@ def test_reference_page_is_current(name):
 def test_reference_covers_every_command_setting_and_node_method():
     assert {command.name for command in build_command_tree().commands} <= set(anchors("docs/reference/cli.md"))
     assert set(re.findall(r"^\| `(\w+)`", read("docs/reference/settings.md"), re.M)) == set(Config.__struct_fields__)
-    documented = set(re.findall(r"#### `Node\.(\w+)`", read("docs/reference/python-api.md")))
+    pages = "".join(read(f"docs/reference/python-{name}.md") for name in ("api", "operating", "types"))
+    assert set(meshnode.__all__) <= set(re.findall(r"^#+ (\w+)$", pages, re.M))
+    documented = set(re.findall(r"### `Node\.(\w+)`", pages))
     methods = {name for name in dir(Node) if name[0] != "_" and callable(getattr(Node, name))}
     assert methods - documented == {"collecting", "refuse_ended", "refuse_in_transaction", "write_rows"}
 
@@ -98,6 +100,13 @@ def test_node_methods_exist():
     assert calls <= {*dir(Node), *dir(BlockingNode)}
 
 
+def test_manual_and_examples_use_the_recommended_one_of_overlapping_calls():
+    text = TEXT + "".join(map(read, ROOT.glob("examples/*.py")))
+    others = "wait resolve_conflict acknowledge_conflict run_query follow_query import_attachment put get rows remove"
+    calls = re.findall(rf"\bnode\.(?:{others.replace(' ', '|')})\b.*", text)
+    assert [call for call in calls if "content_id" not in call] == []
+
+
 def test_settings_and_profiles_are_valid():
     snippets = re.findall(r"```toml\n(.*?)```", TEXT, re.DOTALL) + re.findall(r"`([a-z_]+ = [^`(]+)`", TEXT)
     assert len(snippets) > 5
@@ -138,6 +147,11 @@ def test_clauses_cited_in_the_source_are_in_the_protocol():
     assert set(re.findall(rf"SSP/1 §{number}", source)) <= set(re.findall(rf"\| SSP/1 §{number}", protocol))
     body = protocol.partition("\n## Appendix")[0]
     assert set(re.findall(rf"(?<!SSP/1 )(?<!RFC \d{{4}} )§{number}", body)) <= sections
+
+
+def test_contents_of_the_protocol_list_every_section():
+    protocol = read(PROTOCOL)
+    assert re.findall(r"^(\d+)\. \[(.*)\]\(#", protocol, re.M) == re.findall(r"^## (\d+)\. (.*)", protocol, re.M)
 
 
 def test_every_feature_has_a_protocol_section():

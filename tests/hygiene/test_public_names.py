@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import pydoc
 import re
 import subprocess
 import sys
@@ -14,6 +15,7 @@ import msgspec
 
 import meshnode
 from meshnode.features.tables.row_writes import RequestedWrite
+from meshnode.node.everyday import EVERYDAY
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 
@@ -106,6 +108,25 @@ def test_every_class_in_a_public_signature_is_exported() -> None:
 def test_exports_are_sorted_and_visible_to_type_checkers() -> None:
     assert meshnode.__all__ == sorted(set(meshnode.__all__))
     assert sorted(re.findall(r"import (\w+) as \1\n", inspect.getsource(meshnode))) == meshnode.__all__
+
+
+def test_dir_and_help_show_the_everyday_names() -> None:
+    shown = {name for name in dir(meshnode) if not name.startswith("_")}
+    assert {"BlockingNode", "Node", "MeshError"} <= shown < set(meshnode.__all__)
+    assert len(shown) <= 20
+    assert set(re.findall(r"(?m)^    class (\w+)", pydoc.plain(pydoc.render_doc(meshnode)))) == shown
+
+
+def test_a_node_lists_its_everyday_members_and_its_class_lists_all(tmp_path) -> None:
+    class Mine(meshnode.Node):
+        def greet(self): ...
+
+    def public(value):
+        return {name for name in dir(value) if not name.startswith("_")}
+
+    assert public(Mine(tmp_path)) == EVERYDAY - {"on_live"} | {"greet"}
+    assert public(object.__new__(meshnode.BlockingNode)) == EVERYDAY
+    assert "refuse_ended" in public(meshnode.BlockingNode) - EVERYDAY
 
 
 def test_importing_the_package_loads_no_submodules() -> None:

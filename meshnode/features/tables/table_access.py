@@ -48,6 +48,9 @@ class TableAccess(ABC):
 
         `row` is a dataclass, `msgspec.Struct` or pydantic model whose fields are the columns. By default rows are
         dicts. Raises UsageError if a field has a type that no column can store (SSP/1 §2).
+
+        Use the handle rather than `add_table`, `put`, `get`, `rows` and `remove`, which serve the command line and the
+        control API.
         """
         return Table(self, name, row)
 
@@ -67,6 +70,8 @@ class TableAccess(ABC):
 
         With `row`, the query sees a table as `Table.rows` does, and `misfit` skips rows in the same way. It is called
         on the query's thread. Without it, a row that lacks a required value is skipped and logged.
+
+        Use this rather than `follow_query`, which yields the form that the control API sends.
         """
         return live_rows(self, sql, params, row, misfit)
 
@@ -78,7 +83,10 @@ class TableAccess(ABC):
         row: type[RowT] = DICT,
         misfit: MismatchHandler | None = None,
     ) -> list[RowT]:
-        """Run a SELECT once, like `live`. Without `misfit`, any row that does not fit raises RowError."""
+        """Run a SELECT once, like `live`. Without `misfit`, any row that does not fit raises RowError.
+
+        Use this rather than `run_query`, which returns the form that the control API sends.
+        """
         return await query_rows(self, sql, params, row, misfit)
 
     async def until(
@@ -117,6 +125,8 @@ class TableAccess(ABC):
 
         Nothing is written if the block raises or any write fails. Inside the block, the task must write through the
         transaction: a direct write or a nested transaction raises UsageError.
+
+        Use this rather than `import_rows` and `write_schema`, which serve the control API.
         """
         with self.collecting():
             transaction = Transaction()
