@@ -239,7 +239,8 @@ async def test_diagnosing_a_blocked_port(desk):
 async def test_embedding_and_attachments(desk):
     await desk.run("meshnode", "init")
     assert await desk.python("README.md") == ["[{'body': 'Bread'}]\n"]
-    for page in ("docs/building.md", "docs/modelling.md", "docs/reference/embedding.md", "docs/reference/memory.md"):
+    for name in ("typed-tables", "own-database", "modelling", "reference/embedding", "reference/memory"):
+        page = f"docs/{name}.md"
         assert await desk.python(page) == blocks(page, "text")
 
     assert await desk.python("docs/reference/attachments.md") == ["not really a JPEG\n"]
