@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.full("applications")
 
 ROOT = Path(__file__).parents[2]
 

@@ -87,20 +87,20 @@ async def test_reads_are_compared_with_sqlite3_at_each_size(tmp_path: Path) -> N
     assert all(map(positive, found.reads))
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 async def test_multi_peer_scenarios(tmp_path: Path) -> None:
     found = await found_by(tmp_path, "fan-out", "idle")
     assert positive(found.fan_out)
     assert positive(found.idle)
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 async def test_a_bulk_stream(tmp_path: Path) -> None:
     found = await found_by(tmp_path, "goodput")
     assert positive(found.goodput)
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 async def test_an_attachment(tmp_path: Path) -> None:
     found = await found_by(tmp_path, "attachment")
     assert found.attachment is not None

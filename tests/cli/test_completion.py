@@ -342,7 +342,7 @@ def test_the_manual_puts_each_script_where_its_shell_finds_it(folder: Path) -> N
         assert (ran.returncode, ran.stderr) == (0, ""), (shell, line)
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", SHELLS)
 async def test_command_prints_the_script(shell: str, tmp_path: Path) -> None:
     printed = await meshnode("completion", shell, home=tmp_path)

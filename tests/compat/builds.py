@@ -62,7 +62,9 @@ def releases_since(number):
 
 def live(commits):
     """Return the parameters of a test that runs these builds. All but the latest release are marked `full`."""
-    return [pytest.param(each, marks=() if each == LATEST_RELEASE else pytest.mark.full) for each in commits]
+    return [
+        pytest.param(each, marks=() if each == LATEST_RELEASE else pytest.mark.full("releases")) for each in commits
+    ]
 
 
 def has_commit(commit):

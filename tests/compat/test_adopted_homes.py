@@ -65,7 +65,7 @@ async def test_a_read_during_the_move_of_the_store_is_told_to_try_again(desk):
             await node.status()
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 @runs_the_release
 @pytest.mark.parametrize("scanning", [False, True])
 def test_an_upgraded_and_a_released_node_sync_both_ways(desk, build_of, scanning):
@@ -100,7 +100,7 @@ def test_an_upgraded_and_a_released_node_sync_both_ways(desk, build_of, scanning
         asyncio.run(run(int(address.split(":")[1])))
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 @runs_the_release
 def test_a_released_peer_holds_the_events_of_a_token_keyed_table(desk, build_of):
     laptop, bundle = Device(desk.with_name("laptop"), build_of(OLDEST_RELEASE)), desk.with_name("bundle")
@@ -127,7 +127,6 @@ asyncio.run(open_local(Home(sys.argv[1]), writing=True).__aenter__())
 """
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     "step",
     [
@@ -168,7 +167,6 @@ def test_a_backup_from_before_the_upgrade_is_restored_after_it(desk, tmp_path):
     assert_upgraded(desk)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("table", ["sqlite_autoindex_pairs_1", "items", "meshnode_log"])
 def test_a_damaged_file_is_repaired_with_its_unsigned_writes(desk, table):
     app, expected = desk / "app.db", EXPECTED

@@ -124,7 +124,6 @@ def test_an_upgraded_home_syncs_with_its_peer_and_adopts_the_released_file_again
     done(desk, "check")
 
 
-@pytest.mark.full
 @runs_the_release
 def test_a_backup_is_restored_whole_and_syncs_with_its_peer(desk, laptop, expected, tmp_path):
     restored = tmp_path / "restored"

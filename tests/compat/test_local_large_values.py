@@ -12,7 +12,7 @@ from support.verbs import done
 from compat.builds import FORMATS, OLDEST_RELEASE, Device, sql
 from compat.test_adopted_homes import KILLED
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("git", "tar")]
+pytestmark = [pytest.mark.full("releases"), pytest.mark.needs("git", "tar")]
 
 ROWS = "SELECT id, label, length(data), substr(data, -4) FROM t ORDER BY id"
 WRITES = """

@@ -34,7 +34,7 @@ def wait_until_synced(host, guest):
         device.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 def test_table_with_a_renumbered_key_syncs_once_the_release_is_upgraded(build_of, tmp_path):
     host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(RELEASE_0_1_1))
     files = host_file, guest_file = tmp_path / "host.db", tmp_path / "guest.db"
@@ -110,7 +110,7 @@ CREATE TABLE posts (title TEXT PRIMARY KEY, tag TEXT REFERENCES tags);
 """
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 @pytest.mark.parametrize("release", [RELEASE_0_1_1])
 def test_a_key_with_a_collation_syncs_both_ways(builds, tmp_path):
     """The table's definition has `key_collations`, which that release must ignore."""
@@ -141,7 +141,7 @@ CREATE TABLE output_history (session INTEGER, line INTEGER, output, PRIMARY KEY 
 """
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 def test_a_shipped_profile_is_not_used_unasked_beside_a_release(build_of, tmp_path):
     host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(RELEASE_0_1_1))
     execute(tmp_path / "host.db", IPYTHON + "INSERT INTO history VALUES (1, 1, 'x', 'x')")

@@ -74,7 +74,7 @@ def test_commands_and_attached_apps_use_a_running_node_of_the_other_version(buil
     node.run("check")
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 def test_the_oldest_release_opens_keys_that_the_current_build_protected(build_of, tmp_path):
     old, new = Device(tmp_path / "home", build_of(OLDEST_RELEASE)), Device(tmp_path / "home")
     old.run("init")
@@ -84,7 +84,7 @@ def test_the_oldest_release_opens_keys_that_the_current_build_protected(build_of
     assert (old.home / "site.key").read_bytes() == plain
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 def test_the_oldest_release_meets_no_table_definition_and_gets_them_after_an_upgrade(build_of, tmp_path):
     host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(OLDEST_RELEASE))
     host.run("init", "--name", "host")
@@ -103,7 +103,7 @@ def test_the_oldest_release_meets_no_table_definition_and_gets_them_after_an_upg
             assert titles(upgraded) == {"n1": "Milk"}
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 @pytest.mark.parametrize("release", [OLDEST_RELEASE, RELEASE_0_1_1])
 def test_a_release_meets_no_ancestry_until_it_is_upgraded(release, build_of, tmp_path):
     host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(release))

@@ -7,7 +7,7 @@ from compat.builds import FORMATS, python
 from meshnode import BlockingNode, SyncWarning
 from meshnode.testing import BlockingLocalMesh
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("git", "tar")]
+pytestmark = [pytest.mark.full("releases"), pytest.mark.needs("git", "tar")]
 
 LOCAL = {"listen": "127.0.0.1", "port": 0, "mdns_enabled": False}
 TABLES = (

@@ -4,7 +4,7 @@ import pytest
 
 from compat.builds import OLDEST_RELEASE, Device, sql, until
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("git", "tar")]
+pytestmark = [pytest.mark.full("releases"), pytest.mark.needs("git", "tar")]
 
 SCHEMA = "CREATE TABLE t(id TEXT PRIMARY KEY, name, data)"
 ROWS = "SELECT id, name, data FROM t ORDER BY id"

@@ -7,7 +7,7 @@ from compat.builds import ANCESTRY_FORMAT, RELEASE_0_1_1, TIMEOUT_S, Device, liv
 pytestmark = pytest.mark.needs("git", "tar")
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 def test_a_release_creates_the_table_and_leaves_its_rule_in_place(build_of, tmp_path):
     host, guest = Device(tmp_path / "host"), Device(tmp_path / "guest", build_of(RELEASE_0_1_1))
     host.run("init", "--name", "host")

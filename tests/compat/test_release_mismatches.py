@@ -4,7 +4,7 @@ import pytest
 
 from compat.builds import OLDEST_RELEASE, TIMEOUT_S, Device
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("git", "tar")]
+pytestmark = [pytest.mark.full("releases"), pytest.mark.needs("git", "tar")]
 
 
 def test_ignored_columns_and_held_events_name_the_released_device(build_of, tmp_path):

@@ -8,7 +8,7 @@ import pytest
 from compat.builds import RELEASE_0_1_1, TIMEOUT_S, Device
 from meshnode.home.directory import Home
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("git", "tar")]
+pytestmark = [pytest.mark.full("releases"), pytest.mark.needs("git", "tar")]
 
 
 def test_a_release_takes_pauses_by_connection_and_by_bundle(build_of, tmp_path):

@@ -6,7 +6,7 @@ from support.own_database import sql
 from compat.builds import FORMATS, python
 from meshnode.testing import BlockingLocalMesh
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("git", "tar")]
+pytestmark = [pytest.mark.full("releases"), pytest.mark.needs("git", "tar")]
 
 INSTALL = (
     "BEGIN IMMEDIATE",

@@ -8,7 +8,7 @@ from support.whole_files import BALLAST, SCHEMA, execute, notes
 
 from compat.builds import FORMATS, RELEASE_0_2_0, RELEASE_0_3_0, Device
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("git", "tar")]
+pytestmark = [pytest.mark.full("releases"), pytest.mark.needs("git", "tar")]
 
 
 @pytest.mark.parametrize(("release", "state"), [(RELEASE_0_2_0, "not added"), (FORMATS[14], "unknown")])

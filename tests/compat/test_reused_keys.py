@@ -11,7 +11,7 @@ from support.ports import free_port
 from compat.builds import OLDEST_RELEASE, TIMEOUT_S, start
 from meshnode import Node
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("git", "tar")]
+pytestmark = [pytest.mark.full("releases"), pytest.mark.needs("git", "tar")]
 
 VERSION_1 = """
 import asyncio, dataclasses, sys

@@ -112,7 +112,7 @@ def test_migration_keeps_everything_and_unsent_writes_arrive(number, unpack, tmp
         assert items == {"signed": b"\x00\xff", "unsigned": 0.1, "upgraded": 1}
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 def test_release_0_2_0_refuses_a_database_with_deltas(build_of, unpack, tmp_path):
     unpack(f"format-{RELEASES[RELEASE_0_2_0]}")
     desk = tmp_path / "desk"
@@ -154,7 +154,7 @@ def test_a_device_can_be_exported_before_it_is_migrated(unpack, tmp_path):
     assert_reports(tmp_path / "new", expected)
 
 
-@pytest.mark.full
+@pytest.mark.full("releases")
 @pytest.mark.needs("git", "tar")
 async def test_watch_follows_an_older_writer_and_then_the_migration(unpack, build_of, tmp_path):
     unpack("format-4")

@@ -85,7 +85,6 @@ def drive(script, folder):
     assert "Traceback" not in result.stderr
 
 
-@pytest.mark.full
 def test_the_window_recovers_from_moving_unpairing_removal_reinstalling_deleting_and_a_kill(tmp_path):
     drive("drive_ledger_accidents.py", tmp_path)
 

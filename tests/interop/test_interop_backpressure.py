@@ -119,7 +119,7 @@ async def pour(link: Link, events: list[bytes]) -> tuple[int, int]:
     return offered, offered - unsent(link)
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 async def test_flooding_a_blocked_writer_uses_bounded_memory(tmp_path: Path) -> None:
     async with stalling_node(tmp_path) as node:
         event = node.peer.event({"id": "large"}, {"title": TITLE})

@@ -18,7 +18,7 @@ from meshnode.model.site import short_text
 from meshnode.net.mdns.announcement import attestation_opener, parse_txt_untrusted
 
 pytestmark = [
-    pytest.mark.full,
+    pytest.mark.full("applications"),
     pytest.mark.needs("root", "ip", "tc", "avahi-daemon", "avahi-browse", "avahi-publish", "dbus-daemon"),
 ]
 

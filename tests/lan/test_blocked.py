@@ -14,7 +14,7 @@ from support.nodes import TABLE, Process
 
 from meshnode.net.mdns.discovery import MULTICAST_BLOCKED
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("root", "ip", "tc")]
+pytestmark = [pytest.mark.full("variants"), pytest.mark.needs("root", "ip", "tc")]
 
 TAKEN, FREE, BLOCKED = range(3)
 QUICK = {"Pace.self_check_s": 1.5, "Pace.browse_s": 2.0, "Pace.rescan_s": 0.5, "Pace.retry_cap_s": 1.0}

@@ -36,7 +36,7 @@ UP = (
 )
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 async def test_sync_resumes_after_unplugging_interface_restart_and_sleep(homes: list[Path], tmp_path: Path) -> None:
     """Three nodes go offline at once in different ways, and catch up promptly when they return."""
     with Lan(4) as lan:

@@ -20,7 +20,7 @@ from meshnode.home.directory import Home
 from meshnode.model.record import EndpointAttestation, seal_record
 from meshnode.model.site import mesh_tag, short_text
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("root", "ip", "tc")]
+pytestmark = [pytest.mark.full("variants"), pytest.mark.needs("root", "ip", "tc")]
 
 NODE, MEMBER, HOSTILE = range(3)
 CPU_MOST = 0.9  # CPU seconds per second of flood; about a third is typical

@@ -8,7 +8,7 @@ import sys
 import pytest
 from support.lan import PREFIX, Lan, reap_orphans
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("root", "ip", "tc")]
+pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 SAY = "import socket,sys;s=socket.create_connection((sys.argv[1],9),2)"
 

@@ -9,7 +9,7 @@ from support.lan import Lan
 from support.lan_mesh import PORT, LanMesh, links_to, row_at
 from support.nodes import TABLE, Process
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("root", "ip", "tc")]
+pytestmark = [pytest.mark.full("variants"), pytest.mark.needs("root", "ip", "tc")]
 
 LEFT, MIDDLE, RIGHT, OTHER = range(4)
 FORWARD_S = 10.0  # far longer than relaying takes, far shorter than the periodic cycle that would hide a failure

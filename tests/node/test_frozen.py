@@ -37,7 +37,7 @@ def freeze(script: Path, folder: Path) -> Path:
     return folder / "dist" / script.stem / script.stem
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 @pytest.mark.needs("Xvfb", "objdump")
 def test_a_frozen_app_syncs_with_a_regular_node(tmp_path: Path) -> None:
     pytest.importorskip("tkinter", exc_type=ImportError)

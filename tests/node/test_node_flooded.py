@@ -15,7 +15,7 @@ from support.nodes import free_port, linked, loopback, pair_of_homes
 
 from meshnode import Node
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.full("variants")
 
 HANDSHAKES = 2000  # sent as fast as possible; without a limit, a member would wait behind all of them
 TESTS = Path(__file__).parents[1]

@@ -9,7 +9,7 @@ from support.nodes import PATIENCE_S, TABLE, Process, add_notes, free_port, loop
 
 from meshnode import Node, join
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 HALF = 5_000  # events
 TITLE = "x" * 1_000  # large enough that retaining half of the events would be visible

@@ -19,7 +19,7 @@ from meshnode import Node, RowChange, join
 from meshnode.api.interface import ROWS_PER_PAGE
 from meshnode.errors import MeshError
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 NODES = 5
 SECONDS = 7.0 * int(os.environ.get("MESHNODE_CASES", "1"))

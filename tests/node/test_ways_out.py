@@ -20,7 +20,7 @@ def calls(node):
         return [problem.call for problem in next(states).problems]
 
 
-@pytest.mark.parametrize("content", [None, pytest.param(b"no database", marks=pytest.mark.full)])
+@pytest.mark.parametrize("content", [None, b"no database"])
 def test_a_lost_store_is_repaired(launch, content):
     lap = launch("lap")
     lap.add("kept")
@@ -55,7 +55,7 @@ def test_a_problem_names_its_call(launch):
     assert calls(lap.node) == ["node.join(invite)"]
 
 
-@pytest.mark.parametrize("pairs_first", [False, pytest.param(True, marks=pytest.mark.full)])
+@pytest.mark.parametrize("pairs_first", [False, True])
 def test_the_nodes_own_tables_survive_a_reinstall(tmp_path, pairs_first):
     def start(name, invite=""):
         file = tmp_path / f"{name}.db"

@@ -5,7 +5,7 @@ import pytest
 from sim import accidents
 from sim.run import run_seed
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 FAULTS = [(name, fault) for name in accidents.NAMES for fault in accidents.load(name).faults]
 

@@ -10,9 +10,9 @@ import pytest
 from sim.checkers import CHECKERS
 from sim.faults import FAULTS, FURTHER
 from sim.run import run_seed
-from sim.test_sim import FIXED
+from sim.test_sim import FIRST
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 SEEDS: Final = range(1, 201)
 
@@ -56,5 +56,5 @@ def test_a_planted_fault_is_caught(name: str) -> None:
         outcome = next((each for each in outcomes if each.checker == checker), None)
     assert outcome is not None, f"{len(SEEDS)} seeds did not show it"
     print(outcome.text)
-    if outcome.seed not in FIXED:  # test_sim.py runs those without the fault
+    if outcome.seed not in FIRST:  # test_sim.py runs those without the fault
         assert not run_seed(outcome.seed).failure

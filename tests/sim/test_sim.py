@@ -17,6 +17,7 @@ from sim.watch import EXCUSE
 
 SEEDS = int(os.environ.get("MESHNODE_SIM_SEEDS", "150"))
 FOUND = (900037, 3537592220)  # regression seeds for restored databases
+FIRST = (*range(1, 31), *FOUND)
 FIXED = (*range(1, 1 + SEEDS), *FOUND)
 ROOT = Path(__file__).parents[2]
 SHOWN = 5  # failures shown in full
@@ -37,11 +38,11 @@ EXCUSED = {
 
 @pytest.mark.slow
 def test_the_first_seeds_pass() -> None:
-    failures = [each for each in run_seeds(FIXED[:30]) if each.failure]
+    failures = [each for each in run_seeds(FIRST) if each.failure]
     assert not failures, told(failures)
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 def test_the_fixed_seeds_pass() -> None:
     outcomes = list(run_seeds(FIXED))
     assert sorted(each.seed for each in outcomes) == sorted(FIXED)
@@ -64,8 +65,8 @@ def told(failures: list[Outcome]) -> str:
     return "\n".join(each.text for each in sorted(failures, key=lambda each: each.seed)[:SHOWN])
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("seed", [3, 6])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [3, pytest.param(6, marks=pytest.mark.full("variants"))])
 def test_a_seed_replays_exactly(seed: int) -> None:
     """Traces are identical across processes with different hash seeds."""
     traces = set()

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 QUICK = "not slow"
+FULL_REASONS = ("platforms", "releases", "applications", "variants")
 SLOW_FILE = re.compile(rb"^pytestmark = \[?pytest\.mark\.(slow|full|needs)\b", re.MULTILINE)
 WORKERS_PER_CORE = 2  # many tests wait for timers, sockets and other processes
 MAX_WORKERS = 8  # every worker imports the whole suite
@@ -30,6 +31,13 @@ def is_available(requirement: str) -> bool:
 
 def start_order(item: pytest.Item) -> int:
     return next((rank for rank, prefix in enumerate(LONGEST) if item.nodeid.startswith(prefix)), len(LONGEST))
+
+
+def add_full_reason(item: pytest.Item, mark: pytest.Mark) -> None:
+    """Check the reason of a `full` mark, and make it a keyword, so that `-k full:variants` selects by it."""
+    if len(mark.args) != 1 or mark.args[0] not in FULL_REASONS:
+        raise pytest.UsageError(f"{item.nodeid}: `full` takes one reason: {', '.join(FULL_REASONS)}")
+    item.extra_keyword_matches.add(f"full:{mark.args[0]}")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -62,6 +70,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=start_order)
     for item in items:
         requirements = [name for mark in item.iter_markers("needs") for name in mark.args]
+        for mark in item.iter_markers("full"):
+            add_full_reason(item, mark)
         if requirements or item.get_closest_marker("full"):
             item.add_marker(pytest.mark.slow)
         if missing := [name for name in requirements if not is_available(name)]:

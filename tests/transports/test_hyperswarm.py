@@ -91,7 +91,7 @@ async def test_two_nodes_behind_nat_sync_and_leave_nothing_behind(tmp_path):
     assert [query(home, "SELECT * FROM meshnode_addresses") for home in homes] == [[], []]
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 @pytest.mark.parametrize("kinds", [("port-preserving", "symmetric"), ("symmetric", "port-preserving")], ids="-".join)
 async def test_one_nat_may_randomize_ports(tmp_path, kinds):
     homes = await make_homes(tmp_path, 2)
@@ -108,7 +108,7 @@ async def test_one_nat_may_randomize_ports(tmp_path, kinds):
                 assert "only transport" in port.found
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 async def test_two_nats_that_randomize_ports_cannot_connect_and_status_shows_why(tmp_path):
     homes = await make_homes(tmp_path, 2)
     with swarm_lab("symmetric", "symmetric") as lab:
@@ -119,7 +119,7 @@ async def test_two_nats_that_randomize_ports_cannot_connect_and_status_shows_why
             assert not (await nodes[0].client.peers())[0].linked
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 async def test_an_unreachable_dht_is_reported_and_tried_again(tmp_path):
     homes = await make_homes(tmp_path, 2)
     with swarm_lab("port-preserving", "udp-blocked") as lab:
@@ -131,7 +131,7 @@ async def test_an_unreachable_dht_is_reported_and_tried_again(tmp_path):
             await exchange(desk, remote, "unblocked")
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 async def test_three_devices_prefer_the_lan_and_resume_after_a_move(tmp_path):
     homes = await make_homes(tmp_path, 3)  # n1 and n2 have never met
     with swarm_lab() as lab:
@@ -157,7 +157,7 @@ async def test_three_devices_prefer_the_lan_and_resume_after_a_move(tmp_path):
             )
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "stuck"])
 async def test_a_failed_forwarder_is_replaced(tmp_path, how):
     homes = await make_homes(tmp_path, 2)
@@ -171,7 +171,7 @@ async def test_a_failed_forwarder_is_replaced(tmp_path, how):
             assert forwarder_of(desk) != failed
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 async def test_strangers_on_the_topic_are_limited_and_dropped(tmp_path):
     homes = await make_homes(tmp_path, 2)
     ((mesh_id,),) = query(homes[0], "SELECT value FROM meshnode_meta WHERE name = ?", meta.MESH_ID)
@@ -205,7 +205,6 @@ async def test_strangers_on_the_topic_are_limited_and_dropped(tmp_path):
                 assert await total_of(desk, "meshnode_handshakes_total") == before, "a member's tunnel does not expire"
 
 
-@pytest.mark.full
 async def test_a_retired_device_is_told_so_and_gets_no_rows(tmp_path):
     homes = await make_homes(tmp_path, 2)
     with swarm_lab() as lab:

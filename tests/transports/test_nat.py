@@ -13,7 +13,7 @@ from support.nodes import PATIENCE_S, TABLE, Process, note
 
 from meshnode.home.config_file import change_settings
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("root", "ip", "nft")]
+pytestmark = pytest.mark.needs("root", "ip", "nft")
 
 
 def node_at(lab, host, home):
@@ -41,7 +41,9 @@ async def events_received(node):
     return sum(sample.value for sample in metrics["meshnode_events_total"].samples)
 
 
-@pytest.mark.parametrize("kind", ROUTERS)
+@pytest.mark.parametrize(
+    "kind", [pytest.param(each, marks=() if each == "symmetric" else pytest.mark.full("variants")) for each in ROUTERS]
+)
 async def test_two_nodes_behind_nat_pair_and_sync(tmp_path, kind):
     (home,) = await make_homes(tmp_path, 1)
     with nat_lab(kind) as lab:
@@ -70,6 +72,7 @@ async def test_two_nodes_behind_nat_pair_and_sync(tmp_path, kind):
                 assert lab.relay_url in iroh.found
 
 
+@pytest.mark.full("variants")
 async def test_a_laptop_leaves_the_lan_and_returns_without_resending(tmp_path):
     homes = await make_homes(tmp_path, 2)  # paired without iroh, so the ids must be learned over the LAN
     with nat_lab("symmetric") as lab:

@@ -35,7 +35,9 @@ def crowded() -> CasesInMemory:
     return node
 
 
-@pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), pytest.param(1600, "light", marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    ("width", "scheme"), [(360, "dark"), pytest.param(1600, "light", marks=pytest.mark.full("variants"))]
+)
 def test_hostile_content_is_escaped_and_pages_pass_the_audit(
     browser: Browser, crowded: CasesInMemory, width: int, scheme: str
 ) -> None:

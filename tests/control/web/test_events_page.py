@@ -84,7 +84,9 @@ def test_filters_are_kept_in_the_url(browser: Browser, served: Served) -> None:
         expect(page.get_by_text("No events", exact=True)).to_be_visible()
 
 
-@pytest.mark.parametrize(("width", "scheme"), [(360, "light"), pytest.param(1600, "dark", marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    ("width", "scheme"), [(360, "light"), pytest.param(1600, "dark", marks=pytest.mark.full("variants"))]
+)
 def test_event_page_shows_values_signature_and_bytes(browser: Browser, served: Served, width: int, scheme: str) -> None:
     options = {"viewport": {"width": width, "height": 900}, "color_scheme": scheme}
     with visiting(browser, served, **options) as (page, _):
@@ -114,7 +116,7 @@ def test_narrow_layout_does_not_overflow_or_wrap_names(browser: Browser, served:
         assert not overflows(page)
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 def test_open_page_stays_bounded_under_thousands_of_writes(browser: Browser, served: Served) -> None:
     """Simulate an hour of writes, and bound the DOM size, the stream traffic and the node's memory."""
     node = served.node

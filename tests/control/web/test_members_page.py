@@ -271,7 +271,7 @@ def test_invite_is_withdrawn_and_a_stale_page_gets_an_error(browser: Browser, sc
         assert node.open_invites == []
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_page_works_without_scripts_and_shows_an_invite_once(browser: Browser) -> None:
     node = crowd(1)
     node.company = ("nas (9e37a9ea)",)
@@ -300,7 +300,7 @@ def test_page_works_without_scripts_and_shows_an_invite_once(browser: Browser) -
         expect(page.locator(".device")).to_contain_text("Retirement is permanent")
 
 
-@pytest.mark.full
+@pytest.mark.full("variants")
 def test_page_with_fifty_members_stays_small_and_keeps_focus(browser: Browser) -> None:
     node = crowd(50)
     with Served(node) as served, visiting(browser, served) as (page, _):

@@ -34,7 +34,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         (3, 360, "light"),
         (3, 1600, "dark"),
-        *(pytest.param(*each, marks=pytest.mark.full) for each in [(50, 360, "dark"), (20, 1600, "light")]),
+        *(pytest.param(*each, marks=pytest.mark.full("variants")) for each in [(50, 360, "dark"), (20, 1600, "light")]),
     ],
 )
 def test_page_passes_the_audit_at_every_width_and_in_both_themes(

@@ -260,7 +260,9 @@ def test_digest_sync_and_class_actions_work(browser: Browser, served: Served) ->
         assert violations(page) == []
 
 
-@pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), pytest.param(1600, "light", marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    ("width", "scheme"), [(360, "dark"), pytest.param(1600, "light", marks=pytest.mark.full("variants"))]
+)
 def test_hostile_content_is_escaped_and_pages_pass_the_audit(
     browser: Browser, served: Served, width: int, scheme: str
 ) -> None:

@@ -31,7 +31,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.stored_events import unpack
 from meshnode.wire.stream_state import PATH
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 Step = Callable[[Bench], object]
 State = tuple[tuple[str, tuple[object, ...]], ...]

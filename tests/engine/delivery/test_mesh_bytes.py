@@ -9,7 +9,7 @@ from support.mesh_bytes import NODES, Measured, batches, singles
 
 from meshnode.wire.frames import FEATURE_OFFER, FEATURES
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 BATCHES_AT_MOST = 1.35
 SINGLES_AT_MOST = 2.5

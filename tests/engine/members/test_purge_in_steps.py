@@ -32,7 +32,7 @@ from meshnode.model.membership import Membership
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import shapes
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 KEYS = [site_key(number).public_key for number in (1, 2, 3)]
 CUTOFF = 1000

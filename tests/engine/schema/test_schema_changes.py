@@ -293,7 +293,7 @@ class _Stop(BaseException):
     """A simulated crash."""
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statements",
     [

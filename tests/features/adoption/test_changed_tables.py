@@ -6,7 +6,7 @@ from support.working_copies import adopted, agreed, devices, open_conflicts, syn
 from meshnode.model.policy import TableClass
 from meshnode.store.tables.adopted_files import Missing
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 KEYS = pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
 MANY = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300) INSERT INTO t SELECT i, i FROM n"

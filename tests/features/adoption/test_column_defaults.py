@@ -8,7 +8,7 @@ from support.working_copies import adopted, agreed, devices, migrate, open_confl
 from meshnode.features.adoption.capturing.capture import Capture
 from meshnode.features.adoption.migrations.migration import Migration
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 KEYS = pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
 OLD = "CREATE TABLE t (id {key} PRIMARY KEY, title)"

@@ -8,7 +8,7 @@ from support.working_copies import adopted, agreed, contested, devices, open_con
 
 from meshnode.features.adoption import status
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 KEYS = pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
 CENTS = "UPDATE t SET price = price * 100"

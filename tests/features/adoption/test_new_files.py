@@ -137,7 +137,6 @@ def test_the_file_has_one_root_after_every_batch(tmp_path, monkeypatch):
     assert (contents(b), b.conflicts(everything=True)) == (contents(a), [])
 
 
-@pytest.mark.full
 def test_a_kill_during_replacement_signs_nothing(tmp_path):
     for moment in count():
         (folder := tmp_path / str(moment)).mkdir()

@@ -30,7 +30,7 @@ def assert_converged(shops):
     assert others == [first] * len(others)
 
 
-@pytest.mark.parametrize("tool", ["django", pytest.param("alembic", marks=pytest.mark.full)])
+@pytest.mark.parametrize("tool", ["django", pytest.param("alembic", marks=pytest.mark.full("variants"))])
 async def test_devices_that_upgrade_at_different_times_keep_every_edit(tmp_path, tool):
     async with shop_mesh(tmp_path, tool) as shops:
         a, b, c = shops
@@ -130,7 +130,7 @@ async def test_devices_that_upgrade_at_different_times_keep_every_edit(tmp_path,
             assert models == [("product", 4), ("review", 4), ("supplier", renamed)]
 
 
-@pytest.mark.parametrize("tool", ["alembic", pytest.param("django", marks=pytest.mark.full)])
+@pytest.mark.parametrize("tool", ["alembic", pytest.param("django", marks=pytest.mark.full("variants"))])
 async def test_values_that_cannot_be_shown_are_kept_in_conflicts(tmp_path, tool):
     async with shop_mesh(tmp_path, tool) as shops:
         a, b, c = shops

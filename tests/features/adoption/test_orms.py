@@ -66,7 +66,7 @@ async def test_an_application_syncs_offline_work_from_adoption_to_release(tmp_pa
         assert await books([b]) == {**expected, "Eliot": {"Romola": ["novel"]}}
 
 
-@pytest.mark.parametrize("module", ["sqlalchemy_app", pytest.param("django_app", marks=pytest.mark.full)])
+@pytest.mark.parametrize("module", ["sqlalchemy_app", pytest.param("django_app", marks=pytest.mark.full("variants"))])
 async def test_a_new_child_brings_back_a_parent_that_the_orm_deleted(tmp_path, module):
     async with orm_mesh(tmp_path, module) as devices:
         a, b, c = devices

@@ -12,7 +12,7 @@ from support.working_copies import Killed, adopted, sync
 
 from meshnode.errors import UsageError
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 KEYS = {
     "rowid": "id INTEGER PRIMARY KEY",

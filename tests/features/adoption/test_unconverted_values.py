@@ -139,7 +139,6 @@ def test_a_row_that_gets_another_id_after_the_migration(tmp_path):
     )
 
 
-@pytest.mark.full
 def test_more_values_than_a_definition_can_list_are_reported(tmp_path, monkeypatch):
     monkeypatch.setattr(unconverted, "MAX_WRITES", 0)
     a, _ = with_hidden_tea(tmp_path)

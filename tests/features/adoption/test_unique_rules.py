@@ -9,7 +9,7 @@ from meshnode.engine.apply.local_writes import write_changes
 from meshnode.features.adoption.state import base_rows
 from meshnode.features.retention import eviction
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 FEED = """CREATE TABLE article (id INTEGER PRIMARY KEY, guid TEXT {}, title TEXT, unread INT DEFAULT 1, plays INT);
 CREATE TABLE note (id INTEGER PRIMARY KEY, article INT, text);

@@ -12,7 +12,7 @@ from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.blobs import content
 from meshnode.store.tables import row_states
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 SCHEMA = "CREATE TABLE t (id {} PRIMARY KEY, price, data); CREATE TABLE log (id TEXT PRIMARY KEY)"
 CENTS = "UPDATE t SET price = price * 100"

@@ -16,7 +16,7 @@ from meshnode.features.adoption.showing.affected_rows import AffectedRows, Chang
 from meshnode.features.adoption.state import base_rows, references
 from meshnode.features.adoption.state.base_rows import BaseRow, Hidden
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 class Worlds(NamedTuple):

@@ -28,7 +28,7 @@ INSERT INTO new_note (title, folder) SELECT * FROM note; DROP TABLE note; ALTER 
 NOTES = "SELECT title FROM note ORDER BY folder"
 
 
-@pytest.fixture(params=["INT", pytest.param("INTEGER", marks=pytest.mark.full)], ids=["plain key", "numbered key"])
+@pytest.fixture(params=["INT", "INTEGER"], ids=["plain key", "numbered key"])
 def mesh(request, tmp_path):
     """Return a function that creates devices. A numbered key's table keeps the events with the new key on hold."""
     return lambda count=2: with_profile(tmp_path, SCHEMA.format(request.param), None, ROWS, count)
@@ -73,7 +73,7 @@ def test_rows_stay_deleted_with_their_children(mesh, count, version):
     assert (colours(members), agreed(members, NOTES), listed(members)) == ({1: "red"}, [("one",)], [])
 
 
-@pytest.mark.parametrize("count", [2, pytest.param(3, marks=pytest.mark.full)])
+@pytest.mark.parametrize("count", [2, 3])
 def test_edits_and_inserts_under_both_keys_are_kept(mesh, count):
     members = mesh(count)
     inserts = "INSERT INTO folder VALUES (4, 'grey'); INSERT INTO note VALUES ('four', 4)"
@@ -97,7 +97,6 @@ def test_an_edit_conflicts_with_a_delete(mesh, edited, deleted):
     assert colours(members)[1] == "pink"
 
 
-@pytest.mark.full
 def test_a_user_may_use_a_deleted_key_again(mesh):
     members = a, _ = mesh()
     a.do("DELETE FROM folder WHERE id > 1")
@@ -111,7 +110,6 @@ def test_a_user_may_use_a_deleted_key_again(mesh):
     assert colours(members) == {1: "red", 2: "blue", 3: "green"}
 
 
-@pytest.mark.full
 def test_a_delete_outlasts_compaction_while_the_other_device_is_away(mesh):
     members = a, b = mesh()
     a.do("DELETE FROM folder WHERE id = 3")
@@ -126,7 +124,6 @@ def test_a_delete_outlasts_compaction_while_the_other_device_is_away(mesh):
     assert colours(members) == {1: "red", 2: "blue"}
 
 
-@pytest.mark.full
 def test_a_delete_that_was_not_captured_before_the_migration_is_a_conflict(mesh):
     members = a, b = mesh()
     widen(a)

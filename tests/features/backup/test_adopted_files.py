@@ -92,7 +92,7 @@ def test_a_damaged_file_in_a_backup_changes_nothing(tmp_path, file):
     assert labels(app) == ["first"]
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("force", [False, True], ids=["newer file", "backup's file"])
 def test_writes_that_were_signed_after_the_backup_are_not_repeated(tmp_path, file, force):
     home, app = adopted_home(tmp_path)

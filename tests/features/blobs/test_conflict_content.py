@@ -14,7 +14,7 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.testing import LocalMesh
 from meshnode.wire.blob_frames import Holding
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 async def compact(node):

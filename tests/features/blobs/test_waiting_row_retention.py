@@ -7,7 +7,7 @@ from meshnode.limits import MIB
 from meshnode.runtime.storage import wall_ms
 from meshnode.testing import LocalMesh
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("command", ["compact", "evict", "evict --all"])

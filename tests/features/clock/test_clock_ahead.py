@@ -16,7 +16,7 @@ from meshnode.features.replication import network
 from meshnode.model.site import SiteKey
 from meshnode.wire import frames
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 DAY_S = 86_400
 YEAR_S = 365 * DAY_S

@@ -10,7 +10,7 @@ from support.verbs import done
 
 from meshnode.testing import LocalMesh
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 KEY = {"id": "n"}
 
 

@@ -10,7 +10,7 @@ from meshnode.features.conflicts import joint_card
 from meshnode.features.history import transactions
 from meshnode.testing import LocalMesh
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 LEDGER = """
 CREATE TABLE transfers (id INTEGER PRIMARY KEY, name TEXT, memo TEXT, low INTEGER, high INTEGER, CHECK (low < high));

@@ -13,7 +13,7 @@ from meshnode.store.log import watermarks
 from meshnode.store.sqlite import row_hashes
 from meshnode.store.tables import queries
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 T, KEY = "t", {"id": "k"}
 SIZES = (40, 800)

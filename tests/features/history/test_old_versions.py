@@ -19,7 +19,7 @@ from meshnode.node.local import open_local
 from meshnode.store.log import changes, event_log, large_events
 from meshnode.store.tables import queries
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 T, KEY = "notes", {"id": "k"}
 USED = (

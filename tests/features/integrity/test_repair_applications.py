@@ -144,7 +144,6 @@ def test_an_encrypted_database_stays_encrypted(tmp_path, page, monkeypatch):
     assert [each for each in home.rglob("*") if each.is_file() and b"confidential" in each.read_bytes()] == []
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("size", [1024, 4096, 16384])
 @pytest.mark.parametrize("name", ["sqlite_schema", "by_label"])
 def test_the_page_size_of_a_large_database_is_detected(tmp_path, size, name):

@@ -64,7 +64,6 @@ def synced_notes(home):
     return {key: title for key, title in notes(home).items() if key < "n000100"}
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("manifest", [True, False], ids=["manifest", "released-home"])
 @pytest.mark.parametrize(
     ("name", "kind"),
@@ -93,7 +92,6 @@ def test_one_lost_page_loses_no_write(home, db, name, kind, manifest):
     assert [each.read_bytes() for each in home.glob("damaged-*/meshnode.db")] == [damaged]
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MESHNODE_DAMAGE_SEEDS", "12"))))
 def test_random_damage_to_a_page_loses_no_write(home, db, peer, seed):
     chance, before = random.Random(seed), precious(home)
@@ -104,7 +102,6 @@ def test_random_damage_to_a_page_loses_no_write(home, db, peer, seed):
     assert precious(home) == before
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MESHNODE_DAMAGE_SEEDS", "12"))))
 def test_scattered_damage_leaves_a_working_device(home, db, seed):
     chance, data = random.Random(seed), bytearray(db.read_bytes())
@@ -211,7 +208,6 @@ def test_evicted_rows_survive(home, db):
     assert (precious(home), query(home, "SELECT horizon_physical FROM meshnode_tables")) == before
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     "sql",
     [
@@ -238,7 +234,6 @@ def test_damaged_internal_state_is_rebuilt(home, db, sql):
     assert precious(home) == before
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     "sql",
     [

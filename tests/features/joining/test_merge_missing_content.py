@@ -15,7 +15,7 @@ from meshnode.control.server import ControlServer
 from meshnode.features.joining.service import JoinService
 from meshnode.runtime.storage import wall_ms
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 Nodes = tuple[Node, Node, Node]
 REFUSAL = "attachments for 1 row of 'notes'.*meshnode wait.*--leave-content"

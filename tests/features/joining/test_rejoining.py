@@ -56,7 +56,7 @@ def vote(board):
     board.flush()
 
 
-@pytest.mark.parametrize("how", ["left", "removed", pytest.param("unaware", marks=pytest.mark.full)])
+@pytest.mark.parametrize("how", ["left", "removed", "unaware"])
 def test_both_sides_keep_their_work(desk, lap, how):
     vote(lap)
     if how == "left":
@@ -89,7 +89,6 @@ def test_both_sides_keep_their_work(desk, lap, how):
         wait_until(lambda board=board: board.node.status().state == "up to date")
 
 
-@pytest.mark.full
 def test_edits_on_both_sides_are_conflicts_on_a_third_device_too(launch, desk, lap):
     pad = launch("pad", invite=desk.invite())
     remove_while_away(desk.node, lap.node)
@@ -110,7 +109,6 @@ def test_edits_on_both_sides_are_conflicts_on_a_third_device_too(launch, desk, l
         assert board.sql("SELECT * FROM cards") == desk.sql("SELECT * FROM cards")
 
 
-@pytest.mark.full
 def test_a_removed_device_takes_its_work_to_another_mesh_and_back(launch, desk, lap):
     remove_while_away(desk.node, lap.node)
     work(lap)
@@ -128,7 +126,6 @@ def test_a_removed_device_takes_its_work_to_another_mesh_and_back(launch, desk, 
     assert {title for (title,) in desk.sql("SELECT title FROM cards")} >= set(titles)
 
 
-@pytest.mark.full
 def test_writes_that_were_revoked_on_purpose_do_not_return(desk, lap):
     stolen_ms = int(time.time() * 1000) + 2
     wait_until(lambda: time.time() * 1000 > stolen_ms + 2)
@@ -141,7 +138,6 @@ def test_writes_that_were_revoked_on_purpose_do_not_return(desk, lap):
     assert desk.titles()[0] == lap.titles()[0] == "desk 1"
 
 
-@pytest.mark.full
 def test_a_readers_invite_loses_nothing_and_digits_work_too(desk, lap):
     remove_while_away(desk.node, lap.node)
     work(lap)
@@ -161,7 +157,7 @@ def test_a_readers_invite_loses_nothing_and_digits_work_too(desk, lap):
     assert desk.titles() == titles
 
 
-@pytest.mark.parametrize("encrypt", [False, pytest.param(True, marks=pytest.mark.full)])
+@pytest.mark.parametrize("encrypt", [False, True])
 def test_the_nodes_own_tables_take_writes_while_it_is_retired(tmp_path, encrypt):
     def notes(node):
         return {row["id"]: row["body"] for row in node.query("SELECT * FROM notes")}
@@ -228,7 +224,6 @@ def test_a_migration_of_an_unsigned_edit_beats_one_that_arrives_before_it_is_sig
         assert [{each.ours.value, each.theirs.value} for each in board.node.conflicts()] == [{"LAP 2", "LAP 2B"}]
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("knows", [False, True])
 def test_a_key_change_and_a_migration_keep_their_meaning(desk, lap, knows):
     for board in desk, lap:
@@ -253,7 +248,6 @@ def test_a_key_change_and_a_migration_keep_their_meaning(desk, lap, knows):
         assert board.sql("SELECT code FROM cards WHERE title LIKE 'lap%' ORDER BY title") == [("typed",), ("LAP 2B",)]
 
 
-@pytest.mark.full
 def test_a_device_that_a_removed_one_admitted_keeps_its_work(launch, desk):
     lap = launch("lap", invite=desk.invite(role="authority"))
     sync(desk, lap)

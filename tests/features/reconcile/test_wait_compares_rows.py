@@ -20,7 +20,7 @@ from meshnode.testing import LocalMesh
 from meshnode.util.tasks import cancel_and_wait
 from meshnode.wire.frames import FEATURE_CHECKSUMS, FEATURES
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 KEY = {"id": "k"}
 

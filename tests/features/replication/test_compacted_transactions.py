@@ -38,7 +38,6 @@ def test_own_transactions_return_after_a_rebuild(compacted):
     assert labels(app) == labels(theirs) == ["first!", "replaced"]
 
 
-@pytest.mark.full
 def test_a_rebuilt_author_tells_a_peer_that_its_transactions_have_ended(compacted):
     home, app, peer, theirs = compacted
     for each in (home, peer):

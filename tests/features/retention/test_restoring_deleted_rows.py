@@ -21,7 +21,7 @@ from meshnode.store.log.history_gaps import Gap
 from meshnode.wire.frames import LastValues, WatermarkEntry
 from meshnode.wire.stream_state import PATH, AdoptEpoch
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 FAMILY = """
     CREATE TABLE g (id TEXT PRIMARY KEY, name, unset);

@@ -17,7 +17,7 @@ from meshnode.features.retention.sweep import Sweep
 from meshnode.model.hlc import Hlc
 from meshnode.store.log import removed_ranges
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 NOW = TestTime().now_ms
 KEY = {"id": "PRIVATE"}

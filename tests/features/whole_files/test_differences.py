@@ -62,7 +62,7 @@ async def test_a_side_with_the_rows_of_the_ancestor_is_no_conflict(mesh, tmp_pat
     assert (a.notes, b.notes, a.copies, b.copies) == (notes, notes, [], [])
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_the_card_shows_the_rows_of_each_side_of_a_large_file(mesh, tmp_path, monkeypatch):
     monkeypatch.setattr(differences, "PLAIN_BYTES", 0)
     await mesh.add("c")
@@ -79,7 +79,7 @@ async def test_the_card_shows_the_rows_of_each_side_of_a_large_file(mesh, tmp_pa
     }
 
 
-@pytest.mark.full
+@pytest.mark.slow
 async def test_a_side_that_cannot_be_compared_in_time_stays_a_conflict(mesh, tmp_path, monkeypatch):
     monkeypatch.setattr(differences, "time", SimpleNamespace(monotonic=lambda: math.inf))
     _, b = await apart(mesh, tmp_path, "INSERT INTO note VALUES ('x')", START)

@@ -53,7 +53,6 @@ async def test_halving_a_table_gives_a_notice_on_each_device(mesh, tmp_path):
 
 
 @pytest.mark.parametrize("copies", [0, 4])
-@pytest.mark.full
 async def test_history_stays_within_its_budget_but_keeps_the_head(mesh, tmp_path, monkeypatch, copies):
     monkeypatch.setattr(retention, "LEAST_BUDGET", 0)
     monkeypatch.setattr(retention, "BUDGET_COPIES", copies)
@@ -88,7 +87,6 @@ async def test_a_large_open_file_waits_for_its_turn_unless_it_is_closed_or_asked
     await eventually(lambda: "stopped" in b.notes)
 
 
-@pytest.mark.full
 async def test_a_forgotten_version_loses_its_pin(pair):
     a, _ = pair
     await a.write("secret")

@@ -41,7 +41,6 @@ async def test_changes_to_different_files_are_one_conflict(mesh, units, tmp_path
     assert (contents(b.paths), len(b.copies), (await b.node.check()).count) == ([["tag"]] * 3, 2, 0)
 
 
-@pytest.mark.full
 async def test_paths_match_by_name_or_position_and_one_file_grows_without_moving_the_others(mesh, tmp_path):
     a, b = map(Unit, mesh, (tmp_path / "a", tmp_path / "b"), (("1.db", "2.db", "3.txt"), ("x.db", "3.txt", "y.db")))
     a.create()
@@ -58,7 +57,6 @@ async def test_paths_match_by_name_or_position_and_one_file_grows_without_moving
     assert (await a.node.status()).blobs.used_bytes - before < 50_000
 
 
-@pytest.mark.full
 async def test_a_device_installs_nothing_until_it_has_named_every_file(pair):
     a, b = (Unit(each.node, each.path.parent, ("app.db", "list.txt")) for each in pair)
     (single,) = await a.versions()
@@ -76,7 +74,6 @@ async def test_a_device_installs_nothing_until_it_has_named_every_file(pair):
         await pair[1].adopt()
 
 
-@pytest.mark.full
 async def test_a_loss_after_an_edit_of_a_plain_file_names_the_version_before_both_until_it_is_back(units):
     a, b = units
     a.do(BALLAST.format(4))
@@ -93,7 +90,6 @@ async def test_a_loss_after_an_edit_of_a_plain_file_names_the_version_before_bot
     assert [await each.node.notices(kind="rows-removed") for each in units] == [[], []]
 
 
-@pytest.mark.full
 async def test_a_file_that_is_emptied_or_moved_into_place_is_dated_by_that(units):
     a, _ = units
     (older := a.path.with_name("older")).write_text("older")
@@ -109,7 +105,6 @@ async def test_a_file_that_is_emptied_or_moved_into_place_is_dated_by_that(units
     assert (await a.reaches("paused")).cause.code == "file-replaced"
 
 
-@pytest.mark.full
 async def test_a_lost_companion_pauses_the_unit(units):
     a, b = units
     for lose in (os.unlink, lambda path: path.write_bytes(b""), lambda path: path.write_bytes(b"garbage")):
@@ -122,7 +117,6 @@ async def test_a_lost_companion_pauses_the_unit(units):
 
 
 @pytest.mark.parametrize("is_used", [False, True])
-@pytest.mark.full
 async def test_an_interrupted_installation_is_completed_unless_the_files_were_used(mesh, units, monkeypatch, is_used):
     a, b = units
     await a.write("old-and-long")
@@ -172,7 +166,6 @@ async def test_adopt_names_other_databases_and_refuses_what_cannot_join(mesh, tm
     assert [each.companions for each in await a.node.adopted_files()] == [[], []]
 
 
-@pytest.mark.full
 async def test_a_restored_home_recreates_all_files(mesh, units, tmp_path):
     _, b = units
     await b.write("backed-up")

@@ -14,7 +14,7 @@ from meshnode.model.site import SiteKey
 from meshnode.net.quic.endpoint import Endpoint
 from meshnode.net.transport.link import Link
 
-pytestmark = [pytest.mark.full, pytest.mark.needs("root", "ip", "tc")]
+pytestmark = [pytest.mark.full("variants"), pytest.mark.needs("root", "ip", "tc")]
 
 POURED = 2_000_000  # bytes; fits in a connection's window
 RESUMED_S = 5.0

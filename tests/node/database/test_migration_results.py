@@ -11,7 +11,7 @@ CONVERT = "UPDATE items SET price = price * 100"
 DELETE = "DELETE FROM items WHERE name = 'Tea'"
 EDIT = "UPDATE items SET price = 6 WHERE name = 'Tea'"
 
-connected_and_apart = pytest.mark.parametrize("apart", [False, pytest.param(True, marks=pytest.mark.full)])
+connected_and_apart = pytest.mark.parametrize("apart", [False, True])
 
 
 def migrate(db, *statements, version=2):

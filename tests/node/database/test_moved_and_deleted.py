@@ -13,10 +13,6 @@ pytestmark = pytest.mark.slow
 launch = pytest.fixture(installations)
 
 
-def rare(*values):
-    return pytest.param(*values, marks=pytest.mark.full)
-
-
 def signed_titles(board):
     board.flush()
     (file,) = board.node.adopted_files()
@@ -29,9 +25,9 @@ def signed_titles(board):
     [
         (shutil.move, "lap", "new", {"name": "new"}),
         (shutil.copytree, "lap", "new", {"name": "new"}),
-        rare(shutil.move, "lap/home", "lap/sync", {"name": "lap", "home": "sync"}),
+        (shutil.move, "lap/home", "lap/sync", {"name": "lap", "home": "sync"}),
         (shutil.move, "lap/board.db", "lap/cards.db", {"name": "lap", "file": "cards.db"}),
-        rare(shutil.copy, "lap/board.db", "lap/cards.db", {"name": "lap", "file": "cards.db"}),
+        (shutil.copy, "lap/board.db", "lap/cards.db", {"name": "lap", "file": "cards.db"}),
     ],
 )
 def test_moved_files_are_followed(launch, tmp_path, move, old, new, place):
@@ -62,7 +58,6 @@ def test_the_database_that_is_passed_to_open_is_followed(tmp_path, adopts):
         assert connection.execute("SELECT body FROM notes ORDER BY id").fetchall() == [("before",), ("after",)]
 
 
-@pytest.mark.full
 def test_a_copied_folder_becomes_another_device_by_joining(launch, tmp_path, monkeypatch):
     # Each copy can make the inviter restart its stream, which it otherwise does only once a minute.
     monkeypatch.setattr("meshnode.sync.sender.GENESIS_REWIND_MS", 100)
@@ -83,7 +78,7 @@ def test_a_copied_folder_becomes_another_device_by_joining(launch, tmp_path, mon
     assert desk.titles() == lap.titles() == pad.titles() == ["lap", "old", "pad"]
 
 
-@pytest.mark.parametrize(("declares", "folder"), [(False, "lap"), (True, "lap"), rare(False, "moved")])
+@pytest.mark.parametrize(("declares", "folder"), [(False, "lap"), (True, "lap"), (False, "moved")])
 def test_a_deleted_database_refills_and_keeps_a_new_write(launch, tmp_path, declares, folder):
     lap = launch("lap", declares=declares)
     lap.add("old 1", "old 2")
@@ -107,7 +102,7 @@ def test_a_write_in_the_transaction_that_creates_the_tables_again_is_kept(launch
     assert signed_titles(lap) == lap.titles() == ["new", "old"]
 
 
-@pytest.mark.parametrize(("declares", "reinstalls"), [(True, 1), rare(False, 2)])
+@pytest.mark.parametrize(("declares", "reinstalls"), [(True, 1), (False, 2)])
 def test_pairing_after_a_reinstall_brings_back_nothing_old(launch, declares, reinstalls):
     desk, lap = (launch(name, declares=declares) for name in ("desk", "lap"))
     lap.add("1", "2", "3", "4", "5", "6")
@@ -133,7 +128,6 @@ def test_pairing_after_a_reinstall_brings_back_nothing_old(launch, declares, rei
     assert desk.titles() == lap.titles() == ["2 by desk", "4 by lap", "5 unsent", "desk", "lap"]
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("lost", ["home", "board.db"])
 def test_starter_rows_do_not_return(launch, lost):
     def seeded(name, **options):

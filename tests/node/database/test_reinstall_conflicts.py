@@ -43,7 +43,7 @@ def in_conflict(board):
     return {each.get("title") if isinstance(each, dict) else each for each in values} - {None}
 
 
-@pytest.mark.parametrize("pairs_first", [False, pytest.param(True, marks=pytest.mark.full)])
+@pytest.mark.parametrize("pairs_first", [False, True])
 def test_changes_to_different_rows_are_no_conflicts(launch, apart, pairs_first):
     desk, lap = apart
     desk.delete("1")
@@ -57,7 +57,6 @@ def test_changes_to_different_rows_are_no_conflicts(launch, apart, pairs_first):
     assert desk.titles() == lap.titles() == ["2 by desk", "4 by lap", "first draft"]
 
 
-@pytest.mark.full
 def test_changes_to_one_row_are_conflicts(launch, apart):
     desk, lap = apart
     desk.rename("1", "1 by desk")
@@ -84,7 +83,7 @@ def test_a_migration_does_not_conflict_with_a_delete(launch, apart):
         assert board.sql("SELECT title FROM cards ORDER BY 1") == [("2!",), ("3!",), ("4!",), ("5!",)]
 
 
-@pytest.mark.parametrize("clears_notes", [True, pytest.param(False, marks=pytest.mark.full)])
+@pytest.mark.parametrize("clears_notes", [True, False])
 def test_an_unsent_edit_that_was_migrated_conflicts_with_a_delete(launch, apart, clears_notes):
     desk, lap = apart
     desk.delete("1")
@@ -99,7 +98,6 @@ def test_an_unsent_edit_that_was_migrated_conflicts_with_a_delete(launch, apart,
     assert "unsent!" in in_conflict(lap)
 
 
-@pytest.mark.full
 def test_a_migration_of_an_outdated_value_does_not_beat_an_edit(launch, apart):
     desk, lap = apart
     desk.rename("1", "1 by desk")
@@ -111,7 +109,6 @@ def test_a_migration_of_an_outdated_value_does_not_beat_an_edit(launch, apart):
     assert desk.sql("SELECT min(title) FROM cards") == [("1 by desk!",)]
 
 
-@pytest.mark.full
 def test_a_save_conflicts_with_an_edit_that_its_editor_had_not_read(launch, apart):
     desk, lap = apart
     (card,) = lap.db.query("SELECT id, 'first draft' AS title FROM cards WHERE title = '5'")

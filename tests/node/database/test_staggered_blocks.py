@@ -49,7 +49,6 @@ def test_deletes_and_edits_survive_a_wider_key(mesh, tmp_path):
         assert (dict(sql(db, "SELECT name, price FROM item")), node.conflicts()) == ({"salt": 30, "tea": 40}, [])
 
 
-@pytest.mark.full
 def test_a_new_installation_lists_an_unconverted_value_after_compaction(mesh, tmp_path):
     desk, lap, new = mesh
     here, there = install(desk, tmp_path / "desk.db"), install(lap, tmp_path / "lap.db")

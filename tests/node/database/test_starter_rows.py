@@ -97,9 +97,7 @@ def devices(request, mesh):
 
 
 only_unconnected = pytest.mark.parametrize("devices", ["apart", "join"], indirect=True)
-every_key = pytest.mark.parametrize(
-    "keys", ["numbered", *(pytest.param(each, marks=pytest.mark.full) for each in ("random", "chosen"))]
-)
+every_key = pytest.mark.parametrize("keys", ["numbered", "random", "chosen"])
 
 
 @every_key
@@ -130,7 +128,6 @@ def test_edits_and_children_of_both_devices_stay(devices, keys):
     )
 
 
-@pytest.mark.full
 @only_unconnected
 def test_two_renames_conflict(devices):
     devices.desk.migrate(folders()).run("UPDATE folder SET name = 'Office' WHERE name = 'Work'")
@@ -139,7 +136,6 @@ def test_two_renames_conflict(devices):
     assert "Job" in repr(devices.desk.node.conflicts())
 
 
-@pytest.mark.full
 def test_rows_seeded_with_their_table_need_no_block(devices):
     desk = devices.desk.migrate(folders(), declared=False)
     desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")
@@ -147,7 +143,6 @@ def test_rows_seeded_with_their_table_need_no_block(devices):
     devices.meet({NAMES: ["Inbox", "Office", "Old"], NOTES: [("Hint", "Old"), ("Welcome", "Inbox")]})
 
 
-@pytest.mark.full
 def test_one_block_meets_several_releases(devices):
     releases = [
         folders(),
@@ -164,7 +159,6 @@ def test_one_block_meets_several_releases(devices):
     devices.meet({NAMES: ["Archive", "Inbox", "Office", "Own", "Trash"], NOTES.replace("body", "text"): notes})
 
 
-@pytest.mark.full
 def test_links_and_extensions_follow_rows_with_other_ids(devices):
     def release(order):
         return f"""
@@ -186,7 +180,6 @@ def test_links_and_extensions_follow_rows_with_other_ids(devices):
     )
 
 
-@pytest.mark.full
 def test_different_rows_stay_under_one_id(devices):
     release = "CREATE TABLE visit (id INTEGER PRIMARY KEY, day TEXT); INSERT INTO visit (day) VALUES ('{}')"
     days = ["2001-05-06 10:00", "2001-05-07 10:00"]  # no migration has generated these times
@@ -195,7 +188,6 @@ def test_different_rows_stay_under_one_id(devices):
     devices.meet({"SELECT day FROM visit": days})
 
 
-@pytest.mark.full
 def test_rows_outside_a_block_are_no_starter_rows(devices):
     first_use = "CREATE TABLE folder (id INTEGER PRIMARY KEY, name TEXT); INSERT INTO folder (name) VALUES ('{}')"
     devices.desk.migrate("SELECT 1").run(first_use.format("Harbour"))
@@ -226,7 +218,6 @@ def test_three_devices_number_a_lookup_table_differently(mesh, desk):
     assert_synced(mesh, apps, {OWNERS: [(each, each) for each in "abbcde"], "SELECT name FROM person": [*"abcde"]})
 
 
-@pytest.mark.full
 def test_a_late_migration_does_not_revive_a_parent_that_it_assigns(mesh, desk):
     here, there = (App(node).migrate(CARDS) for node in (desk, mesh.add("lap")))
     here.run("INSERT INTO card (owner) VALUES ('a'), ('b')")
@@ -237,7 +228,6 @@ def test_a_late_migration_does_not_revive_a_parent_that_it_assigns(mesh, desk):
     assert_synced(mesh, [here, there], {OWNERS: [("a", "b"), ("b", "b")], "SELECT name FROM person": ["b"]})
 
 
-@pytest.mark.full
 def test_a_third_device_writes_to_a_row_that_is_folded_meanwhile(mesh, desk):
     here, there, third = (App(node) for node in (desk, mesh.add("lap"), mesh.add("phone")))
     mesh.wait_synced()
@@ -253,7 +243,6 @@ def test_a_third_device_writes_to_a_row_that_is_folded_meanwhile(mesh, desk):
     assert_synced(mesh, [here, there, third], {NAMES: ["Inbox", "Office", "Old", "Samples"], NOTES: notes})
 
 
-@pytest.mark.full
 def test_a_row_that_is_seeded_if_missing_returns_as_in_a_plain_file(devices):
     desk = devices.desk.migrate(folders())
     desk.run("DELETE FROM folder WHERE name = 'Work'")
@@ -263,7 +252,6 @@ def test_a_row_that_is_seeded_if_missing_returns_as_in_a_plain_file(devices):
     devices.meet({NAMES: ["Inbox", "Old", "Samples", "Work"]})
 
 
-@pytest.mark.full
 def test_rows_that_no_device_lists_are_found_in_the_log(devices, monkeypatch):
     with monkeypatch.context() as patch:  # such rows are signed as by release 0.3.0
         patch.setattr("meshnode.features.adoption.starters.capturing.LISTED_CELLS", 0)
@@ -274,7 +262,6 @@ def test_rows_that_no_device_lists_are_found_in_the_log(devices, monkeypatch):
     devices.meet({NAMES: ["Inbox", "Office", "Old"], NOTES: [("Hint", "Old"), ("Welcome", "Inbox")]})
 
 
-@pytest.mark.full
 def test_a_delete_arrives_after_the_rows_were_folded(mesh, desk):
     here, there = App(desk), App(mesh.add("lap"))
     relay = mesh.add("relay")
@@ -292,7 +279,6 @@ def test_a_delete_arrives_after_the_rows_were_folded(mesh, desk):
     )
 
 
-@pytest.mark.full
 @only_unconnected
 def test_a_log_that_refers_to_a_starter_row_does_not_pause_the_file(devices):
     release = f"{folders()}; CREATE TABLE log (id INTEGER PRIMARY KEY, folder_id INTEGER)"
@@ -301,7 +287,6 @@ def test_a_log_that_refers_to_a_starter_row_does_not_pause_the_file(devices):
     devices.meet({"SELECT name FROM log JOIN folder ON folder.id = folder_id": ["Work"]})
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("devices", ["apart"], indirect=True)
 def test_an_edit_in_a_block_that_only_changes_rows_does_not_yield(devices):
     devices.desk.migrate(folders())
@@ -434,7 +419,7 @@ def test_a_reader_lists_a_value_in_which_its_row_began_differently(with_reader, 
     assert [(each.ours.value, each.theirs.value) for each in lap.node.conflicts()] == [("sea", "rock")]
 
 
-@pytest.mark.parametrize("is_promoted", [pytest.param(False, marks=pytest.mark.full), True])
+@pytest.mark.parametrize("is_promoted", [False, True])
 def test_a_readers_edits_keep_its_rows_until_they_are_undone_or_signed(with_reader, mesh, is_promoted):
     desk, lap = with_reader.desk, with_reader.lap
     *tables, inserts = folders("random").split(";", 2)

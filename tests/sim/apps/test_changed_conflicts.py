@@ -8,7 +8,7 @@ from sim.apps.commands import choose
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 SCHEMA = Schema([Table("text", ("t0", "t0"), has_check=True)] * 2, [("convert", "t0")])
 
 

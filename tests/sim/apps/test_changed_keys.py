@@ -8,7 +8,7 @@ from sim.apps.cells import Identities, Row
 from sim.apps.commands import choose
 from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 INSERT = "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')"
 MOVE, EDIT = "UPDATE t0 SET id = 2", "UPDATE t0 SET a = 'v3'"

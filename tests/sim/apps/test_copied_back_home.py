@@ -9,7 +9,7 @@ from meshnode.engine.core import own_pauses
 from sim.apps.actions import send_bundle
 from sim.apps.scenarios import TEXT_KEYS, act, play
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 async def fork(mesh, *, slow_clock=False):

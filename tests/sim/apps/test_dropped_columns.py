@@ -19,7 +19,7 @@ class OneMigration(Schema):
         return super().migration(db) and f"BEGIN IMMEDIATE; {self._statement}; PRAGMA user_version = 1; COMMIT"
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize(("change", "column"), [("DROP price", "price"), ("RENAME a TO title", "a")])
 def test_a_delete_conflicts_only_with_the_edits_that_its_file_never_showed(change, column):
     async def script(mesh):
@@ -47,7 +47,7 @@ def test_a_delete_conflicts_only_with_the_edits_that_its_file_never_showed(chang
     assert play(script, "migrations", schema=OneMigration(f"ALTER TABLE t0 {change}")).findings == []
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_revert_reports_the_values_that_it_deletes_in_columns_of_a_newer_version():
     async def script(mesh):
         a, b = mesh.members
@@ -62,7 +62,7 @@ def test_a_revert_reports_the_values_that_it_deletes_in_columns_of_a_newer_versi
     assert play(script, "migrations", schema=OneMigration("ALTER TABLE t0 ADD extra")).findings == []
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_a_delete_conflicts_with_an_edit_to_null_or_the_default_in_a_column_of_a_newer_version():
     async def script(mesh):
         a, b = mesh.members

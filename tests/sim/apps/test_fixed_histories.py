@@ -9,7 +9,7 @@ from sim.apps.actions import send_bundle
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import TEXT_KEYS, act, play
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 async def insert_over_an_edit_of_a_deleted_row(mesh):

@@ -11,7 +11,7 @@ from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 async def conflict_hidden_by_a_third_write(mesh):

@@ -9,7 +9,7 @@ from sim.apps.commands import choose
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 async def values_typed_just_before_a_migration(mesh):

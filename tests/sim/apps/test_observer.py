@@ -117,7 +117,6 @@ async def failed_upgrade(mesh):
     await act(mesh, b, "fail_to_migrate")
 
 
-@pytest.mark.full
 def test_a_failed_migration_that_is_published_is_caught():
     features = ("database", "starter_rows", "migrations")
     assert observe(failed_upgrade, features).findings == []

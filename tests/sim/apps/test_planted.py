@@ -12,7 +12,7 @@ from sim.apps.scenarios import EVERYDAY_SEEDS, SCHEMA, act, play
 from sim.apps.schema import Schema, Table
 from sim.faults import events_not_counted
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 CAUGHT_BY = {
     "wait_ends": faults.hidden_row_delays_checkout,

@@ -44,7 +44,10 @@ def test_a_short_run_passes():
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plan",
-    [pytest.param(each, marks=[pytest.mark.full] if each.seed in FULL_SEEDS else []) for each in EVERYDAY_PLANS],
+    [
+        pytest.param(each, marks=[pytest.mark.full("variants")] if each.seed in FULL_SEEDS else [])
+        for each in EVERYDAY_PLANS
+    ],
     ids=lambda plan: plan.seed,
 )
 def test_an_everyday_run_passes(plan):
@@ -58,7 +61,7 @@ def test_an_everyday_run_passes(plan):
     assert excuses.total() <= (outcome.happened["conflicts between values"] + outcome.happened["hidden rows"]) / 5
 
 
-@pytest.mark.full
+@pytest.mark.slow
 @pytest.mark.parametrize("plan", ACCIDENT_PLANS, ids=lambda plan: plan.seed)
 def test_a_run_with_accidents_passes(plan):
     outcome = run(plan)
@@ -75,7 +78,7 @@ def test_a_run_with_live_queries_repeats_exactly():
     assert first == second
 
 
-@pytest.mark.full
+@pytest.mark.slow
 def test_the_command_in_a_report_replays_its_run_exactly():
     plan, trace = plan_of(3, ("crashes", "blobs", "backups"), range(30), ACCIDENTS), []
     run(plan, tell=trace.append)

@@ -12,7 +12,7 @@ from sim.apps.scenarios import SCHEMA, act, play
 from sim.apps.schema import Schema, Table
 from sim.watch import EXCUSE
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 TABLES = [Table("rowid", ("t0", "t1"))] * 2
 DENSE = Schema(TABLES, [], profile=Profile(dense=("t0", "t1")))

@@ -7,7 +7,7 @@ import pytest
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 RENAMING = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
 ROWS = "INSERT INTO t0 (id, a, price) VALUES ('k', 'v1', 20), ('other', 'v2', 40)"

@@ -10,7 +10,7 @@ from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("rules", [{}, {"t0": Rule(("u",), "merge")}], ids=["equal", "merged"])

@@ -14,7 +14,7 @@ from meshnode.node.local import open_local
 from sim.apps.actions import heal
 from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 async def back_up_with_an_unsigned_write(mesh, device):

@@ -8,7 +8,7 @@ from sim.apps.commands import choose, put
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 RENAMING = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
 EDIT, OTHER_EDIT, DELETE = "UPDATE t0 SET a = 'v3'", "UPDATE t0 SET a = 'v4'", "DELETE FROM t0"

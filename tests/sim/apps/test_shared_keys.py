@@ -9,7 +9,7 @@ from sim.apps.actions import send_bundle
 from sim.apps.commands import choose
 from sim.apps.scenarios import act, play
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 async def create_parents(mesh, *, can_renumber=True):

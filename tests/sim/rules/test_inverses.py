@@ -10,7 +10,7 @@ from sim.apps.actions import send_bundle
 from sim.apps.notes import RULES, TABLE
 from sim.rules.histories import FIRST, edit, expect, history, sync_and_part
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 MISTAKE = {"views": 15, "body": "oops\ntwo\nthree", "tags": '["oops"]', "title": '{"oops":1}'}
 OTHER = {"views": 12, "body": "one\ntwo\nTHREE", "tags": '["work"]', "title": '{"done":1}'}

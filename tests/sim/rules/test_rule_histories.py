@@ -13,7 +13,7 @@ from sim.apps.actions import send_bundle
 from sim.apps.notes import RULES, TABLE
 from sim.rules.histories import FIRST, edit, expect, history, sync_and_part
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 
 @history("api", "adopted", rules={})

@@ -21,7 +21,7 @@ from sim.rules.checkers import CHECKERS
 from sim.rules.run import report, run
 from sim.rules.workload import DOOMED, delete, plan_of
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 PLAN = replace(plan_of(0, ["deletes"]), devices=3)
 

@@ -19,7 +19,6 @@ async def test_commits_while_the_node_reads(tmp_path):
     assert (await run(COMMIT, tmp_path, stride=5))["up to date"] > 3
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("scenario", "outcome"),
     [
@@ -41,7 +40,6 @@ def stamp_after_the_copy(paths, *arguments, take=snapshots.take_unit):
     return take(paths, *arguments)._replace(stamps=snapshots.stamps_of(paths))
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("scenario", "fault", "finding"),
     [

@@ -6,7 +6,7 @@ from support.working_copies import agreed, open_conflicts, sync, used_separately
 from meshnode.features.conflicts import grouping
 from meshnode.features.conflicts.causes import Causes
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.slow
 
 COLUMNS = "read INTEGER, read_at INTEGER, stars INTEGER, amount INTEGER, unit TEXT, opened INTEGER"
 BY_KEY = f"CREATE TABLE t (url TEXT PRIMARY KEY, {COLUMNS})"
