@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -19,6 +20,9 @@ from meshnode.wire.frames import Hello, encode_frame
 
 HELLO = Hello(bytes(16), "", "", bytes(16), bytes(8), 0, ZERO, (), (), None, {})
 SMALL, LARGE = sorted((ALICE, BOB), key=lambda key: key.site)
+
+# For tests in which every link is alive. If the process stalls for a whole PING timeout, a link counts as dead.
+patient = partial(station, duplicate_ping_s=PATIENCE_S)
 
 
 def survivor(keep: Keep, *, older: str, newer: str) -> str:
@@ -74,8 +78,8 @@ async def test_a_second_dial_replaces_the_first_link() -> None:
 async def test_sequential_dials_do_not_wait_for_the_acceptor() -> None:
     """The acceptor has read a boot id on the older connection, so it keeps it until it reads one on the newer."""
     async with (
-        station(CAROL, duplicate_ping_s=PATIENCE_S) as carol,
-        station(ALICE, duplicate_ping_s=PATIENCE_S) as alice,
+        patient(CAROL) as carol,
+        patient(ALICE) as alice,
     ):
         first = await dial(alice, carol)
         (await carol.first()).link.boot = b"boot one"
@@ -101,7 +105,7 @@ async def test_a_peer_sees_code_6_on_the_older_link() -> None:
 @pytest.mark.parametrize("first", ["small", "large"])
 @pytest.mark.every_transport
 async def test_crossed_links_one_after_the_other(first: str) -> None:
-    async with station(SMALL) as small, station(LARGE) as large:
+    async with patient(SMALL) as small, patient(LARGE) as large:
         earlier, later = (small, large) if first == "small" else (large, small)
         await dial(earlier, later)
         if first == "small":
@@ -114,7 +118,7 @@ async def test_crossed_links_one_after_the_other(first: str) -> None:
 
 
 async def test_crossed_links_at_once_for_many_rounds() -> None:
-    async with station(SMALL) as small, station(LARGE) as large:
+    async with patient(SMALL) as small, patient(LARGE) as large:
         for _ in range(5):
             await asyncio.gather(dial(small, large), dial(large, small), return_exceptions=True)
             await one_link_by(small, large)
@@ -166,8 +170,8 @@ async def test_a_dead_link_of_the_smaller_site_is_replaced() -> None:
 
 async def test_a_standby_link_is_used_when_the_preferred_one_ends_meanwhile() -> None:
     async with (
-        station(SMALL, duplicate_ping_s=PATIENCE_S) as small,
-        station(LARGE, duplicate_ping_s=PATIENCE_S) as large,
+        patient(SMALL) as small,
+        patient(LARGE) as large,
     ):
         await dial(small, large)
         preferred = await large.first()
@@ -182,8 +186,8 @@ async def test_a_standby_link_is_used_when_the_preferred_one_ends_meanwhile() ->
 
 async def test_a_standby_link_is_not_activated_during_shutdown() -> None:
     async with (
-        station(SMALL, duplicate_ping_s=PATIENCE_S) as small,
-        station(LARGE, duplicate_ping_s=PATIENCE_S) as large,
+        patient(SMALL) as small,
+        patient(LARGE) as large,
     ):
         await dial(small, large)
         await large.first()
