@@ -18,7 +18,7 @@ from meshnode.engine.core.writer_state import LoadMembership
 from meshnode.engine.delivery.policy import NO_PEERS
 from meshnode.engine.members import purge
 from meshnode.engine.members.membership import load_membership
-from meshnode.engine.schema import merge_rules, registry, schema_changes
+from meshnode.engine.schema import merge_rules, old_floats, registry, schema_changes
 from meshnode.engine.schema.alter import claim, declare_renames
 from meshnode.engine.schema.registry import TableSpec, adopt_rows
 from meshnode.errors import REPAIR_ADVICE, StoreError
@@ -169,3 +169,4 @@ def _on_start(context: Context, tx: Tx) -> None:
     # Runs once after an upgrade from a release that ignored references to blobs.
     deferred_merges.index_old_events(context, tx)
     registry.refresh(context, tx)
+    old_floats.convert_once(context, tx)

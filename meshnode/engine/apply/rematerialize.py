@@ -32,6 +32,7 @@ from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states, withholding
 from meshnode.store.tables.affinity import Affinity
+from meshnode.store.tables.conversion import convert
 from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 from meshnode.store.tables.queries import NOTHING, old_values, written_columns
 from meshnode.store.tables.table_writer import MergedRow, TableWriter, is_row_level
@@ -350,4 +351,5 @@ def _stores_as(column: Column, value: Cell, shown: Any) -> bool:
         value = int(value)
     if column.affinity is Affinity.BLOB:  # such a column converts nothing, so 1 and 1.0 differ
         return type(value) is type(shown) and bool(value == shown)
+    value = convert(value, column.affinity)
     return bool(value == shown) or (value is not None and shown is not None and str(value) == str(shown))

@@ -23,6 +23,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, mark_removed
 from meshnode.store.tables import origins, renames, shapes
 from meshnode.store.tables.affinity import affinity_of
+from meshnode.store.tables.conversion import convert_copied
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.renames import Rename
 from meshnode.store.tables.table_writer import is_row_level
@@ -222,14 +223,18 @@ def _retype(context: Context, tx: Tx, table: ReplicatedTable, spec: TableSpec) -
     query = "SELECT sql FROM main.sqlite_master WHERE tbl_name = ? COLLATE NOCASE AND type <> 'table' AND sql NOT NULL"
     dependents = [sql for (sql,) in tx.execute(query, (table.text,)).fetchall()]
     names = ", ".join(map(quote, (*key, *columns)))
-    statements = (
+    statements = [
         f"CREATE TABLE main.meshnode_copy AS SELECT {names} FROM {table.quoted}",  # noqa: S608
         f"DROP TABLE {table.quoted}",
         registry.create_sql(TableSpec(spec.schema, spec.name, key, columns)),
         f"INSERT INTO {table.quoted} SELECT * FROM main.meshnode_copy",  # noqa: S608
-        "DROP TABLE main.meshnode_copy",
-    )
-    _run_ddl(context, tx, [*statements, *dependents], f"change the column types of table {table.text!r}")
+    ]
+    action = f"change the column types of table {table.text!r}"
+    _run_ddl(context, tx, statements, action)
+    affinities = {name: affinity_of(declared, strict=False) for name, declared in columns.items()}
+    retyped = {name: each for name, each in affinities.items() if each is not table.columns[name].affinity}
+    convert_copied(tx, "main.meshnode_copy", table.quoted, list(key), retyped)  # the log may lack some values
+    _run_ddl(context, tx, ["DROP TABLE main.meshnode_copy", *dependents], action)
     # Drop the cached definitions, so that `refresh` sees the new types and refills those columns.
     context.schema.definitions.clear()
     registry.refresh(context, tx)

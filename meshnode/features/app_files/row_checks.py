@@ -10,9 +10,11 @@ from functools import cached_property
 from typing import Any, Final
 
 from meshnode.features.app_files import newer_sqlite
+from meshnode.features.app_files.app_file import placeholder
 from meshnode.features.app_files.tables import AppTable, Values, blank
 from meshnode.model.collations import Collation, define_collations
 from meshnode.store.sqlite.database import read_text
+from meshnode.store.tables.conversion import convert
 from meshnode.store.tables.definition import Column, quote
 
 _MISSING: Final = re.compile(r"no such (function|collation sequence): (.+)")
@@ -109,9 +111,12 @@ class RowChecks:
         for default in (f"({column.default})", column.default):
             with suppress(sqlite3.OperationalError):
                 self._scratch.execute("DROP TABLE IF EXISTS temp.meshnode_default")
-                self._scratch.execute(f"CREATE TABLE temp.meshnode_default (x {column.affinity} DEFAULT {default})")
+                self._scratch.execute(f"CREATE TABLE temp.meshnode_default (x DEFAULT {default}, y {column.affinity})")
                 self._scratch.execute("INSERT INTO temp.meshnode_default DEFAULT VALUES")
-                return self._scratch.execute("SELECT x FROM temp.meshnode_default").fetchall()[0][0]
+                ((value,),) = self._scratch.execute("SELECT x FROM temp.meshnode_default").fetchall()
+                update = f"UPDATE temp.meshnode_default SET y = {placeholder(value)}"  # noqa: S608
+                self._scratch.execute(update, (convert(value, column.affinity),))
+                return self._scratch.execute("SELECT y FROM temp.meshnode_default").fetchall()[0][0]
         return None
 
     @cached_property

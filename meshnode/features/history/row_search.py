@@ -24,6 +24,7 @@ from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.reader import Reader
 from meshnode.store.tables import file_rows, queries
+from meshnode.store.tables.conversion import convert
 from meshnode.store.tables.definition import ReplicatedTable, quote
 
 _HIDDEN: Final = "left out {} that the adopted file hides; `meshnode conflicts` says why, and --hidden lists all"
@@ -146,7 +147,8 @@ def _fill_copy(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
             values, written = {**values, **from_former_names}, {*state.columns, *from_former_names}
             flags = "ny"[certain] + "ny"[history.whole_rows.is_incomplete(key_bytes, state)]
             flags += "".join("w" if name in written else "c" if state.tombstone else "u" for name in table.columns)
-            copy.execute(insert, (flags, *(key[each.name] for each in table.key), *map(values.get, table.columns)))
+            cells = (convert(values.get(name), column.affinity) for name, column in table.columns.items())
+            copy.execute(insert, (flags, *(key[each.name] for each in table.key), *cells))
     return uncertain_rows
 
 

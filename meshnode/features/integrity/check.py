@@ -30,6 +30,7 @@ from meshnode.store.log import gaps, held, removed_ranges
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files, queries, shapes
+from meshnode.store.tables.conversion import convert, sqlite_may_store
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.row_states import unpack_state
 
@@ -291,6 +292,7 @@ class ShadowTable:
 
     def __init__(self, sqlite: ModuleType, destination: ReplicatedTable) -> None:
         self._names = tuple(destination.columns)
+        self._affinities = [column.affinity for column in destination.columns.values()]
         self._key = tuple(column.name for column in destination.key)
         self._connection = sqlite.connect(":memory:", isolation_level=None)
         declared = [
@@ -312,10 +314,14 @@ class ShadowTable:
         written = tuple(map(values.get, self._names))
         if all(map(_is_same, written, found)):  # affinity does not change a stored value again
             return []
-        self._connection.execute(self._update, written)
+        self._connection.execute(self._update, tuple(map(convert, written, self._affinities)))
         stored = self._connection.execute("SELECT * FROM shadow").fetchone()
-        columns = zip(self._names, stored, found, strict=True)
-        return [(name, expected, actual) for name, expected, actual in columns if not _is_same(expected, actual)]
+        columns = zip(self._names, self._affinities, written, stored, found, strict=True)
+        return [
+            (name, expected, actual)
+            for name, affinity, value, expected, actual in columns
+            if not (_is_same(expected, actual) or sqlite_may_store(value, affinity, actual))
+        ]
 
     def close(self) -> None:
         self._connection.close()

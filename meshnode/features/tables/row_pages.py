@@ -229,9 +229,11 @@ class RowPages:
         return bool(self._condition.sql or self._order or self._skip)
 
     def count(self, tx: Tx, cache: ReadCache) -> int:
-        sql = f"SELECT count(*) {self._selection(tx, cache).source(tx)}"
+        selection = self._selection(tx, cache)
+        sql = f"SELECT count(*) {selection.source(tx)}"
+        parameters = self._condition.parameters_for(selection.layout.table.definition)
         with reporting_invalid(self._condition):
-            return int(tx.execute(sql, self._condition.parameters).fetchall()[0][0])
+            return int(tx.execute(sql, parameters).fetchall()[0][0])
 
     def read(self, tx: Tx, cache: ReadCache) -> Page:
         """Return the next page for the row type. A sorted result is one page, so it is sorted once."""
@@ -248,8 +250,9 @@ class RowPages:
         size = -1 if self._remaining is None else self._remaining  # SQLite takes -1 for no limit
         if not self._order and not 0 <= size <= _PAGE:
             size = _PAGE
+        parameters = self._condition.parameters_for(selection.layout.table.definition)
         with reporting_invalid(self._condition):
-            records = selection.records(tx, self._condition.parameters, self._after, size, self._skip)
+            records = selection.records(tx, parameters, self._after, size, self._skip)
         if not (self._after or self._skip) and self._remaining is None:
             self._scan = selection, cache.commit
         self._count += len(records)

@@ -12,6 +12,7 @@ from meshnode.features.tables.field_types import format_value, to_column_value
 from meshnode.features.tables.row_types import RowType
 from meshnode.model.event import Scalar
 from meshnode.model.tokens import is_internal
+from meshnode.store.tables.conversion import convert
 from meshnode.store.tables.definition import ReplicatedTable, quote
 
 
@@ -45,7 +46,15 @@ class Condition(NamedTuple):
     row_type: RowType[Any]
     sql: str = ""
     parameters: Sequence[Scalar] = ()
-    columns: Sequence[str] = ()  # must exist in the table
+    columns: Sequence[str] = ()  # must exist in the table; if there are any, each is compared with one parameter
+
+    def parameters_for(self, table: ReplicatedTable) -> Sequence[Scalar]:
+        """Return the parameters, converted as they would be if they were written to their columns."""
+        if not self.columns:
+            return self.parameters
+        found = (table.columns.get(table.current_name(name)) for name in self.columns)
+        pairs = zip(self.parameters, found, strict=True)
+        return [convert(value, column.affinity) if column else value for value, column in pairs]
 
 
 def condition_of(where: Where | Mapping[str, Any] | None, row_type: RowType[Any]) -> Condition:

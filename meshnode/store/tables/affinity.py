@@ -29,7 +29,7 @@ _RULES: Final = (
     (("REAL", "FLOA", "DOUB"), Affinity.REAL),
 )
 # SQLite's numeric text: ASCII digits with optional surrounding whitespace, and no hexadecimal or underscores.
-_NUMBER: Final = re.compile(r"[ \t\n\v\f\r]*[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?[ \t\n\v\f\r]*\Z")
+_NUMBER: Final = re.compile(r"[ \t\n\v\f\r]*[+-]?(?:[0-9]++\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?[ \t\n\v\f\r]*\Z")
 _STRICT_TYPES: Final = ("INTEGER", "REAL", "TEXT", "BLOB")
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**63 - 1

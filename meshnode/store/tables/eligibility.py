@@ -15,6 +15,7 @@ from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import declared_rules, renames, shapes
 from meshnode.store.tables.affinity import affinity_of
+from meshnode.store.tables.conversion import convert_default
 from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 
 _AUTOINCREMENT: Final = re.compile(r"\bAUTOINCREMENT\b", re.IGNORECASE)
@@ -127,7 +128,8 @@ def column_of(row: Sequence[Any], *, strict: bool) -> Column:
     default = row[3]
     strict_type = {"INT": "INTEGER"}.get(declared.upper(), declared.upper()) if strict else None
     shows_default = not_null and default is not None and default.strip().upper() != "NULL"
-    return Column(name, declared, affinity_of(declared, strict=strict), strict_type, not_null, shows_default, default)
+    affinity = affinity_of(declared, strict=strict)
+    return Column(name, declared, affinity, strict_type, not_null, shows_default, convert_default(default, affinity))
 
 
 def _is_strict_table(tx: Tx, entry: TableEntry) -> bool:

@@ -8,7 +8,7 @@ a savepoint.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import chain
 from operator import length_hint
 from types import ModuleType
@@ -24,6 +24,8 @@ from meshnode.model.hlc import Rank
 from meshnode.store.blobs import large_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.tables.affinity import Affinity
+from meshnode.store.tables.conversion import convert, convert_rows
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.value_lookup import lookup_values
 from meshnode.store.tables.withholding import Cause
@@ -130,6 +132,8 @@ class TableWriter:
         inserted = [name for name in self._table.columns if name not in left_out]
         updates = [(*(each.event.columns or {}).values(), *each.key) for each in upserts if each.before]
         inserts = [(*each.key, *map((each.event.columns or {}).get, inserted)) for each in upserts if not each.before]
+        updates = convert_rows(updates, self._affinities(names))
+        inserts = convert_rows(inserts, [Affinity.BLOB] * len(self._table.key) + self._affinities(inserted))
         try:
             return all(
                 self._tx.executemany(sql, rows).rowcount == len(rows)
@@ -160,15 +164,22 @@ class TableWriter:
 
     # --- building statements
 
+    def _affinities(self, names: Iterable[str]) -> list[Affinity]:
+        return [self._table.columns[name].affinity for name in names]
+
+    def _cells(self, names: Collection[str], values: Mapping[str, Cell]) -> Parameters:
+        """Return the parameters for these columns. A missing value is null."""
+        return tuple(map(convert, map(values.get, names), self._affinities(names)))
+
     def _assignments(self, merge: RowMerge) -> tuple[tuple[str, ...], Parameters]:
         """Return the columns and values for an UPDATE. A newly merged delete nulls each column not written after it."""
         values = merge.values
         if not merge.tombstone_moved:
-            return tuple(values), tuple(values.values())
+            return tuple(values), self._cells(values, values)
         # The state names only the columns written after the delete. `values` has those that this batch wrote.
         ranked = merge.state.columns
         names = tuple(name for name in self._table.columns if name in values or name not in ranked)
-        return names, tuple(values.get(name) for name in names)
+        return names, self._cells(names, values)
 
     def _full_row(self, write: MergedRow) -> tuple[tuple[str, ...], Parameters]:
         """Return the columns to leave at their default in an INSERT, and the values of all others."""
@@ -180,19 +191,24 @@ class TableWriter:
         columns = self._table.columns
         # A NOT NULL column that was never written takes its default. After a delete it is cleared, and so null.
         if not self._table.shows_defaults or state.tombstone is not None:
-            return (), (*write.key, *map(values.get, columns))
+            return (), write.key + self._cells(columns, values)
         left_out = tuple(name for name in self._table.shows_defaults if name not in state.columns)
-        return left_out, write.key + tuple([values.get(name) for name in columns if name not in left_out])
+        return left_out, write.key + self._cells([name for name in columns if name not in left_out], values)
 
     def _insert_sql(self, left_out: tuple[str, ...]) -> str:
         """Return an upsert of a whole row, in which the columns `left_out` take their defaults."""
         key = [quote(column.name) for column in self._table.key]
         others = [quote(name) for name in self._table.columns]
         names = key + [quote(name) for name in self._table.columns if name not in left_out]
+        places = ["?"] * len(names)
+        for column in (self._table.columns[name] for name in left_out):
+            if column.affinity is Affinity.TEXT and (column.default or "").startswith("'"):  # see `convert_default`
+                names.append(quote(column.name))
+                places.append(f"({column.default})")
         update = f"UPDATE SET {', '.join(f'{name} = excluded.{name}' for name in others)}" if others else "NOTHING"
         return (
             f"INSERT OR ABORT INTO {self._table.quoted} ({', '.join(names)}) "  # noqa: S608
-            f"VALUES ({', '.join('?' * len(names))}) ON CONFLICT ({', '.join(key)}) DO {update}"
+            f"VALUES ({', '.join(places)}) ON CONFLICT ({', '.join(key)}) DO {update}"
         )
 
     def _update_sql(self, names: tuple[str, ...]) -> str:

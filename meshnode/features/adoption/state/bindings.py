@@ -47,6 +47,7 @@ from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows, row_states, token_keys
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions
 from meshnode.store.tables.affinity import Affinity, affinity_of
+from meshnode.store.tables.conversion import convert_copied
 from meshnode.store.tables.definition import Column, quote
 from meshnode.store.tables.eligibility import table_exists
 from meshnode.store.tables.file_rows import KEPT_BINDING, clear_base
@@ -547,6 +548,8 @@ def create_store_table(tx: Tx, name: str, key: Mapping[str, str], columns: Mappi
     if same_key:
         copied = ", ".join(map(quote, (*key, *kept)))
         tx.execute(f"INSERT INTO meshnode_new ({copied}) SELECT {copied} FROM main.{quote(name)}")  # noqa: S608
+        retyped = {each: _affinity(columns[each]) for each in kept if columns.get(each, kept[each]) != kept[each]}
+        convert_copied(tx, f"main.{quote(name)}", "meshnode_new", list(key), retyped)
     tx.execute(f"DROP TABLE main.{quote(name)}")
     tx.execute(f"ALTER TABLE meshnode_new RENAME TO {quote(name)}")
     return True
