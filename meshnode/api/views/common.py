@@ -15,6 +15,7 @@ from meshnode.api.views.schema import MismatchView
 from meshnode.api.views.table_warnings import TableWarning
 from meshnode.errors import UsageError
 from meshnode.limits import NAME_BYTES
+from meshnode.model import unsynced
 from meshnode.model.formatting import first_names, quoted
 from meshnode.model.notice_kinds import ALERTS
 from meshnode.model.policy import TableClass
@@ -64,7 +65,7 @@ class NoticeView(View, frozen=True, kw_only=True):
     @property
     def adds_to_status(self) -> bool:
         """Whether it is unexpected, and says something that the rest of the status does not."""
-        return not self.is_expected and self.kind not in ALERTS
+        return not self.is_expected and self.kind not in (*ALERTS, *unsynced.NOTICE_KINDS)
 
 
 class AcknowledgedView(View, frozen=True, kw_only=True):
@@ -199,7 +200,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     state: str = ""  # "up to date", "syncing", "in use", "versions differ", "conflict", "incomplete" or "paused"
     versions_elsewhere: list[str] = []  # those of `versions` in which the other device is behind
     needs_upgrade: bool = False  # one of `versions` is known to be newer than this file's
-    warnings: list[TableWarning] = []  # only for a file from `node.database`
+    warnings: list[TableWarning] = []  # what does not sync, or may not
     devices: list[DeviceStateView] = []  # in `status`: its state on each other device
     whole: bool = False  # it syncs as a unit; the fields below are only for such a file
     companions: list[str] = []  # the files that sync with it

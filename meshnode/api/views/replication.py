@@ -90,6 +90,6 @@ class SyncStatus(Struct, frozen=True, kw_only=True):
     connected: list[str] = []  # the names of the other devices that are connected
     offline: list[str] = []  # and of those that are not
     conflicts: int = 0  # unresolved; those that share a card count as one
-    warnings: list[TableWarning] = []  # about the tables of the files from `node.database`
+    warnings: list[TableWarning] = []  # what does not sync in the databases, or may not
     problems: list[Problem] = []  # what needs attention, most urgent first
     transfers: list[TransferView] = []  # those that take over a second, starting with the download

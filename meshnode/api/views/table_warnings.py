@@ -1,4 +1,4 @@
-"""What a program is told about the tables of its own database."""
+"""What a program is told about the tables and rows of a database."""
 
 from __future__ import annotations
 
@@ -12,10 +12,26 @@ _UNSYNCED: Final = {
     "name-taken": "does not sync, because another file has a table with that name: give each file its own `name`",
     "was-local": "does not sync, because it was local in an earlier release: list it in `local` or in `synced`",
     "cannot-sync": "does not sync, because {detail}: change that, or list it in `local`",
-    "null-key": "has rows that do not sync, because their key ({detail}) has a null: add a primary key",
+    "null-key": "has rows that do not sync, because their key ({detail}) has a null{example}: give them a whole key",
+    "float-key": "has rows that do not sync, because their key has a floating-point number{example}: store it as text "
+    "or as an integer",
+    "invalid-text-key": "has rows that do not sync, because their key has text that is not UTF-8{example}: correct the "
+    "text, or store it as a blob",
+    "large-key": "has rows that do not sync, because their key is over 510 KiB{example}: shorten it",
+    "forgotten-key": "has rows that do not sync, because their keys were forgotten here: delete them, give them other "
+    "keys, or undo the `forget`",
+    "reader-edit": "has edits that do not sync, because this device may not write{example}: undo them, or give it the "
+    "role `member`",
+    "infinity": "has values that do not sync, because they are infinite{example}: store a finite number or null",
+    "invalid-text": "has values that do not sync, because their text is not UTF-8{example}: correct the text, or store "
+    "it as a blob",
+    "large-value": "has values that do not sync, because they are over 256 MiB{example}: store them in smaller parts",
+    "long-column-name": "has large values that do not sync, because its name is over 114 bytes{example}: rename it",
 }
 _TEXTS: Final = _UNSYNCED | {
     "repeated-key": "has several rows with the key {detail}, and other devices get only one: delete the duplicates",
+    "unkept-reference": "has a foreign key to {detail!r} that sync cannot keep, so a row may lose its parent or get "
+    "another: use ordinary columns whose names total at most 112 bytes, and refer to a key or UNIQUE index",
     "possible-ledger": "syncs, but may record which migrations have run, so that other devices would skip theirs: list "
     "it in `local`, or in `synced` if it holds data",
     "local-parent": "syncs, but refers to the local table {detail!r}: list it in `local`, or in `synced` if its rows "
@@ -26,13 +42,14 @@ _TEXTS: Final = _UNSYNCED | {
 
 
 class TableWarning(Struct, frozen=True, kw_only=True):
-    """A table or column of a file from `node.database` that may not sync as the program expects."""
+    """A table or column of a database that may not sync as the program expects."""
 
     code: str  # such as "no-key"; the page on embedding lists them
     database: str  # the file's path
     table: str
     column: str = ""  # empty if the warning is about the whole table
     detail: str = ""  # depends on the code
+    row: str = ""  # the key of one affected row, as text, if the warning is about rows
 
     @property
     def is_unsynced(self) -> bool:
@@ -43,7 +60,8 @@ class TableWarning(Struct, frozen=True, kw_only=True):
     def text(self) -> str:
         """The problem and its fix in English, for the program's developer."""
         subject = f"Column {self.column!r} of table {self.table!r}" if self.column else f"Table {self.table!r}"
-        problem = _TEXTS.get(self.code, "may not sync").format(detail=self.detail)  # a newer node may have more codes
+        template = _TEXTS.get(self.code, "may not sync")  # a newer node may have more codes
+        problem = template.format(detail=self.detail, example=f", as in row {self.row}" if self.row else "")
         return f"{subject} in {PurePath(self.database).name} {problem}"
 
 

@@ -75,7 +75,7 @@ def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
     print(printable(f"adopted {file.database}: {', '.join(filter(None, facts))}"))
     for table, why in file.local.items():
         print_message(f"  table {cell(table)} stays local: {why}")
-    for line in file.versions:
+    for line in (*file.versions, *(each.text for each in file.warnings)):
         print_message(f"  {line}")
     if file.companions:
         print(f"  together with {printable(', '.join(file.companions))}")

@@ -13,18 +13,13 @@ from msgspec.structs import replace
 
 from meshnode.api.states import INCOMPLETE, PAUSED, file_state
 from meshnode.api.views.common import AdoptedFileView, SuspectView
-from meshnode.api.views.table_warnings import TableWarning
-from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import BusyError, MeshError
-from meshnode.features.adoption.state import base_rows
-from meshnode.features.adoption.state.base_rows import Action, Unsigned
+from meshnode.features.adoption.state.left_behind import deferred_rows, file_warnings
+from meshnode.features.adoption.state.member_versions import version_differences as version_differences
 from meshnode.features.app_files import access, app_file, ledgers, schema, setup
 from meshnode.features.app_files.undeclared import missing_parents
-from meshnode.features.definitions.mesh_schema import MeshSchema
-from meshnode.features.definitions.versions import AppVersion, Order
+from meshnode.features.definitions.versions import Order
 from meshnode.model.formatting import pluralize
-from meshnode.model.site import short_text
-from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, FileState, Queue, Wait
@@ -40,15 +35,6 @@ _READER_MIGRATION: Final = (
     "{path} has {rows} that a migration changed, which this reader cannot send; such rows get updates again once a "
     "device that may write has made the same change. Upgrade the application there"
 )
-_VERSION_TEXTS: Final = {
-    Order.NEWER: "{device} has version {theirs} and this file has {ours}: its changes wait until the application is "
-    "upgraded on this device",
-    Order.OLDER: "{device} has version {theirs} and this file has {ours}: changes from here wait until the application "
-    "is upgraded there, and rows from there lack the migrations in between",
-    Order.UNORDERED: "{device} has version {theirs} and this file has {ours}, and neither is known to follow the "
-    "other: changes wait until both devices have the same version; only if both versions store the same data in the "
-    "same way, run `meshnode adopt` again with `--no-version-check`",
-}
 
 
 def file_views(tx: Tx, home: Path) -> list[AdoptedFileView]:
@@ -123,19 +109,11 @@ def lasting_problems(tx: Tx, home: Path) -> dict[str, str]:
 
 def reader_changes(tx: Tx, home: Path) -> Iterator[tuple[bool, str]]:
     """Describe the changes that a reader's files have and cannot send. The flag is set for edits, which stay unsent."""
-    sql = "SELECT row FROM meshnode_unsigned JOIN meshnode_base USING (table_no, key) WHERE file_no = ? AND queue = ?"
     for file in adopted_files.read_all(tx):
-        is_ahead = Order.OLDER in version_differences(tx, file).values()
-        changes = (base_rows.unpack(row).unsigned for (row,) in tx.execute(sql, (file.no, Queue.DEFERRED.value)))
-        counts = Counter(_is_edit(each, is_ahead=is_ahead) for each in changes if each is not None)
+        counts = Counter(is_edit for _, is_edit in deferred_rows(tx, file))
         for is_edit, count in counts.items():
             text = _READER_EDITS if is_edit else _READER_MIGRATION
             yield is_edit, text.format(path=home / file.path, rows=pluralize(count, "row"))
-
-
-def _is_edit(change: Unsigned, *, is_ahead: bool) -> bool:
-    """Return whether no migration explains a change. `is_ahead` says that a member has yet to run one of the file's."""
-    return bool(change.written) or change.action is Action.FOUND or not (change.unproven or is_ahead)
 
 
 def is_captured(path: Path, file: AdoptedFile) -> bool:
@@ -198,7 +176,7 @@ def _view(tx: Tx, home: Path, file: AdoptedFile) -> AdoptedFileView:
         suspects=suspect_views(file.state),
         waits_for=(file.state.wait or Wait.NONE).value,
         profile=file.options.profile.name,
-        warnings=[TableWarning(database=str(home / file.path), **each._asdict()) for each in file.state.findings],
+        warnings=file_warnings(home / file.path, file.state),
     )
     return replace(view, state=file_state(view))
 
@@ -209,35 +187,3 @@ def _uncaptured(tx: Tx, path: Path, file: AdoptedFile) -> str:
             return position_problem(db, file) or schema_problem(tx, db, file)
     except MeshError as error:
         return str(error)
-
-
-def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
-    """Return a sentence for each member whose changes wait here, or for which this file's changes wait.
-
-    Each comes with the order of the other version relative to this file's.
-    """
-    if file.state.version is None:
-        return {}
-    mesh = MeshSchema(tx)
-    own = AppVersion.of(file.state.version)
-    site = meta.read_bytes(tx, meta.SITE)
-    others: dict[bytes, AppVersion] = {}  # of the members' files that share a table with this one
-    for table in mesh.tables.values():
-        files = {member: each.file for member, _, each in table.in_files()}
-        if files.get(site) == file.no:
-            others.update({member: version for member in files if (version := table.version_at(member))})
-    orders = {
-        other: order for other, each in others.items() if (order := mesh.versions.compare(each, own)) in _VERSION_TEXTS
-    }
-    membership = stored_membership(tx) if orders else None
-    active = {each.site: each.name for each in membership.members() if each.cutoff is None} if membership else {}
-    texts = {}
-    for other, order in sorted(orders.items()):
-        if other in active and other != site:
-            device = active[other] or short_text(other)
-            texts[_VERSION_TEXTS[order].format(device=device, theirs=others[other].label, ours=own.label)] = order
-    # Changes also wait if their author has since been retired or downgraded.
-    if file.state.waiting and not any(order.is_ahead for other, order in orders.items() if other in active):
-        text = f"some changes were written at a version after {own.label}, and wait until this file has it"
-        texts[text] = Order.NEWER
-    return texts

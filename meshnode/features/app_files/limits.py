@@ -11,35 +11,43 @@ from typing import Any, Final
 
 from meshnode.features.app_files.tables import Values
 from meshnode.limits import EVENT_BYTES, KIB, NAME_BYTES, PAYLOAD_COLUMNS, VALUE_BYTES
-from meshnode.model.blobs import NAME_RULE, fits_reference, reference_in
+from meshnode.model.blobs import fits_reference, reference_in
+from meshnode.model.unsynced import Cause
 from meshnode.store.sqlite.database import UnreadableText
 
-UNSYNCABLE: Final = "unsyncable"
-"""The notice kind for a row or value that no event can carry."""
-
-KEY_RULE: Final = "a key must be an integer, text or a blob of at most 512 KiB"
 _PUBLISHED_LENGTH: Final = 256
 _ROOM: Final = EVENT_BYTES - 4 * KIB  # for the key and the values
+KEY_BYTES: Final = _ROOM // 2
 _COLUMN_COST: Final = NAME_BYTES + 8  # the longest name, and the headers
 _REFERENCE_COST: Final = 512  # a column name and the longest reference
 
 
 def is_valid_key(key: Sequence[Any]) -> bool:
-    return all(type(value) in (int, str, bytes) for value in key) and size_of(key) <= _ROOM // 2
+    return key_problem(key) is None
 
 
-def value_problem(value: Any, column: str = "", key_bytes: int = 0) -> str:
-    """Return why no event can carry a value, or an empty string."""
+def key_problem(key: Sequence[Any]) -> Cause | None:
+    """Return why no event can name a row, or None."""
+    if None in key:
+        return Cause.NULL_KEY
+    for value in key:
+        if type(value) not in (int, str, bytes):
+            return Cause.INVALID_TEXT_KEY if isinstance(value, UnreadableText) else Cause.FLOAT_KEY
+    return Cause.LARGE_KEY if size_of(key) > KEY_BYTES else None
+
+
+def value_problem(value: Any, column: str = "", key_bytes: int = 0) -> Cause | None:
+    """Return why no event can carry a value, or None."""
     if value is None or type(value) is int:
-        return ""
+        return None
     if problem := _encoding_problem(value):
         return problem
     if (size := _size(value)) > VALUE_BYTES:
-        return f"it exceeds the limit of {VALUE_BYTES} bytes for a value"
+        return Cause.LARGE_VALUE
     # A value that must travel as a blob needs a column name that a reference can hold.
     if not fits_reference(column) and _is_reference(value, _size(column) + size + key_bytes):
-        return NAME_RULE
-    return ""
+        return Cause.LONG_COLUMN_NAME
+    return None
 
 
 def fits_definition(value: Any) -> bool:
@@ -80,10 +88,10 @@ def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
     yield part
 
 
-def _encoding_problem(value: Any) -> str:
+def _encoding_problem(value: Any) -> Cause | None:
     if isinstance(value, UnreadableText):
-        return "its text is not UTF-8"
-    return "it is infinite" if type(value) is float and not math.isfinite(value) else ""
+        return Cause.INVALID_TEXT
+    return Cause.INFINITY if type(value) is float and not math.isfinite(value) else None
 
 
 def _fit_one_event(values: Collection[Any], key_bytes: int) -> bool:

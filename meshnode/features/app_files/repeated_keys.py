@@ -9,42 +9,34 @@ from typing import Any, Final
 from meshnode.features.app_files import app_file
 from meshnode.features.app_files.tables import AppTable
 from meshnode.features.app_files.writer import Edit
+from meshnode.store.tables.definition import quote
 
-REPEATED_KEY: Final = "repeated-key"
-"""The notice kind for such rows."""
+_SHOWN: Final = 100  # characters of a key
 
 
-def find(db: sqlite3.Connection, table: AppTable, after: int | None = None) -> tuple[Any, ...] | None:
-    """Return a key that several rows have, or None. With `after`, check only the keys written since that note."""
+def find(db: sqlite3.Connection, table: AppTable) -> tuple[Any, ...] | None:
+    """Return a key that several rows have, or None."""
     if not table.has_loose_key:
         return None
     terms, condition = table.key_index  # repeating the condition lets SQLite use the node's partial index
-    if after is None:
-        # `uniques[0]` is the key. GROUP BY treats nulls as equal, but they do not repeat a key.
-        not_null = " AND ".join(f"{term} NOT NULL" for term in table.uniques[0].terms)
-        sql = (
-            f"SELECT {terms} FROM {table.quoted} WHERE {condition} AND {not_null} GROUP BY {terms} HAVING count(*) > 1"  # noqa: S608
-        )
-    else:
-        noted = ", ".join(f"note.k{at}" for at in range(len(table.key)))
-        second = f"SELECT 1 FROM {table.quoted} WHERE {condition} AND ({terms}) = ({noted}) LIMIT 1 OFFSET 1"  # noqa: S608
-        sql = f"SELECT {noted} FROM meshnode_notes AS note WHERE seq > {after} AND tbl = {table.number} AND ({second})"  # noqa: S608
+    # `uniques[0]` is the key. GROUP BY treats nulls as equal, but they do not repeat a key.
+    not_null = " AND ".join(f"{term} NOT NULL" for term in table.uniques[0].terms)
+    sql = f"SELECT {terms} FROM {table.quoted} WHERE {condition} AND {not_null} GROUP BY {terms} HAVING count(*) > 1"  # noqa: S608
     return next(iter(db.execute(f"{sql} LIMIT 1").fetchall()), None)
 
 
-def has_null(db: sqlite3.Connection, table: AppTable, after: int | None) -> bool:
-    """Return whether a row's key has a null. With `after`, check only if such a key was written since that note."""
-    if not table.has_nullable_key:
-        return False
-    is_null = " OR ".join(f"k{at} IS NULL" for at in range(len(table.key)))
-    sql = f"SELECT 1 FROM meshnode_notes WHERE seq > ? AND tbl = ? AND ({is_null}) LIMIT 1"  # noqa: S608
-    if after is not None and not db.execute(sql, (after, table.number)).fetchall():
-        return False
-    return app_file.count_without_key(db, table) > 0
+def count(db: sqlite3.Connection, table: AppTable, key: Sequence[Any]) -> int:
+    """Count the rows with a key, up to two. It may have nulls, except at the start of a loose key."""
+    terms = zip(table.uniques[0].terms, table.uniques[0].collations, strict=True)
+    conditions = [f"{term} IS ? COLLATE {quote(collation)}" for term, collation in terms]
+    if table.has_loose_key:
+        conditions.append(table.key_index[1])
+    sql = f"SELECT 1 FROM {table.quoted} WHERE {' AND '.join(conditions)} LIMIT 2"  # noqa: S608
+    return len(db.execute(sql, table.key_in_file(key)).fetchall())
 
 
 def key_text(table: AppTable, key: Sequence[Any]) -> str:
-    return str(table.named(key))[:100]
+    return str(table.named([each[:_SHOWN] if isinstance(each, str | bytes) else each for each in key]))[:_SHOWN]
 
 
 def text(table: AppTable, key: Sequence[Any]) -> str:

@@ -31,6 +31,7 @@ from meshnode.model.formatting import value_text
 from meshnode.model.hlc import Hlc
 from meshnode.model.origin_keys import ORIGIN, without_origin
 from meshnode.model.tokens import is_internal, without_internal
+from meshnode.model.unsynced import Cause
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.delivery.outbound_stream import Stream, unpack_items
 from meshnode.store.delivery.resend_queue import EVENT, kind_of
@@ -126,6 +127,9 @@ def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValu
             raise NotFoundError(f"row {str(dict(key))[:100]} of table {entry.text!r} is not forgotten here")
         # Only while this flag is set are the table's events checked against the forgotten keys.
         entry.forgotten = held.any_forgotten(tx, destination.no)
+        for file in adopted_files.read_all(tx):  # a row that was inserted again meanwhile has no base
+            if any((each.table_no, each.cause) == (destination.no, Cause.FORGOTTEN) for each in file.state.unsynced):
+                adopted_files.request_reconciliation(tx, file.no)
         return request_table_history(context, tx, entry)
 
 

@@ -19,6 +19,10 @@ from meshnode.model.notice_kinds import DISK_FULL, DISK_FULL_TEXT
 from meshnode.model.problems import Problem, Remedy, as_problem
 
 _LABELS: Final = {"retired": "this device is retired", "not-a-member": "this device is not a member"}
+_CAVEATS: Final = {  # by the code of a `TableWarning`
+    "repeated-key": "rows that repeat a key in {table!r} stay on this device",
+    "unkept-reference": "a foreign key of {table!r} is not kept",
+}
 _CALLS: Final = {  # by the code of a problem, or of its cause
     "retired": "node.join(invite)",
     "not-a-member": "node.join(invite)",
@@ -101,7 +105,7 @@ def verdicts(status: Status, wanted: Effect) -> list[Verdict]:
     def judged(*conditions: Problem) -> list[Verdict]:
         return [Verdict(each, RULES[each.code]) for each in conditions if RULES[each.code].effect & wanted]
 
-    here = judged(*_own_problems(status), *_work_in_progress(status))
+    here = judged(*_own_problems(status), *_work_in_progress(status), *_caveats(status))
     return here + on_other_devices(status.files, wanted) + judged(*_waiting_work(status))
 
 
@@ -137,6 +141,13 @@ def _own_problems(status: Status) -> Iterator[Problem]:
             yield Problem("some-data-does-not-sync", each.text, data={"database": each.database, "table": each.table})
     if status.restart_required:
         yield Problem("restart-needed", f"Restart to apply: {', '.join(status.restart_required)}")
+
+
+def _caveats(status: Status) -> Iterator[Problem]:
+    """Yield the warnings that qualify "Up to date". An application may be built that way, so they need no attention."""
+    for each in (each for file in status.files for each in file.warnings if each.code in _CAVEATS):
+        text = _CAVEATS[each.code].format(table=each.table)
+        yield Problem("some-data-may-differ", text, data={"database": each.database, "table": each.table})
 
 
 def label_of(problem: Problem) -> str:

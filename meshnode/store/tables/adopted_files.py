@@ -6,7 +6,7 @@ import re
 from enum import IntEnum, StrEnum
 from functools import cached_property, lru_cache
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -18,6 +18,7 @@ from meshnode.model.policy import TableClass
 from meshnode.model.problems import LACKS_ROWS, WRONG_ORDER, Problem
 from meshnode.model.profiles import ANY, ChosenProfile, Ids, Profile, TableProfile, overlay
 from meshnode.model.schema_records import FileVersion
+from meshnode.model.unsynced import Cause
 from meshnode.store.sqlite.database import Queryable, Tx
 
 _TRIGGER: Final = re.compile("meshnode_capture_[0-9]+_(insert|update|move|delete)")
@@ -194,6 +195,19 @@ class Finding(NamedTuple):
     detail: str = ""
 
 
+class Unsynced(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One cause that keeps rows of a table, or values of a column, on this device."""
+
+    table_no: int
+    table: str  # its name in the file
+    cause: Cause
+    column: str = ""
+    detail: str = ""  # as in `TableWarning`
+    row: str = ""  # the key of one such row, as text; empty if it is forgotten
+    examples: tuple[tuple[Any, ...], ...] = ()  # keys; only the first is certain to have the cause still
+    has_more: bool = False  # other rows may have it too
+
+
 class FileState(msgspec.Struct, kw_only=True):
     """How far capture and checkout have come."""
 
@@ -233,7 +247,9 @@ class FileState(msgspec.Struct, kw_only=True):
     table_names: list[str] | None = None  # all the file's tables, as of the last capture
     lost_tables: list[str] = []  # those that an earlier file at this path had, and this one has not had since
     local: dict[str, str] = {}  # tables that do not sync, with reasons
-    findings: list[Finding] = []  # only in the application's own file
+    findings: list[Finding] = []  # about its schema
+    unsynced: list[Unsynced] = []
+    has_listed_unsynced: bool = False  # every row has been examined for that list, which earlier releases lacked
     runtime_tables: dict[str, RuntimeTable] = {}
     same_tables: list[str] = []  # the user's answer to `Question.TABLE`
 

@@ -37,7 +37,7 @@ def test_repeated_and_null_keys_stay_and_are_reported(tmp_path, at_adoption):
     sync(a, b)
     assert [body for *_, body in a.query(ROWS)] == ["x", "y", "again", "edited"]
     assert (b.query(ROWS), a.check()) == ([("a", 1, "edited")], [])
-    assert "several rows of table 'page'" in str(a.bench.sql("SELECT * FROM meshnode_notices"))
+    assert "'page' in app-1.db has several rows" in a.bench.notices()["repeated-key"].sample
     warnings = str(a.adopt().warnings)
     assert "several rows" in warnings
     assert "2 rows with a null" in warnings

@@ -38,7 +38,8 @@ def there(state, *, whole=True, linked=True):
 
 MISMATCH = Stub(table="t", kind="column", site="1", fix_elsewhere=False, message="t")
 REJECTED = LaggingView(site="1", name="lap", table="t", reason="rejected", known=(1, 0))
-UNSYNCED = Stub(is_unsynced=True, text="t stays local", database="app.db", table="t")
+UNSYNCED = Stub(code="no-key", is_unsynced=True, text="t stays local", database="app.db", table="t")
+REPEATED = Stub(code="repeated-key", is_unsynced=False, database="app.db", table="t")
 
 # The facts; the state in `status`, the dashboard and `SyncStatus`; what `wait` does; what `verify` does if the stores
 # are equal; and the check of `doctor` that warns.
@@ -69,6 +70,7 @@ SITUATIONS = [
     (file("incomplete", problem="no table"), BAD, "fails", "fails", "adopted"),
     (file("in use", problem="locked"), BUSY, "fails", "fails", ""),
     (file(warnings=[UNSYNCED]), BAD, "names it", "names it", "adopted"),
+    (file(warnings=[REPEATED]), GOOD, "names it", "names it", ""),
     (file("versions differ", versions=["2"]), BAD, "names it", "fails", "schema"),
     (file("versions differ", versions=["2"], versions_elsewhere=["2"]), BUSY, "names it", "fails", "schema"),
     (there("current"), GOOD, "passes", "passes", ""),

@@ -41,10 +41,5 @@ class CapturedChange:
         return self.decision.comparison
 
     def can_carry(self, column: str, value: object) -> bool:
-        """Return whether an event can carry a value, and record a notice if not."""
-        problem = limits.value_problem(value, column, len(self.row[1]))
-        if problem:
-            key = {name: self.base.file_row[name] for name in self.table.app.key_names}
-            sample = f"column {column!r} of row {str(key)[:100]} is not replicated: {problem}"
-            self.workspace.notice(limits.UNSYNCABLE, self.table, sample)
-        return not problem
+        """Return whether an event can carry a value. `unsynced_rows` reports those that it cannot."""
+        return not limits.value_problem(value, column, len(self.row[1]))

@@ -1,4 +1,4 @@
-"""Decide what one captured change does to the store, and what the row's next base is. Only notices are written."""
+"""Decide what one captured change does to the store, and what the row's next base is. Nothing is written."""
 
 from __future__ import annotations
 
@@ -30,9 +30,7 @@ def decide(change: CapturedChange, unsigned: Unsigned) -> Decision:
     workspace, table = change.workspace, change.table
     entry = workspace.context.tables.entry(workspace.tx, table.schema, table.name)
     if entry.forgotten and held.is_forgotten(workspace.tx, *change.row):  # erased for good, so nothing is signed
-        if unsigned.action is Action.INSERT:  # the decision's base stays None, so the row is not tracked
-            workspace.notice(limits.UNSYNCABLE, table, "a forgotten row was written again and is not replicated")
-        elif unsigned.action is not Action.DELETE:
+        if unsigned.action not in (Action.INSERT, Action.DELETE):  # an insert gets no base, and stays in the file
             change.decision.base = replace(change.base, unsigned=None)  # the next checkout removes it
     elif _postpone_for_content(change, unsigned):
         change.decision.base = change.base

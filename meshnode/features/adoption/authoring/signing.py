@@ -38,9 +38,6 @@ from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
 
-UNSIGNED: Final = "unsigned"
-"""The notice kind for captured writes that this device may not sign."""
-
 PAGE_ROWS: Final = 2048  # existing rows signed in one transaction
 PAGE_BYTES: Final = 32 * MIB  # their values, which a peer holds in memory together when it checks them out
 
@@ -133,9 +130,6 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
     comparison, is_paused = decision.comparison, not may_sign and workspace.context.env.writes_paused()
     if (decision.changes and not may_sign) or (is_paused and comparison and comparison.conflicts and unsigned.unproven):
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
-        sample = "this device may not write to the mesh; local changes will not replicate until it is allowed to"
-        if not is_paused:
-            workspace.notice(UNSIGNED, table, sample)
         return []
     if decision.lacks_content and decision.base is base:  # the whole change waits for a large value
         workspace.enqueue(row, Queue.DEFERRED, at_ms)

@@ -95,7 +95,7 @@ class Capture:
         `moved` has the keys that a row has left or taken in an UPDATE.
         """
         table, displaced = self._table, dict[Key, FileRow]()
-        rows = [row for row in rows if is_trackable(self._workspace, table, row)]
+        rows = [row for row in rows if limits.is_valid_key(row.key)]
         for row in rows:
             claims = table.checks.claims(row.values) if row.values and table.app.indexes else []
             for claim in filter(None, (index.claim_in(claims) for index in table.app.indexes)):
@@ -362,16 +362,6 @@ def _as_read_by_editor(base: BaseRow, stale: Values) -> BaseRow:
     as_read = replace(base, values=base.values | stale, kept=base.kept | kept)
     as_read.set_clocks({name: clock for name, clock in base.clocks.items() if name not in stale})
     return as_read
-
-
-def is_trackable(workspace: Workspace, table: BoundTable, row: FileRow) -> bool:
-    """Return whether events can identify a row. If not, it stays local, and this records a notice."""
-    if limits.is_valid_key(row.key):
-        return True
-    if row.note is None or row.note.deleted_ms is None:  # a delete needs no notice
-        key = dict(zip(table.app.key_names, row.key, strict=True))
-        workspace.notice(limits.UNSYNCABLE, table, f"row {str(key)[:100]} is not replicated: {limits.KEY_RULE}")
-    return False
 
 
 class Seeds:

@@ -1,4 +1,4 @@
-"""Find the tables of a program's own file that may not sync as it expects, and keep them in the file's state."""
+"""Find what in a file's schema may not sync as its program expects, and keep that in the file's state."""
 
 from __future__ import annotations
 
@@ -13,14 +13,13 @@ from meshnode.engine.schema.merge_rules import misfit
 from meshnode.features.adoption.state.bindings import SAME_NAME
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
-from meshnode.features.app_files import foreign_keys, ledgers, repeated_keys, schema
+from meshnode.features.app_files import foreign_keys, ledgers, schema
 from meshnode.features.app_files.tables import AppTable
 from meshnode.model.collations import fold_case
 from meshnode.model.declarations import Declarations, covers
 from meshnode.model.profiles import ANY
 from meshnode.store.tables.adopted_files import FileOptions, FileState, Finding
 
-_ABOUT_ROWS: Final = ("repeated-key", "null-key")
 _TYPO_SIMILARITY: Final = 0.8
 
 
@@ -28,36 +27,12 @@ def check_schema(
     session: Session, db: sqlite3.Connection, tables: Sequence[AppTable], local: Mapping[str, str]
 ) -> None:
     """Record the findings about the file's schema. `tables` are those that sync."""
-    if (declared := session.options.declared) is None:
-        return
-    unenforced = {table.name for table in tables if table.has_loose_key or table.has_nullable_key}
-    found = [each for each in session.state.findings if each.code in _ABOUT_ROWS and each.table in unenforced]
-    found += _in_local_tables(db, session.options, declared, local)
-    for table in tables:
-        found += _in_synced_table(db, declared, table, local)
+    found = list(_unkept_references(db, session.options, tables))
+    if (declared := session.options.declared) is not None:
+        found += _in_local_tables(db, session.options, declared, local)
+        for table in tables:
+            found += _in_synced_table(db, declared, table, local)
     _record(session, found)
-
-
-def check_rows(session: Session, db: sqlite3.Connection, table: AppTable, after: int | None) -> None:
-    """Record whether a table has rows that its key does not identify. Only those noted `after` a note are new."""
-    if session.options.declared is None:
-        return
-    found = [each for each in session.state.findings if each.table != table.name or each.code not in _ABOUT_ROWS]
-    if found != session.state.findings:  # any write may have ended the problem
-        after = None
-    if key := repeated_keys.find(db, table, after):
-        found.append(Finding("repeated-key", table.name, detail=repeated_keys.key_text(table, key)))
-    if repeated_keys.has_null(db, table, after):
-        found.append(Finding("null-key", table.name, detail=", ".join(table.key_names)))
-    _record(session, found)
-
-
-def check_reported_rows(session: Session, db: sqlite3.Connection, written: Collection[str]) -> None:
-    """Withdraw the findings about rows that a checkout has removed from the `written` tables."""
-    reported = {each.table for each in session.state.findings if each.code in _ABOUT_ROWS and each.table in written}
-    for table in session.tables:
-        if table.app.name in reported:
-            check_rows(session, db, table.app, None)
 
 
 def misspellings(db: sqlite3.Connection, options: FileOptions) -> list[Finding]:
@@ -84,6 +59,21 @@ def _record(session: Session, found: Collection[Finding]) -> None:
 
     if set(found) != set(session.state.findings):
         session.update(job)
+
+
+def _unkept_references(db: sqlite3.Connection, options: FileOptions, tables: Sequence[AppTable]) -> Iterator[Finding]:
+    """Yield the foreign keys between synced tables that `schema.describe` has had to leave out."""
+    parents = {fold_case(table.name): table.name for table in tables}
+    for table in tables:
+        kept = [(each.parent, {*map(fold_case, each.columns)}) for each in table.references]
+        no_references = (name for name, parent in options.profile.table(table.name).references.items() if not parent)
+        exempt = {*map(fold_case, (*table.local, *no_references))}
+        for key in foreign_keys.of_table(db, table.name, options.profile):
+            parent, columns = parents.get(fold_case(key.parent)), {*map(fold_case, key.columns)}
+            # A profile may state a reference for a column that this version of the application lacks.
+            exists = key.on_delete or columns <= {*map(fold_case, table.names)}
+            if parent and exists and (parent, columns) not in kept and exempt.isdisjoint(columns):
+                yield Finding("unkept-reference", table.name, ", ".join(key.columns), parent)
 
 
 def _in_local_tables(

@@ -29,7 +29,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
-from meshnode.features.adoption.capturing.capture import is_trackable
 from meshnode.features.adoption.first_contact import former_births, former_keys, reused_ids
 from meshnode.features.adoption.first_contact.shown_events import ShownEvents
 from meshnode.features.adoption.row_identity import key_changes
@@ -96,7 +95,7 @@ class Matcher:
         """
         self._store_is_empty = not row_states.keys_after(workspace.tx, self._table.no, b"", 1)
         refers_to_itself = any(each.parent == self._table.app.name for each in self._table.app.references)
-        rows = [row for row in rows if is_trackable(workspace, self._table, row)]
+        rows = [row for row in rows if limits.is_valid_key(row.key)]
         if self.starters is not None:
             self.starters.survey(workspace, rows)
         for row in rows:

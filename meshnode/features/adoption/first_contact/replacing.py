@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from meshnode.features.adoption.capturing.capture import is_trackable
 from meshnode.features.adoption.row_identity.new_rows import mesh_key
 from meshnode.features.adoption.state import base_rows, store_rows
 from meshnode.features.adoption.state.base_rows import BaseRow
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files import limits
 from meshnode.features.app_files.app_file import FileRow
 from meshnode.features.app_files.tables import Values, differing
 from meshnode.store.tables import pending_rows, row_states
@@ -36,7 +36,7 @@ class Replacer:
     def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
         """Give each row a base. Queue those that the mesh lacks first, so that their unique values block no new row."""
         tx, table = workspace.tx, self._table
-        for values in (row.values for row in rows if row.values and is_trackable(workspace, table, row)):
+        for values in (row.values for row in rows if row.values and limits.is_valid_key(row.key)):
             key, is_equal = self._find(workspace, values)
             row = (table.no, table.encode_key(key))
             base = BaseRow({**values, **key}, table.checks.claims(values), workspace.parent_claims(table, values))

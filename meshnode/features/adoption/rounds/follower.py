@@ -20,8 +20,8 @@ from typing import Any, Final, TypeVar
 from meshnode.api.views.table_warnings import SyncWarning
 from meshnode.engine.core.context import Context
 from meshnode.errors import ClosedError
-from meshnode.features.adoption.declarations.findings import table_warnings
 from meshnode.features.adoption.rounds.working_copy import NOTES_KEPT, Step, WorkingCopy
+from meshnode.features.adoption.state.left_behind import file_warnings
 from meshnode.features.app_files.access import Timing
 from meshnode.limits import CAPTURE_RETRY_S
 from meshnode.runtime.files import FLUSH_S
@@ -169,14 +169,15 @@ class Follower:
         if step.problem and step.problem != self.last_step.problem and not step.is_routine:
             log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
         self.last_step = step
-        if self._shared.warned is not None and self.copy.session.state.findings:
+        state = self.copy.session.state
+        if self._shared.warned is not None and (state.findings or state.unsynced):
             asyncio.get_running_loop().call_soon(self.warn)  # a filter may make it raise, which must not stop sync
         return step
 
     def warn(self) -> None:
-        """Issue a Python warning for each new finding about the file's tables, now and after every round."""
+        """Issue a Python warning for each new finding about the file's tables and rows, now and after every round."""
         self._shared.warned = self._shared.warned or set()
-        for each in table_warnings(self.path, self.copy.session.state.findings):
+        for each in file_warnings(self.path, self.copy.session.state):
             if (subject := (each.code, each.table, each.column)) not in self._shared.warned:
                 self._shared.warned.add(subject)
                 warnings.warn(each.text, SyncWarning, stacklevel=1)

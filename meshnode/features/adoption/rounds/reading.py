@@ -25,7 +25,6 @@ from msgspec.structs import replace
 from meshnode.features.adoption.adopting import backups
 from meshnode.features.adoption.capturing import path_spellings
 from meshnode.features.adoption.capturing.capture import Capture, Seeds, VersionChanged
-from meshnode.features.adoption.declarations import findings
 from meshnode.features.adoption.first_contact import former_births, missed_deletes, shown_events
 from meshnode.features.adoption.first_contact.matching import Matcher
 from meshnode.features.adoption.first_contact.replacing import REPLACED, Replacer
@@ -33,6 +32,7 @@ from meshnode.features.adoption.migrations import added_columns, announce, start
 from meshnode.features.adoption.migrations.migration import Migration
 from meshnode.features.adoption.rounds.root_rows import RootRows
 from meshnode.features.adoption.rounds.undeclared_references import check_references
+from meshnode.features.adoption.rounds.unsynced_rows import UnsyncedRows
 from meshnode.features.adoption.row_identity import key_changes
 from meshnode.features.adoption.showing.created_tables import check_moved_ids
 from meshnode.features.adoption.starters.capturing import NewRows, StarterCapture
@@ -40,7 +40,7 @@ from meshnode.features.adoption.state import bindings, questions
 from meshnode.features.adoption.state.bindings import BoundTable, Scan
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
-from meshnode.features.app_files import app_file, commits, id_blocks, repeated_keys, setup
+from meshnode.features.app_files import app_file, commits, id_blocks, setup
 from meshnode.features.app_files.app_file import FileRow, Key
 from meshnode.features.app_files.commits import Part
 from meshnode.features.app_files.undeclared import Suspects
@@ -81,6 +81,7 @@ class FileReader:
 
     def __init__(self, session: Session, db: sqlite3.Connection, part: Part) -> None:
         self.changed: list[BoundTable] = []  # the tables that may have new rows
+        self.unsynced = UnsyncedRows(session, db)
         self._session = session
         self._db = db
         self._part = part
@@ -117,6 +118,9 @@ class FileReader:
             session.host.progress("reading", 0, rows)
         recount = self._read_tables(scans)
         self.changed += extended
+        if not session.state.has_listed_unsynced:
+            self._list_unsynced([table for table in session.tables if table.no not in scans])
+        self.unsynced.save({table.no for table in self.changed}, thorough=migration is not None)
         written_ms = app_file.first_note_ms(db, session.state.captured_to)
 
         def finish(workspace: Workspace, state: FileState) -> None:
@@ -175,8 +179,6 @@ class FileReader:
         after, recount = session.state.captured_to, []
         noted = app_file.noted_tables(db, after, self._part.until)
         self.changed = [each for each in session.tables if each.app.number in noted or each.no in scans]
-        for table in self.changed:
-            self._report_repeated_key(table, None if table.no in scans else after)
         # A count that an earlier round put off may be due in a table that has not changed since.
         for table in session.tables if session.state.recount else self.changed:
             if table.no in matched and session.state.existing is Existing.NEW:
@@ -231,12 +233,13 @@ class FileReader:
         else:
             self._put_back_missing(table)
 
-    def _report_repeated_key(self, table: BoundTable, after: int | None) -> None:
-        """Record a notice if several rows have one key, which can happen if that key is loose."""
-        if key := repeated_keys.find(self._db, table.app, after):
-            sample = repeated_keys.text(table.app, key)
-            self._session.run(lambda workspace: workspace.notice(repeated_keys.REPEATED_KEY, table, sample))
-        findings.check_rows(self._session, self._db, table.app, after)
+    def _list_unsynced(self, tables: list[BoundTable]) -> None:
+        """Read tables once for the rows that an earlier release has left behind."""
+        if tables:
+            self._session.host.progress("reading", 0, sum(app_file.count_rows(self._db, each.app) for each in tables))
+        for table in tables:
+            for page in self._pages(app_file.all_rows(self._db, table.app)):
+                self.unsynced.examine(table, page)
 
     def _follow_new_roots(self, table: BoundTable) -> None:
         """Sync a table's absolute paths in relative form, if the user has just set the folder that they lie under."""
@@ -279,6 +282,7 @@ class FileReader:
 
         displaced = []
         for page in self._pages(starter_images.as_inserted(rows, self._images[table.no])):
+            self.unsynced.examine(table, page)
             # Without a unique index no row is displaced, so a small page can share the signing transaction.
             if not table.app.indexes and len(page) < PAGE_ROWS and sum(map(_size, page)) < POSTPONED_BYTES:
                 self._session.postponed.append(partial(read_later, page))
@@ -391,6 +395,7 @@ class FileReader:
 
         page = None
         for page in self._pages(starter_images.as_inserted(rows, self._images[table.no])):
+            self.unsynced.examine(table, page)
             self._session.run(partial(read, page))
         if page is None:  # an empty table raises no question, and needs no transaction of its own
             self._session.postponed.append(lambda workspace, _state: reader.finish(workspace))

@@ -34,7 +34,6 @@ from typing import Any, Final, NamedTuple
 from meshnode.errors import REPAIR_ADVICE, BusyError, MeshError, StoreError
 from meshnode.features.adoption.authoring import signing
 from meshnode.features.adoption.authoring.signing import Signed
-from meshnode.features.adoption.declarations import findings
 from meshnode.features.adoption.first_contact import shown_events
 from meshnode.features.adoption.migrations import announce, blocks, follow_up, late_versions
 from meshnode.features.adoption.migrations.migration import RECENT_MS, version_delay_s
@@ -46,6 +45,7 @@ from meshnode.features.adoption.rounds.reading import FileReader, parts_of_snaps
 from meshnode.features.adoption.rounds.root_changes import RootChanges
 from meshnode.features.adoption.rounds.runtime_tables import RuntimeTables
 from meshnode.features.adoption.rounds.undo_stack import UndoStack
+from meshnode.features.adoption.rounds.unsynced_rows import UnsyncedRows, follow_reader_edits
 from meshnode.features.adoption.showing import checkout
 from meshnode.features.adoption.showing.checkout import Plan
 from meshnode.features.adoption.showing.created_tables import TableWaits, waiting_problem
@@ -163,6 +163,7 @@ class WorkingCopy:
         self._question: tuple[object, QuestionError] | None = None  # the open question, and the state that raised it
         self._checked_order: object = None  # the schema version and stand-ins with which every index has been checked
         self._may_have_unsigned = True  # the store may have captured rows to sign
+        self._reader_edits_as_of: object = None  # what they depend on, or None after rows have been signed
         self._overtaken = 0  # how many plans the application's commits have spoiled since the file was last current
 
     @property
@@ -262,6 +263,9 @@ class WorkingCopy:
         force = force or runtime_tables.needs_new_position or self._must_clear_notes()
         plan = self._check_out(db, force=force or self._overtaken > 0, only_writes=only_writes)
         self._overtaken = self._overtaken if plan.more else 0
+        if not plan.more and (inputs := (session.has_deferred, session.schema_generation)) != self._reader_edits_as_of:
+            follow_reader_edits(session)
+            self._reader_edits_as_of = inputs
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)  # only after the last checkout, when the forgotten rows have left the file
         if plan.delayed:  # some rows wait for the rest of their changeset
@@ -376,6 +380,8 @@ class WorkingCopy:
 
     def _count_signed(self, signed: Signed) -> None:
         self._may_have_unsigned = signed.more
+        if signed.rows:
+            self._reader_edits_as_of = None
         self.signed += signed.events
         if not signed.more:
             self.undo_stack.signed(signed.span)
@@ -428,7 +434,6 @@ class WorkingCopy:
                 return Plan(more=True)
         self.written.update(plan.edits.tables)
         checkout.resolve_plan(session, committed=True)
-        findings.check_reported_rows(session, db, set(plan.edits.tables))
         self._rejected.clear()
         return plan
 
@@ -445,6 +450,7 @@ class WorkingCopy:
         note = Note(stamp.at_ms if stamp else 0)  # an undated write must not beat an edit that has arrived since
         for table in self.session.tables:
             reader.capture_rows(table, (row._replace(note=note) for table_no, row in rows if table_no == table.no))
+        reader.unsynced.save({table_no for table_no, _ in rows})
         self._may_have_unsigned = True
         self._sign_all()
 
@@ -524,8 +530,11 @@ class WorkingCopy:
         if session.has_boundaries and (plan.shown or plan.edits):  # edits leave no notes, so an earlier record is void
             commits.record_shown(db, plan.shown)
         # If a key repeats in the file, only its first row syncs. Once that is removed, the next must be captured.
+        unsynced = UnsyncedRows(session, db)
         for page in plan.edits.pages():
             plan.more |= repeated_keys.note_successors(db, page, session.now_ms)
+            unsynced.examine_edits(page)
+        unsynced.save({table.no for table in session.tables})
         app_file.write_stamp(db, Stamp(session.stamped_mesh, session.state.planned, synced_ms))
         return True
 

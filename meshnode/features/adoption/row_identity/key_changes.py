@@ -22,6 +22,7 @@ from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.app_file import KeyChange
+from meshnode.features.app_files.limits import is_valid_key
 from meshnode.features.app_files.tables import differing
 from meshnode.model.changeset import mark_of
 from meshnode.model.conflict import SITE_OF_RANK
@@ -50,7 +51,9 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
     tx = workspace.tx
     for change in changes:
         key, new = base_rows.holder(tx, table.no, table.app.uniques[0].claim(change.key)) or (b"", None)
-        deleted = (each for former in change.former for each in _deleted(workspace, table, former))
+        deleted = (
+            each for former in filter(is_valid_key, change.former) for each in _deleted(workspace, table, former)
+        )
         old_key, old = next(deleted, (b"", None))
         if new is None or old is None or old.unsigned is None:  # one of the two halves was not captured
             continue

@@ -88,6 +88,7 @@ class Session:
         self.mesh_id = b""
         self.now_ms = 0
         self.has_deferred = False  # some captured rows wait for the right to write, a large value or another try
+        self.has_forgotten = False  # the store has a forgotten row, in any table
         self.schema_version = -1
         self.inode = 0  # as of the start of the round
         self.present: set[str] = set()  # the folded names of the file's schema objects
@@ -177,6 +178,7 @@ class Session:
             mesh = workspace.mesh
             self.schema_generation, self.is_behind = mesh.generation, mesh.versions.any_ahead_of(self._version)
             self.has_deferred = workspace.has_queued(Queue.DEFERRED, Queue.WRITTEN)
+            self.has_forgotten = bool(tx.execute("SELECT 1 FROM meshnode_forgotten LIMIT 1").fetchall())
             return result, file._replace(state=state), read_bindings(tx, self.file_no)
 
         result, file, self.bindings = self._transact(run)

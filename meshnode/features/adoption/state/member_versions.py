@@ -1,0 +1,55 @@
+"""Compare a file's version with those of the members' files."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshnode.engine.members.membership import stored_membership
+from meshnode.features.definitions.mesh_schema import MeshSchema
+from meshnode.features.definitions.versions import AppVersion, Order
+from meshnode.model.site import short_text
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.adopted_files import AdoptedFile
+
+_VERSION_TEXTS: Final = {
+    Order.NEWER: "{device} has version {theirs} and this file has {ours}: its changes wait until the application is "
+    "upgraded on this device",
+    Order.OLDER: "{device} has version {theirs} and this file has {ours}: changes from here wait until the application "
+    "is upgraded there, and rows from there lack the migrations in between",
+    Order.UNORDERED: "{device} has version {theirs} and this file has {ours}, and neither is known to follow the "
+    "other: changes wait until both devices have the same version; only if both versions store the same data in the "
+    "same way, run `meshnode adopt` again with `--no-version-check`",
+}
+
+
+def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
+    """Return a sentence for each member whose changes wait here, or for which this file's changes wait.
+
+    Each comes with the order of the other version relative to this file's.
+    """
+    if file.state.version is None:
+        return {}
+    mesh = MeshSchema(tx)
+    own = AppVersion.of(file.state.version)
+    site = meta.read_bytes(tx, meta.SITE)
+    others: dict[bytes, AppVersion] = {}  # of the members' files that share a table with this one
+    for table in mesh.tables.values():
+        files = {member: each.file for member, _, each in table.in_files()}
+        if files.get(site) == file.no:
+            others.update({member: version for member in files if (version := table.version_at(member))})
+    orders = {
+        other: order for other, each in others.items() if (order := mesh.versions.compare(each, own)) in _VERSION_TEXTS
+    }
+    membership = stored_membership(tx) if orders else None
+    active = {each.site: each.name for each in membership.members() if each.cutoff is None} if membership else {}
+    texts = {}
+    for other, order in sorted(orders.items()):
+        if other in active and other != site:
+            device = active[other] or short_text(other)
+            texts[_VERSION_TEXTS[order].format(device=device, theirs=others[other].label, ours=own.label)] = order
+    # Changes also wait if their author has since been retired or downgraded.
+    if file.state.waiting and not any(order.is_ahead for other, order in orders.items() if other in active):
+        text = f"some changes were written at a version after {own.label}, and wait until this file has it"
+        texts[text] = Order.NEWER
+    return texts
