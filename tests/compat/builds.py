@@ -40,11 +40,13 @@ RELEASES = {  # with their formats; surface and sync are tested against each
     "a8c7ede": 11,  # 0.1.1
     "3f942a1f": 13,  # 0.2.0
     "6a3c3e46": 14,  # 0.3.0
+    "2ce48808": 14,  # 0.4.0
 }
 OLDEST_RELEASE = next(iter(RELEASES))  # has no table definitions, working copies or blobs
 RELEASE_0_1_1 = FORMATS[11]  # has those, but no ancestry, merge rules, profiles or sync folder
 RELEASE_0_2_0 = FORMATS[13]  # has those, but no whole files, `node.database` or deltas
 RELEASE_0_3_0 = FORMATS[14]  # has those, but syncs each whole file alone
+RELEASE_0_4_0 = "2ce48808"  # has related files and `db.migration`, but can alter a whole file's header
 LATEST_RELEASE = next(reversed(RELEASES))
 WORKING_COPY_FORMAT = 8  # before it, the store was inside the adopted file
 BLOB_FORMAT = 10

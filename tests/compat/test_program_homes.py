@@ -4,7 +4,7 @@ import pytest
 from support.verbs import done
 from support.whole_files import notes
 
-from compat.builds import Device, live, sql
+from compat.builds import RELEASE_0_3_0, Device, live, sql
 from compat.full_home import sync
 from compat.program_home import COMMITS, TO_CENTS, VOTE, run_program
 from compat.test_stored_data import ask, assert_reports
@@ -43,5 +43,6 @@ def test_an_upgraded_program_syncs_with_one_on_the_release(commit, build_of, unp
         assert notes(home / "diary.db") == ["desk", "laptop", "unsent"]
         assert notes(home / "disputed.db") == ["desk"]
     local = "SELECT (SELECT count(*) FROM settings), (SELECT count(*) FROM card_labels)"
-    assert [sql(each.home / "board.db", local) for each in (desk, laptop)] == [[(1, 2)], [(0, 0)]]
+    links = 0 if commit == RELEASE_0_3_0 else 2  # that release kept a link table without a key local
+    assert [sql(each.home / "board.db", local) for each in (desk, laptop)] == [[(1, 2)], [(0, links)]]
     assert ask(desk.home, "conflicts") == laptop.json("conflicts") == []
