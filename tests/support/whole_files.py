@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sqlite3
 import subprocess
 import sys
@@ -28,6 +29,11 @@ def query(path, sql):
 
 def notes(path):
     return [body for (body,) in query(path, "SELECT body FROM note ORDER BY rowid")]
+
+
+def preallocate(path, size=1 << 20):
+    """Pad a file, as SQLite does at a checkpoint if the application has set a chunk size."""
+    os.truncate(path, path.stat().st_size + -path.stat().st_size % size)
 
 
 def crash(path, script):

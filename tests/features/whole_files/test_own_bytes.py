@@ -1,11 +1,10 @@
 """An installed file has its application's own bytes, and one that release 0.4.0 has altered is repaired."""
 
-import os
 import sqlite3
 from contextlib import closing
 
 import pytest
-from support.whole_files import BALLAST, SCHEMA, Device, execute, notes, query, sharing, sync
+from support.whole_files import BALLAST, SCHEMA, Device, execute, notes, preallocate, query, sharing, sync
 
 from meshnode.features.whole_files import repair, snapshots
 from meshnode.features.whole_files.state import Defect
@@ -20,11 +19,6 @@ def raise_counter(path):
         counter = int.from_bytes(file.read(28)[24:])
         file.seek(24)
         file.write((counter + 1).to_bytes(4))
-
-
-def preallocate(path, size=1 << 20):
-    """Pad a file, as SQLite does at a checkpoint if the application has set a chunk size."""
-    os.truncate(path, path.stat().st_size + -path.stat().st_size % size)
 
 
 def read(path):
