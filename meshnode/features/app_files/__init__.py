@@ -1,7 +1,7 @@
 """Reading and writing an application's database file. Nothing here touches the store.
 
 `schema` describes the file's tables as those of `tables`, and `setup` installs the triggers. `app_file` reads notes and
-rows, and `writer` writes a checkout. `features.adoption` defines note, capture and checkout.
+rows, and `page_writer` writes a checkout. `features.adoption` defines note, capture and checkout.
 
 - A *catalog* maps the type and name of each schema object to its SQL. Text that is not UTF-8 is no `str`.
 - A name is *folded* to lower case before it is compared, as in SQLite.

@@ -6,12 +6,16 @@ The triggers' writes to local columns and to other tables, such as a full-text i
 
 So `sqlite_master` is edited inside a savepoint, SQLite loads the result, and the edit is rolled back. The file is
 unchanged and other connections see nothing. The triggers keep their order, which temporary copies would not.
+
+SQLite carries out ON UPDATE CASCADE between the write of a parent and its AFTER triggers. To write the children at that
+moment too, a table with triggers gets one more, which runs first and calls `Cascades`.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from meshnode.features.app_files import newer_sqlite, sql_text
@@ -25,14 +29,45 @@ from meshnode.store.tables.definition import quote
 _STOP: Final = dict.fromkeys(("IGNORE", "FAIL"), "RAISE(IGNORE)")
 _CONTINUE: Final = dict.fromkeys(_STOP, "NULL")
 _PASS: Final = dict.fromkeys(("ABORT", "ROLLBACK"), "NULL")
+_CASCADE: Final = "meshnode_cascade"
 
 
 class _Copy(NamedTuple):
-    rowid: int
+    rowid: int | None  # None makes it the newest
     name: str
     table: str
     sql: str
     writes: bool  # otherwise it can only end the triggers that follow it
+
+
+class Cascades:
+    """Runs code inside an UPDATE, once the row is written and before the application's AFTER triggers run."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        self._due: Callable[[], None] | None = None
+        self._error: BaseException | None = None
+        db.create_function(_CASCADE, 0, self._run)
+
+    @contextmanager
+    def before_triggers(self, cascade: Callable[[], None]) -> Iterator[None]:
+        """Call `cascade` during the block's update, or after it if no trigger could tell the difference."""
+        self._due, self._error = cascade, None
+        try:
+            yield
+            self._run()
+        except sqlite3.Error as error:
+            raise self._error or error from None  # SQLite only reports that a function has failed
+        finally:
+            self._due = None
+
+    def _run(self) -> None:
+        cascade, self._due = self._due, None
+        try:
+            if cascade:
+                cascade()
+        except BaseException as error:
+            self._error = error
+            raise
 
 
 def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
@@ -45,7 +80,8 @@ def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
         each.name: sql for each in synced.values() if (sql := sql_text.without_on_conflict(each.sql)) != each.sql
     }
     copies, failed = _copy_triggers(db, synced)
-    _load(db, table_sql, copies)
+    hooks = _cascade_hooks(db, [table for name, table in synced.items() if any(each.table == name for each in copies)])
+    _load(db, table_sql, [*copies, *hooks])
     # A trigger needs a function or module of the application. Add them one by one to find out which.
     if broken := {table for table in {each.table for each in copies} if _missing_code(db, table)}:
         runnable = [each for each in copies if each.table not in broken]
@@ -55,8 +91,22 @@ def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
                 failed[copy.name] = problem
             else:
                 runnable.append(copy)
-        _load(db, table_sql, runnable)
+        _load(db, table_sql, [*runnable, *hooks])
     return failed
+
+
+def _cascade_hooks(db: sqlite3.Connection, tables: Iterable[AppTable]) -> list[_Copy]:
+    """Return a trigger for each table that calls `Cascades` when a value which children may refer to is updated."""
+    if db.execute("PRAGMA trusted_schema").fetchall() == [(0,)]:  # this build lets no trigger call our functions
+        return []
+    Cascades(db)  # defines the function
+    hooks = []
+    for table in tables:
+        name = f"{_CASCADE}_{table.number}"
+        columns = ", ".join(quote(each) for each in table.names if each in table.claimed or each in table.key_names)
+        sql = f"CREATE TRIGGER {name} AFTER UPDATE OF {columns} ON {quote(table.name)} BEGIN SELECT {_CASCADE}(); END"
+        hooks.append(_Copy(None, name, table.name, sql, writes=False))
+    return hooks
 
 
 def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tuple[list[_Copy], dict[str, str]]:

@@ -1,8 +1,8 @@
 """Keep the references of local tables and columns right when a checkout deletes their parents or changes their keys.
 
-SQLite's own actions are off during a checkout, because their effects on synced tables arrive as events. Rows that will
-follow a parent are first parked under a value that no parent has. Then two parents can swap their keys, and a trigger
-that cleans up after the old key finds nothing.
+SQLite's own actions are off during a checkout, because their effects on synced tables arrive as events. Local children
+follow each update or delete of their parent at once, so that later triggers find them. If a parent is replaced by a
+delete and an insert, they are parked under a value that no parent has, where a trigger that cleans up cannot find them.
 """
 
 from __future__ import annotations
@@ -10,25 +10,29 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import cached_property
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from meshnode.features.app_files import foreign_keys
+from meshnode.features.app_files import foreign_keys, sql_text
 from meshnode.features.app_files.app_file import needs_application_code
 from meshnode.features.app_files.foreign_keys import ForeignKey
 from meshnode.features.app_files.tables import AppTable, Values, differing
-from meshnode.features.app_files.writer import Edit
+from meshnode.features.app_files.writer import Edit, unused_value
 from meshnode.model.collations import fold_case
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.definition import quote
 
-_PARKED: Final = -(2**52)  # the first parking value; a REAL column still tells them apart
+_PARKED: Final = 2**40  # the number of the first parking value, beyond those of detours
 _CLEARS: Final = ("SET NULL", "SET DEFAULT")
 
 
-class _Link:
+class Link:
+    """A reference from local rows or columns to a synced table."""
+
     def __init__(self, db: sqlite3.Connection, key: ForeignKey, parent: AppTable) -> None:
         self.key, self.parent, self._db = key, parent, db
+        self.cascades = key.on_update == "CASCADE"
         names = {fold_case(name): name for name in parent.names}
         self.parent_columns = [names[name] for name in key.parent_columns]
         self._table, self._columns = f"main.{quote(key.table)}", [*map(quote, key.columns)]
@@ -53,10 +57,16 @@ class _Link:
             values = ", ".join(f"{quote(name)} = ({defaults.get(name, 'NULL')})" for name in self.key.columns)
             self._execute(f"UPDATE OR IGNORE {self._table} SET {values} WHERE {self._where}", self._values(parent))  # noqa: S608
 
+    def follow(self, update: Edit) -> None:
+        """Give a parent's children its new values, except those that a UNIQUE index then refuses."""
+        values = ", ".join(f"{name} = ?" for name in self._columns)
+        sql = f"UPDATE OR IGNORE {self._table} SET {values} WHERE {self._where}"  # noqa: S608
+        self._execute(sql, [*self._values(update.after or {}), *self._values(update.before or {})])
+
     def park(self, parent: Values, number: int) -> Any:
         """Detach a parent's children, and return the value under which they wait."""
         values = self._values(parent)
-        placeholder = str(number).encode() if isinstance(values[0], bytes) else number  # a STRICT table checks the type
+        placeholder = unused_value(values[0], number)
         self._execute(f"UPDATE {self._table} SET {self._columns[0]} = ? WHERE {self._where}", [placeholder, *values])  # noqa: S608
         return placeholder
 
@@ -65,6 +75,16 @@ class _Link:
         values = ", ".join(f"{name} = ?" for name in self._columns)
         sql = f"UPDATE OR IGNORE {self._table} SET {values} WHERE {self._columns[0]} = ?"  # noqa: S608
         self._execute(sql, [*self._values(parent), placeholder])
+
+    def discard(self, placeholder: Any) -> None:
+        self._execute(f"DELETE FROM {self._table} WHERE {self._columns[0]} = ?", [placeholder])  # noqa: S608
+
+    @cached_property
+    def is_filled_by_trigger(self) -> bool:
+        """Whether a trigger inserts children."""
+        found = self._db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
+        steps = (step for (sql,) in found if isinstance(sql, str) for step in sql_text.split_trigger(sql).steps)
+        return any(table == fold_case(self.key.table) and sql_text.has_keyword(sql, "INTO") for table, sql in steps)
 
     def _values(self, parent: Values) -> list[Any]:
         return [*map(parent.get, self.parent_columns)]
@@ -79,38 +99,129 @@ class _Link:
             return []
 
 
-@contextmanager
-def following_parents(
-    db: sqlite3.Connection, edits: Sequence[Edit], synced: Sequence[AppTable], profile: Profile
-) -> Iterator[set[str]]:
-    """Update the local rows that refer to the synced rows which the block edits.
+class _Parked(NamedTuple):
+    link: Link
+    placeholder: Any
+    old: Values  # their parent
+    new: Values
 
-    Yield the names of the local tables with rows whose parent is gone, and may have been either deleted or rekeyed.
-    """
-    edits = [edit for edit in edits if _loses_value(edit)]
-    changes = [
-        (link, edit, old, edit.after or edit.successor)
-        for link in (_links(db, synced, profile) if edits else ())
-        for edit in edits
-        if edit.table is link.parent and (old := edit.before or edit.predecessor)
-    ]
-    parked, numbers = [], count(_PARKED, -1)
-    for link, edit, old, new in changes:
-        if new and differing(old, new, link.parent_columns):
-            if link.key.on_update in _CLEARS and not edit.is_remapped:  # ON UPDATE does not apply to renumbering
+
+class LocalChildren:
+    """The local rows that refer to the synced rows of one page of edits."""
+
+    def __init__(self, db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile) -> None:
+        self._db, self._synced, self._profile = db, synced, profile
+        self._parked: list[_Parked] = []
+        self._inserts: dict[tuple[str, tuple[Any, ...]], Values] = {}  # by table and key, where rows are reinserted
+        self._numbers = count(_PARKED)
+
+    @cached_property
+    def _by_parent(self) -> dict[str, list[Link]]:
+        found: dict[str, list[Link]] = {}
+        for link in sorted(_links(self._db, self._synced, self._profile), key=lambda link: self.age(link.key.table)):
+            found.setdefault(link.parent.name, []).append(link)
+        return found
+
+    @cached_property
+    def _ages(self) -> dict[str, int]:
+        names = self._db.execute("SELECT name FROM main.sqlite_master WHERE type = 'table' ORDER BY rowid DESC")
+        return {name: age for age, (name,) in enumerate(names.fetchall())}
+
+    def age(self, table: str) -> int:
+        """Return how many tables were created after this one."""
+        return self._ages[table]
+
+    def referred(self) -> Iterator[tuple[str, list[str]]]:
+        """Yield the parent table and columns of each reference."""
+        return ((parent, link.parent_columns) for parent, links in self._by_parent.items() for link in links)
+
+    def links_of(self, edit: Edit) -> list[Link]:
+        """Return the references whose value an edit takes away, newest table first."""
+        if not _loses_value(edit):
+            return []
+        old, new = edit.before or edit.predecessor or {}, edit.after or edit.successor
+        links = self._by_parent.get(edit.table.name, ())
+        return [link for link in links if not new or differing(old, new, link.parent_columns)]
+
+    def detach(self, edits: Sequence[Edit]) -> set[str]:
+        """Before the edits, clear or park the children that will not follow an update.
+
+        Return the names of the tables with rows whose parent is gone, and may have been either deleted or rekeyed.
+        """
+        self._parked, unlinked = [], set()
+        tables = {edit.table.name for edit in edits if edit.is_reinserted}
+        inserts = (edit for edit in edits if edit.table.name in tables and not edit.before)
+        self._inserts = {(each.table.name, each.table.key_of(each.after)): each.after for each in inserts if each.after}
+        changes = [(edit, link) for edit in edits for link in self.links_of(edit)]
+        for edit, link in changes:
+            old, new = edit.before or edit.predecessor or {}, edit.after or edit.successor
+            is_update = edit.before and edit.after and not edit.moves
+            if (
+                new and link.key.on_update in _CLEARS and not edit.is_remapped
+            ):  # ON UPDATE does not apply to renumbering
                 link.apply(link.key.on_update, old)
-            elif link.has_children(old):
-                parked.append((link, link.park(old, next(numbers)), old, new))
-    yield {link.key.table for link, edit, old, _ in changes if edit.may_have_moved and link.has_children(old)}
-    if not db.in_transaction:  # a constraint has rolled everything back
-        return
-    for link, edit, old, _ in changes:
+            elif new and not is_update and link.has_children(old):
+                self._parked.append(self._park(link, old, new))
+            elif edit.may_have_moved and link.has_children(old):
+                unlinked.add(link.key.table)
+        return unlinked
+
+    def attach(self) -> None:
+        """After the edits, give the parked children their parents."""
+        _attach(self._parked)
+
+    @contextmanager
+    def following(self, update: Edit) -> Iterator[None]:
+        """Give an updated parent the children that neither a cascade nor a trigger has moved.
+
+        They are parked while the block moves its synced children, whose triggers would otherwise count them twice.
+        """
+        old, new = update.before or {}, update.after or {}
+        links = (link for link in self.links_of(update) if not link.cascades and link.has_children(old))
+        parked = [self._park(link, old, new) for link in links]
+        yield
+        _attach(parked)
+
+    def _park(self, link: Link, old: Values, new: Values) -> _Parked:
+        return _Parked(link, link.park(old, next(self._numbers)), old, new)
+
+    def after_delete(self, edit: Edit, last: Values) -> None:
+        """Carry out ON DELETE for a row that had these `last` values. Children that stay return from its detour."""
+        table, old = edit.table, edit.before or {}
         if edit.deleted:
-            link.apply(link.key.on_delete, old)
+            for link in self.links_of(edit._replace(before=last)):
+                link.apply(link.key.on_delete, last)
+            return
+        back = edit._replace(before=last, after=old)
+        for link in self.links_of(back):
+            link.follow(back)
+        # The children of a reinserted row stay with it, even if they refer to a value that is different now.
+        if edit.is_reinserted and (new := self._inserts.get((table.name, table.key_of(old)))):
+            links = self.links_of(edit._replace(after=new))
+            self._parked += [self._park(link, old, new) for link in links if link.has_children(old)]
+
+    def make_room(self, insert: Edit, error: sqlite3.IntegrityError) -> bool:
+        """Delete the children that a hidden or reinserted row has kept, if they clash with a trigger's new ones.
+
+        An application's delete of the row would have cascaded to them. Return whether there were any.
+        """
+        parent = insert.after or {}
+        for link in self._by_parent.get(insert.table.name, ()):
+            clashes = str(error).startswith(f"UNIQUE constraint failed: {link.key.table}.")
+            if clashes and link.key.on_delete == "CASCADE" and link.has_children(parent):
+                link.apply("CASCADE", parent)
+                return not link.has_children(parent)
+        return False
+
+
+def _attach(parked: Sequence[_Parked]) -> None:
     for link, placeholder, _, new in parked:
         link.attach(placeholder, new)
-    for link, placeholder, old, _ in parked:  # those that a UNIQUE index refused get their old reference back
-        link.attach(placeholder, old)
+    for link, placeholder, old, new in parked:  # those that a UNIQUE index has refused
+        if link.is_filled_by_trigger and link.has_children(new):  # the new parent has its own, such as a total
+            link.discard(placeholder)
+        else:
+            link.attach(placeholder, old)
 
 
 def _loses_value(edit: Edit) -> bool:
@@ -123,7 +234,7 @@ def _loses_value(edit: Edit) -> bool:
     return edit.deleted or edit.may_have_moved
 
 
-def _links(db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile) -> list[_Link]:
+def _links(db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile) -> list[Link]:
     """Return the references of local tables to synced ones, including those through another local table's key."""
     parents = {fold_case(table.name): table for table in synced}
     local_keys = []
@@ -140,7 +251,7 @@ def _links(db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile)
             links.append(key._replace(parent_columns=targets))
     for link in links:  # the loop also visits the links that it appends, and so follows whole chains
         links += [each for key in local_keys if (each := _through(db, key, link)) and each not in links]
-    return [_Link(db, key, parents[key.parent]) for key in links]
+    return [Link(db, key, parents[key.parent]) for key in links]
 
 
 def _through(db: sqlite3.Connection, key: ForeignKey, link: ForeignKey) -> ForeignKey | None:

@@ -1,24 +1,22 @@
-"""Write checked-out rows to the file, through a connection that has loaded the schema of `checkout_schema`.
+"""The statements that write one checked-out row. `write_order` orders them, and `page_writer` runs them.
 
-SQLite checks UNIQUE after each row, so the order matters although the final state is valid. Deletes come first, then
-updates, then inserts. A row that takes another's unique value is deleted and inserted again, which lets two rows swap
-values. Its local columns are read beforehand and put back afterwards.
-
-The file may still reject a row, for example in a trigger. The caller then rolls back, and plans again without it.
+The local columns and the rowid of a row that is deleted and inserted again are read beforehand and put back afterwards.
 """
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Collection, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from meshnode.features.app_files import newer_sqlite
+from meshnode.features.app_files import newer_sqlite, sql_text
 from meshnode.features.app_files.app_file import placeholder
 from meshnode.features.app_files.tables import AppTable, Values, differing
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.table_writer import is_row_level
+
+_FIRST_UNUSED: Final = -(2**52)  # a REAL column still tells the numbers from here on apart
 
 
 class Edit(NamedTuple):
@@ -28,7 +26,7 @@ class Edit(NamedTuple):
     table: AppTable
     before: Values | None
     after: Values | None
-    moves: bool = False  # delete and insert it, because it is remapped or takes another row's unique value
+    moves: bool = False  # delete and insert it, because it is remapped or an update cannot free its unique value
     deleted: bool = False  # the row is gone from the store, and not merely hidden
     successor: Values | None = None  # without `after`: the row that references to this one should lead to
     predecessor: Values | None = None  # without `before`: what references to this row have held while it was hidden
@@ -46,27 +44,41 @@ class Edit(NamedTuple):
         return self._replace(before=before, after=after, successor=successor, predecessor=predecessor)
 
 
-def write_edits(db: sqlite3.Connection, edits: Sequence[Edit]) -> dict[RowId, str]:
-    """Apply the edits, parents first, and return why the file rejected some. Commit only if it rejected none."""
-    rejected, edits = {}, _with_local(db, edits)
-    deletes = [(_delete, edit) for edit in reversed(edits) if edit.before and (edit.moves or not edit.after)]
-    updates = [(_update, edit) for edit in edits if edit.before and edit.after and not edit.moves]
-    inserts = [(_insert, edit) for edit in edits if edit.after and (edit.moves or not edit.before)]
-    # A row that gets its rowid back goes first, or a new row might take that.
-    inserts.sort(key=lambda each: each[1].table.rowid not in (each[1].local or ()))
-    restores = [(_restore_local, edit) for _, edit in inserts if edit.local and edit.table.local]
-    duplicates = [(_insert, copy) for edit in edits for copy in _remove_duplicates(db, edit)]
-    for write, edit in (*deletes, *updates, *inserts, *restores, *duplicates):
-        try:
-            write(db, edit)
-        except sqlite3.Error as error:
-            # Only a row that is written can be rejected. Other errors, such as a lock or a full disk, end the checkout.
-            if write is _delete or not is_row_level(error):
-                raise
-            rejected[edit.row] = str(error)
-            if not db.in_transaction:  # a trigger has rolled everything back
-                break
-    return rejected
+class Rowids:
+    """Keeps new rows off the rowids that other rows are going to get back."""
+
+    def __init__(self, db: sqlite3.Connection, edits: Sequence[Edit]) -> None:
+        self._last: dict[str, int] = {}
+        tables = {each.table.name: each.table for each in edits if each.table.rowid in (each.local or ())}
+        for table in tables.values():
+            if not sql_text.has_keyword(table.sql, "AUTOINCREMENT"):
+                sql = f"SELECT max({quote(table.rowid)}) FROM {table.quoted}"  # noqa: S608
+                self._last[table.name] = db.execute(sql).fetchall()[0][0] or 0
+
+    def assign(self, edit: Edit) -> Edit:
+        """Return an insert with a rowid, if SQLite must not choose it."""
+        table, local = edit.table, edit.local or {}
+        if table.name not in self._last or table.rowid in local:
+            return edit
+        self._last[table.name] += 1
+        return edit._replace(local={**local, table.rowid: self._last[table.name]})
+
+
+def write_row(db: sqlite3.Connection, edit: Edit) -> None:
+    if edit.before and edit.after:
+        _update(db, edit)
+    elif edit.after:
+        _insert(db, edit)
+    else:
+        _delete(db, edit)
+
+
+def unused_value(like: Any, number: int) -> Any:
+    """Return a temporary value that no row has. It has the type of `like`, which a STRICT table checks."""
+    value = _FIRST_UNUSED - number
+    if isinstance(like, str | bytes):
+        return str(value) if isinstance(like, str) else str(value).encode()
+    return float(value) if isinstance(like, float) else value
 
 
 def read_local(db: sqlite3.Connection, edit: Edit, names: Collection[str]) -> Values:
@@ -77,7 +89,7 @@ def read_local(db: sqlite3.Connection, edit: Edit, names: Collection[str]) -> Va
     return dict(zip(names, rows[0], strict=True)) if rows else {}
 
 
-def _remove_duplicates(db: sqlite3.Connection, edit: Edit) -> list[Edit]:
+def remove_duplicates(db: sqlite3.Connection, edit: Edit) -> list[Edit]:
     """Delete the duplicates of a link, which would be left with a missing or wrong parent. Return those to insert."""
     table = edit.table
     if not (edit.before and table.is_keyless_link):
@@ -89,7 +101,7 @@ def _remove_duplicates(db: sqlite3.Connection, edit: Edit) -> list[Edit]:
     return [Edit(edit.row, table, None, after)] * count if after else []
 
 
-def _with_local(db: sqlite3.Connection, edits: Sequence[Edit]) -> list[Edit]:
+def with_local(db: sqlite3.Connection, edits: Sequence[Edit]) -> list[Edit]:
     """Give each row that is inserted the rowid and unsynced columns of the deleted row that it replaces."""
     replaced: dict[tuple[str, tuple[Any, ...]], Edit] = {}  # by the table and key of the replacement
     for edit in sorted(edits, key=lambda edit: edit.moves):  # a row's own values override those of a duplicate
@@ -181,7 +193,7 @@ def _put_first(db: sqlite3.Connection, edit: Edit, rowid: int) -> None:
             _execute(db, f"UPDATE {table.quoted} SET {name} = ? WHERE {name} = ?", (new, old))  # noqa: S608
 
 
-def _restore_local(db: sqlite3.Connection, edit: Edit) -> None:
+def restore_local(db: sqlite3.Connection, edit: Edit) -> None:
     """Undo what triggers have done to the local values of a row that they took for a new one."""
     table, local = edit.table, edit.local or {}
     current = read_local(db, edit._replace(before=edit.after), table.local)

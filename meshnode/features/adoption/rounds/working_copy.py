@@ -59,7 +59,7 @@ from meshnode.features.app_files import (
     commits,
     id_blocks,
     index_order,
-    local_children,
+    page_writer,
     repeated_keys,
     setup,
     writer,
@@ -542,8 +542,7 @@ class WorkingCopy:
         session = self.session
         file_only_values.keep(session, db, page)
         edits = [edit.in_file() for edit in page]
-        with local_children.following_parents(db, edits, tables, session.options.profile) as unlinked:
-            rejected = writer.write_edits(db, edits)
+        rejected, unlinked = page_writer.write(db, edits, tables, session.options.profile)
         if rejected:
             if rejected.keys() <= self._rejected.keys():  # leaving them out has not helped
                 raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")

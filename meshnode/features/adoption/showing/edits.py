@@ -80,22 +80,16 @@ class FileEdits:
         self._fates = {row: self._trace(row) for row in self._edited if after[row] is None}
 
     def all(self) -> list[Edit]:
-        """Return the edits, parents first."""
+        """Return the edits, parent tables first."""
         pairs = {row: self._shown[row] for row in self._edited}
         rekeyed_by_app = self._join_key_changes(pairs)
-        # A row that takes a unique value from another which stays in the file must be written after it. So, like a
-        # remapped row, it is deleted and inserted again (`Edit.moves`).
-        all_pairs = {**self._shown, **pairs}
-        in_use = {(row[0], claim) for row, (old, new) in all_pairs.items() if old and new for claim in old.claims}
         edits = []
         for row, (old, new) in pairs.items():
             table = self._workspace.tables[row[0]].app
             if old and new:
-                takes_value = any((row[0], claim) in in_use for claim in new.claims if claim not in old.claims)
                 is_remapped = row not in rekeyed_by_app and bool(differing(old.file_row, new.file_row, table.key_names))
-                edits.append(
-                    Edit(row, table, old.file_row, new.file_row, takes_value or is_remapped, is_remapped=is_remapped)
-                )
+                # Triggers need not expect a key change that no application asked for.
+                edits.append(Edit(row, table, old.file_row, new.file_row, moves=is_remapped, is_remapped=is_remapped))
             elif old:
                 edits.append(self._removal(row, old))
             elif new:
@@ -189,7 +183,9 @@ class FileEdits:
 
     @cached_property
     def _taken_keys(self) -> set[tuple[int, tuple[Any, ...]]]:
-        return {self._file_key(row, base) for row, base in self._after.items() if base is not None}
+        """The keys in use, except by rows that are known to have had another."""
+        rekeyed = {(row[0], fate) for row, fate in self._fates.items()}
+        return {self._file_key(row, base) for row, base in self._after.items() if base and row not in rekeyed}
 
     def _file_key(self, row: RowId, base: BaseRow) -> tuple[int, tuple[Any, ...]]:
         return row[0], self._workspace.tables[row[0]].app.key_of(base.file_row)
