@@ -11,6 +11,8 @@ import pytest
 from meshnode.bench import plan
 from meshnode.cli.main import main
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -125,6 +125,7 @@ async def test_recovery_words_can_sign_too(tmp_path: Path) -> None:
     assert (done.code, "the recovery key" in done.out) == (0, True), done
 
 
+@pytest.mark.needs("sqlcipher3")
 async def test_a_command_reads_the_passphrase_only_once(tmp_path: Path) -> None:
     home = tmp_path / "n"
     assert (await said("init", "--passphrase", "--encrypt", home=home)).code == 0

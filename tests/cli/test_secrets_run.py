@@ -104,7 +104,7 @@ class Run:
             self.places[f"the log of node {number}"] = out + err
 
 
-@pytest.mark.slow
+@pytest.mark.needs("/proc")
 async def test_full_run_leaks_no_secret(tmp_path: Path) -> None:
     """Uses the real KDF cost, because the nodes run in new interpreters."""
     run = Run()

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
+import pytest
 from support.api import Api, ResponseValidator
 from support.memory_node import MemoryNode
 from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, pair_of_homes
@@ -22,6 +23,8 @@ from meshnode.control.routes import ROUTES
 from meshnode.control.server import ControlServer
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
+
+pytestmark = pytest.mark.slow
 
 KEY = "7a" * 32  # a public key with no known private key
 

@@ -19,6 +19,7 @@ def open_files() -> int:
     return len(os.listdir("/dev/fd"))
 
 
+@pytest.mark.needs("posix")
 async def test_idle_connections_are_evicted_and_time_out() -> None:
     """Otherwise any local user could exhaust the descriptors needed for control, settings and peers."""
     port, most = free_port(), 8

@@ -51,6 +51,7 @@ async def _founded(path: Path, *, encrypt: bool) -> Home:
     return home
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encrypt", [False, True])
 @pytest.mark.parametrize("look", LOOKS)
 async def test_inspecting_the_file_keeps_its_locks(tmp_path: Path, look: str, encrypt: bool) -> None:
@@ -86,6 +87,7 @@ def test_other_files_are_distinguished_from_databases(tmp_path: Path) -> None:
         assert is_encrypted(path) is encrypted, content[:8]
 
 
+@pytest.mark.needs("sqlcipher3")
 async def test_a_replaced_encrypted_file_is_inspected_again(tmp_path: Path) -> None:
     home = await _founded(tmp_path / "home", encrypt=True)
     database_of(home).reader().close()

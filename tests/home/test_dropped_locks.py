@@ -72,7 +72,10 @@ def database(file):
         yield opened
 
 
-@pytest.mark.parametrize("file", ["plain", "encrypted"], indirect=True)
+@pytest.mark.needs("OFD locks")
+@pytest.mark.parametrize(
+    "file", ["plain", pytest.param("encrypted", marks=pytest.mark.needs("sqlcipher3"))], indirect=True
+)
 def test_outside_readers_and_writers_are_harmless_after_a_copy(file, database):
     on_disk(file)
     assert outside(file)
@@ -81,6 +84,7 @@ def test_outside_readers_and_writers_are_harmless_after_a_copy(file, database):
     assert on_disk(file) == [1, 2, 3]
 
 
+@pytest.mark.needs("OFD locks")
 def test_a_copy_during_a_transaction_lets_no_second_writer_in(file, database):
     with database.transaction() as tx:
         tx.execute("INSERT INTO t VALUES (2)")
@@ -91,6 +95,7 @@ def test_a_copy_during_a_transaction_lets_no_second_writer_in(file, database):
     assert on_disk(file) == [1, 2, 3]
 
 
+@pytest.mark.needs("OFD locks")
 @pytest.mark.parametrize("step", ["lock_writer", "_holder"])
 def test_a_writer_that_gets_in_right_after_begin_is_not_overwritten(file, database, monkeypatch, step):
     owner = file_locks.FileLocks if step == "lock_writer" else file_locks
@@ -157,6 +162,7 @@ def test_vacuum_truncation_and_cleanup_still_work(file, database):
     assert os.listdir(file.path.parent) == ["a.db"]
 
 
+@pytest.mark.needs("OFD locks", "/proc")
 def test_closing_keeps_the_locks_of_the_applications_connection(file, database):
     def descriptors():
         return sum(path.resolve().name.startswith("a.db-shm") for path in Path("/proc/self/fd").iterdir())
@@ -175,6 +181,7 @@ def test_closing_keeps_the_locks_of_the_applications_connection(file, database):
     assert descriptors() == 0
 
 
+@pytest.mark.needs("OFD locks")
 def test_a_forked_child_does_not_release_its_parents_locks(file, database):
     in_a_fork(database._guard.close)
     on_disk(file)
@@ -183,6 +190,7 @@ def test_a_forked_child_does_not_release_its_parents_locks(file, database):
     assert on_disk(file) == [1, 2]
 
 
+@pytest.mark.needs("OFD locks")
 async def test_a_node_survives_a_copy_of_its_home(tmp_path):
     async with Node(tmp_path / "home", config=loopback()) as node:
         await node.add_table("t", {"id": "TEXT"}, {"a": "INTEGER"})

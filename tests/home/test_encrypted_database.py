@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sqlite3
-import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
@@ -130,7 +129,7 @@ def spilled(connection: Any) -> bool:
     return bool(seen - before)
 
 
-@pytest.mark.slow
+@pytest.mark.needs("/proc")
 def test_sqlite_temporary_data_stays_in_memory(tmp_path: Path) -> None:
     key = SiteKey.from_seed(bytes(32)).database_key()
     with closing(Database(tmp_path / "e.db", sqlite=sqlcipher, key=key)) as database:
@@ -140,7 +139,7 @@ def test_sqlite_temporary_data_stays_in_memory(tmp_path: Path) -> None:
         assert spilled(database._connection), "nothing of this needed a temporary file"
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.needs("/proc")
 def test_a_rewrite_goes_through_an_encrypted_temporary_file_instead_of_memory(tmp_path: Path) -> None:
     before, copies = temporary_files(), []
 

@@ -35,6 +35,7 @@ def test_a_pipe_is_rejected(pipe: Path) -> None:
     assert "not a regular file" in str(stamp_of(pipe))
 
 
+@pytest.mark.needs("posix")
 def test_a_device_or_folder_is_rejected(tmp_path: Path) -> None:
     before = os.listdir("/dev/fd")
     for path in (Path("/dev/null"), Path("/dev/zero"), tmp_path):

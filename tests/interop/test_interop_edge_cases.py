@@ -14,6 +14,8 @@ from support.seeded import random_bytes
 from meshnode import MeshError
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
 
+pytestmark = pytest.mark.slow
+
 COUNTER_MAX = 2**63 - 1
 
 

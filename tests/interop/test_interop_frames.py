@@ -13,6 +13,8 @@ from support.foreign_peer import Link
 from support.foreign_wire import Ended
 from support.seeded import random_bytes
 
+pytestmark = pytest.mark.slow
+
 U64 = 2**64 - 1
 
 
@@ -121,7 +123,6 @@ async def ended(link: Link, case: str) -> int:
         pytest.fail(f"{case}: the link goes on")
 
 
-@pytest.mark.slow
 async def test_a_malformed_frame_is_a_protocol_error(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()

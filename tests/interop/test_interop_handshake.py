@@ -19,6 +19,8 @@ from support.seeded import random_bytes
 
 from meshnode.limits import INVITE_TRIES, SILENCE_S
 
+pytestmark = pytest.mark.slow
+
 
 def _is_ended_by_tls(wire: Any, alert: AlertDescription) -> bool:
     return wire.ended is not None and wire.ended.error_code == QuicErrorCode.CRYPTO_ERROR + int(alert)
@@ -177,7 +179,6 @@ async def test_an_introduction_is_at_most_64_kib(tmp_path: Path) -> None:
                     assert (await link.wire.end())[0] == code
 
 
-@pytest.mark.slow
 async def test_retired_sites_get_code_4(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, other = await here.member(), await here.member()

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
 from support.foreign_bytes import now_ms
 from support.foreign_node import running
 from support.seeded import random_bytes
+
+pytestmark = pytest.mark.slow
 
 FLOOD = 3000
 

@@ -12,6 +12,8 @@ from support.separate import invite, separate, synced, titles, write
 
 from meshnode.errors import MembershipError, UsageError
 
+pytestmark = pytest.mark.slow
+
 
 async def role_of(node, name):
     return next(each.role for each in await node.members() if each.name == name)

@@ -18,6 +18,8 @@ from support.seeded import random_bytes
 
 from meshnode import MeshError, join
 
+pytestmark = pytest.mark.slow
+
 BOTH = "ssp/1 ssp-pair/1"
 
 

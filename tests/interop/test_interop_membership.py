@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
 from support.foreign_bytes import Frame, Site, now_ms
 from support.foreign_node import Here, running
 from support.foreign_peer import Foreigner, Link
@@ -13,6 +14,8 @@ from support.nodes import until
 from support.seeded import random_bytes
 
 from meshnode.limits import PENDING_RECORDS_PER_SIGNER
+
+pytestmark = pytest.mark.slow
 
 RETIREMENT = "sovm/ssp-retirement-v1"
 LONG_AGO = 3_600_000  # milliseconds

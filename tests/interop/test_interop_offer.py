@@ -6,10 +6,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
 from support.foreign_bytes import Frame, digest, offered, short_ids
 from support.foreign_node import Here, running
 from support.foreign_peer import Foreigner, Got, Link
 from support.seeded import random_bytes
+
+pytestmark = pytest.mark.slow
 
 OFFER = {"features": ["offer"]}
 DEFLATE = {"features": ["deflate"]}

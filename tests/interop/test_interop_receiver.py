@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
 from support.foreign_bytes import BINDING, EVENT, Site, encode, now_ms
 from support.foreign_node import running
 from support.foreign_peer import Foreigner, Link, Sent
@@ -119,6 +120,7 @@ def _variants(peer: Foreigner) -> list[tuple[str, bytes]]:
     ]
 
 
+@pytest.mark.slow
 async def test_one_bad_event_does_not_fail_the_frame(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
@@ -161,6 +163,7 @@ async def test_an_event_out_of_the_nodes_scope_is_dropped(tmp_path: Path) -> Non
             assert await here.title("a", "more") is None
 
 
+@pytest.mark.slow
 async def test_a_lower_number_gets_the_stored_ack_byte_for_byte(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()

@@ -13,6 +13,8 @@ from support.seeded import random_bytes
 
 from meshnode.limits import WINDOW_FRAMES
 
+pytestmark = pytest.mark.slow
+
 
 async def quiet(link: Link) -> None:
     """Assert that the event stream is empty after the node has handled one of our frames and a PING."""

@@ -7,6 +7,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import pytest
 from support.foreign_bytes import now_ms
 from support.foreign_node import Here, running
 from support.foreign_peer import Foreigner, Link
@@ -17,6 +18,8 @@ from meshnode.api.views.common import PeerView, Status
 from meshnode.home.directory import Home
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
 from meshnode.node.local import open_local
+
+pytestmark = pytest.mark.slow
 
 
 def tell(link: Link, *entries: list[Any], no: int = 0) -> None:

@@ -152,6 +152,7 @@ def edited(rng, items, side):
     return items
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("separator", ["\n", "\r\n", "\n\n", " "])
 def test_no_line_or_word_is_lost_doubled_or_reordered(rng, separator):
     merges = 0
@@ -166,6 +167,7 @@ def test_no_line_or_word_is_lost_doubled_or_reordered(rng, separator):
     assert merges > 150
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("style", STYLES)
 def test_edits_of_lines_with_hidden_identities_land_where_they_were_meant_or_conflict(rng, style):
     merges = 0
@@ -186,6 +188,7 @@ def test_a_new_heading_gains_no_blank_line_after_the_other_sides_item():
     assert "- two\n\n# B\n" in merge_text(old, with_item, with_heading)
 
 
+@pytest.mark.slow
 def test_a_text_that_only_one_side_has_changed_comes_out_exactly(rng):
     pieces = ["a", "b c", "1. ", "2) ", "- ", "# ", "[x] ", "  ", "\t", "\n", "\n", "\n\n", "\0", "字"]
     for _ in range(500):
@@ -193,6 +196,7 @@ def test_a_text_that_only_one_side_has_changed_comes_out_exactly(rng):
         assert merge_text(old, new, old) == merge_text(old, old, new) == new
 
 
+@pytest.mark.slow
 def test_repeated_lines_are_deleted_no_more_and_no_less_than_the_sides_did(rng):
     merges = 0
     for _ in range(1000):
@@ -223,6 +227,7 @@ def test_sums_are_exact_in_any_order(rng):
     assert total == start + sum(edit - start for edit in edits)
 
 
+@pytest.mark.slow
 def test_a_megabyte_merges_unless_comparing_it_would_take_quadratic_time():
     body = "".join(f"{number % 200:049}\n" for number in range(20_000))
     assert merge("text", body, f"a\n{body}", f"{body}b\n") == f"a\n{body}b\n"

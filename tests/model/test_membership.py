@@ -63,6 +63,7 @@ def test_membership_depends_only_on_the_set_of_records(records: list[Record], sh
     assert evaluate_membership(again, FOUNDER.public_key) == before
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets())
 def test_uncounted_records_have_no_effect(records: list[Record]) -> None:

@@ -118,7 +118,7 @@ def test_closing_ends_a_running_query_and_closes_its_connection(node, tmp_path):
     assert not (tmp_path / "home" / "meshnode.db-wal").exists()  # the last connection removes it
 
 
-@pytest.mark.skipif(not hasattr(signal, "setitimer"), reason="needs interval timers")
+@pytest.mark.needs("posix")
 @pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit])
 def test_a_signal_handlers_exception_ends_a_running_query(node, error):
     def handler(*_):

@@ -41,6 +41,7 @@ def node(tmp_path: Path) -> Iterator[BlockingNode]:
         yield node
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "columns", "told"),
     [

@@ -21,6 +21,7 @@ HANDSHAKES = 2000  # sent as fast as possible; without a limit, a member would w
 TESTS = Path(__file__).parents[1]
 
 
+@pytest.mark.needs("127.0.0.2")
 async def test_a_member_connects_during_a_handshake_flood(tmp_path: Path) -> None:
     port = free_port()
     homes = await pair_of_homes(tmp_path, [port, free_port()])

@@ -25,6 +25,7 @@ def resident_bytes(pid: int) -> int:
     raise AssertionError("no VmRSS")
 
 
+@pytest.mark.needs("/proc")
 async def test_the_receivers_memory_does_not_grow_with_history(tmp_path: Path) -> None:
     async with Node(tmp_path / "a", config=loopback()) as sender:
         await join(tmp_path / "b", (await sender.invite()).invite, name="b")

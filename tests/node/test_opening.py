@@ -100,7 +100,7 @@ assert not late, late"""
         await asyncio.to_thread(run, code, homes[1], f"127.0.0.1:{ports[0]}", TABLE)
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="a process does not end by a signal there")
+@pytest.mark.needs("posix")
 def test_ctrl_c_right_after_open_ends_the_program_as_interrupted(tmp_path):
     """Python forgets the interrupt, and exits with 1, if another thread defines a dataclass meanwhile."""
     code = """
@@ -113,7 +113,7 @@ raise KeyboardInterrupt"""
     run(code, tmp_path, free_port(), exit_code=-signal.SIGINT)
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="it has no fork")
+@pytest.mark.needs("posix")
 def test_a_child_forked_right_after_open_can_run_its_own_node(tmp_path):
     code = """
 import os, signal, sys

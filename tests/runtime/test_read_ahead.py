@@ -22,6 +22,8 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.queries import last_change
 from meshnode.sync.effects import Advance, RolledBack
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def writer_held(node: Node) -> AsyncIterator[None]:
@@ -117,7 +119,6 @@ async def test_every_subscriber_gets_each_change_exactly_once(tmp_path: Path) ->
             assert ids(changes) == [row.key["id"] for row in rows]
 
 
-@pytest.mark.slow
 async def test_a_write_that_fails_after_its_caller_was_cancelled_logs_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -132,7 +133,6 @@ async def test_a_write_that_fails_after_its_caller_was_cancelled_logs_nothing(
     assert "absent" not in caplog.text
 
 
-@pytest.mark.slow
 async def test_a_reconnected_node_is_not_synced_until_it_has_the_backlog(pair: tuple[Node, Node]) -> None:
     """Neither watermarks from before the disconnect nor live events, which arrive first, count as synced."""
     a, b = pair

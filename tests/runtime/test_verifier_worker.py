@@ -199,6 +199,7 @@ def test_a_process_that_was_killed_is_replaced_after_a_while(rush: list[bytes]) 
         assert pool.pids
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cores", "processes"), [(1, 1), (2, 2), (64, verifier_pool.MOST_PROCESSES)])
 def test_a_backlog_starts_one_worker_per_core(cores: int, processes: int, rush: list[bytes]) -> None:
     side_by_side = threading.Barrier(processes, timeout=60)
@@ -229,6 +230,7 @@ def test_a_large_announced_backlog_starts_each_worker_once(announced: int, proce
     pool.expect(announced)  # a late announcement is not an error
 
 
+@pytest.mark.needs("/proc")
 def test_a_worker_exits_when_the_node_is_killed() -> None:
     """The node cannot stop the worker, so the worker exits on EOF."""
     program = (

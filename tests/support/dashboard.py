@@ -15,11 +15,9 @@ from concurrent.futures import Future
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import msgspec
-from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, BrowserContext, ConsoleMessage, Page, Playwright, Request, expect
 
 from meshnode import Node
 from meshnode.api.interface import ALL_EVENTS
@@ -33,6 +31,9 @@ from meshnode.control.web.dashboard import Dashboard, serve_dashboard
 from meshnode.features.status.summary import with_states
 from meshnode.runtime.storage import wall_ms
 from support.memory_node import SITE, MemoryNode
+
+if TYPE_CHECKING:  # the quick tests use this module without Playwright
+    from playwright.sync_api import Browser, BrowserContext, ConsoleMessage, Page, Playwright, Request
 
 TIMEOUT_MS = 30_000  # timeout for page operations
 AXE_TAGS = ("wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice")
@@ -219,6 +220,8 @@ def chromium_program() -> str:
 
 def chromium(playwright: Playwright) -> Browser:
     """Launch the Chromium on PATH. Its sandbox does not work as root."""
+    from playwright.sync_api import expect
+
     expect.set_options(timeout=TIMEOUT_MS)
     root = hasattr(os, "geteuid") and os.geteuid() == 0
     return playwright.chromium.launch(
@@ -272,6 +275,8 @@ def visiting(browser: Browser, served: Served, **options: Any) -> Iterator[tuple
 
 def violations(page: Page) -> list[str]:
     """Return the accessibility violations that axe finds."""
+    from axe_playwright_python.sync_playwright import Axe
+
     options = {"runOnly": {"type": "tag", "values": list(AXE_TAGS)}, "resultTypes": ["violations"]}
     found = Axe().run(page, options=options).response["violations"]
     return [f"{each['id']}: {each['help']}: {[node['html'][:200] for node in each['nodes'][:3]]}" for each in found]

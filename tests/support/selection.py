@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 from pathlib import Path
+from typing import NoReturn
 
 import pytest
+
+from support.requirements import dev_imports, missing
 
 QUICK = "not slow"
 FULL_REASONS = ("platforms", "releases", "applications", "variants")
@@ -22,11 +24,11 @@ def has_paths(config: pytest.Config) -> bool:
     return config.args_source is pytest.Config.ArgsSource.ARGS
 
 
-def is_available(requirement: str) -> bool:
-    """Return whether a requirement is met: `root`, or the name of a program on PATH."""
-    if requirement == "root":
-        return os.name == "posix" and os.geteuid() == 0
-    return shutil.which(requirement) is not None
+class SkippedModule(pytest.Module):
+    """A test file that cannot be imported, because a module that it needs is missing."""
+
+    def collect(self) -> NoReturn:
+        pytest.skip(missing(dev_imports(self.path)))
 
 
 def start_order(item: pytest.Item) -> int:
@@ -49,12 +51,20 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Leave out the tests of real applications unless they are named, and do not import slow files in a quick run."""
     if config.option.markexpr == QUICK and collection_path.match("test_*.py"):
-        return True if SLOW_FILE.search(collection_path.read_bytes()) else None
+        return True if SLOW_FILE.search(collection_path.read_bytes()) or dev_imports(collection_path) else None
     return True if collection_path == Path(__file__).parents[1] / "applications" else None
 
 
+def pytest_pycollect_makemodule(module_path: Path, parent: pytest.Collector) -> pytest.Module | None:
+    return SkippedModule.from_parent(parent, path=module_path) if missing(dev_imports(module_path)) else None
+
+
 def pytest_report_header(config: pytest.Config) -> list[str]:
-    return ["quick tests only; run the others with `pytest -m slow`"] if config.option.markexpr == QUICK else []
+    return (
+        ["quick tests only; for the others, install `.[dev]` and run `pytest -m slow`"]
+        if config.option.markexpr == QUICK
+        else []
+    )
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
@@ -69,10 +79,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Order the tests, add the implied `slow` marks, and skip the tests whose requirements are not met."""
     items.sort(key=start_order)
     for item in items:
-        requirements = [name for mark in item.iter_markers("needs") for name in mark.args]
+        requirements = [name for mark in item.iter_markers("needs") for name in mark.args] + dev_imports(item.path)
         for mark in item.iter_markers("full"):
             add_full_reason(item, mark)
         if requirements or item.get_closest_marker("full"):
             item.add_marker(pytest.mark.slow)
-        if missing := [name for name in requirements if not is_available(name)]:
-            item.add_marker(pytest.mark.skip(reason=f"needs {', '.join(missing)}"))
+        if reason := missing(requirements):
+            item.add_marker(pytest.mark.skip(reason=reason))

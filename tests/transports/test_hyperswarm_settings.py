@@ -86,7 +86,7 @@ def node_js_in(folder):
     return str(folder / "node")
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="a scheduled task has the user's PATH")
+@pytest.mark.needs("posix")
 def test_a_service_finds_the_shells_node_js_or_else_nvms_newest(tmp_path, monkeypatch, capsys):
     node, package = node_js_in(tmp_path / "brew"), package_in(tmp_path / "modules", "4.1.0")
     in_nvm = [node_js_in(tmp_path / "nvm/versions/node" / version / "bin") for version in ("v8.17.0", "v22.1.0")]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import sys
 from dataclasses import replace
 from unittest.mock import AsyncMock, MagicMock, Mock, patch
@@ -21,13 +22,19 @@ from meshnode.home.config_file import change_settings
 from meshnode.home.iroh_settings import iroh_options
 from meshnode.model.iroh_address import IrohAddress, parse_iroh_address_untrusted
 from meshnode.net.host.addresses import parse_peer
-from meshnode.net.iroh import library
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.private_files import write_private
+
+pytestmark = pytest.mark.needs("iroh")
 
 BOTH = ["quic", "iroh"]
 ADDRESS = IrohAddress(bytes(range(32)), "https://relay.example./", ("192.0.2.1:9", "[2001:db8::1]:9"))
 INVITE = Invite(bytes(16), bytes(16), bytes(32), bytes(16), (), 1)
+
+
+@pytest.fixture
+def library():
+    return importlib.import_module("meshnode.net.iroh.library")
 
 
 @pytest.fixture
@@ -79,7 +86,7 @@ async def test_a_home_that_lost_the_extra_reports_it_and_can_be_repaired(tmp_pat
 
 @pytest.mark.parametrize("discovery", [False, True])
 @pytest.mark.parametrize("relays", [[], ["https://own.example"], Config().iroh_relays])
-def test_only_the_configured_servers_are_given_to_iroh(monkeypatch, relays, discovery):
+def test_only_the_configured_servers_are_given_to_iroh(library, monkeypatch, relays, discovery):
     fake = MagicMock()
     fake.RelayMode.default_mode().relay_map().urls.return_value = ["https://public.example"]
     monkeypatch.setattr(library, "iroh", fake)
@@ -101,7 +108,7 @@ def test_an_invite_carries_the_iroh_address(address):
     assert parse_invite_untrusted(invite.text()) == invite
 
 
-def test_the_token_is_given_only_to_own_relays(tmp_path):
+def test_the_token_is_given_only_to_own_relays(library, tmp_path):
     write_private(tmp_path / "token", b"hunter2\n")
     config = Config(iroh_relays=["public", "https://own.example"], iroh_relay_token_file=str(tmp_path / "token"))
     options = iroh_options(config, bytes(32))

@@ -18,6 +18,8 @@ from meshnode.util import file_use, private_files
 
 CONNECT = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1], timeout=0, isolation_level=None)"
 
+needs_proc_on_linux = pytest.mark.needs(*(["/proc"] if sys.platform == "linux" else []))
+
 
 @pytest.fixture
 def path(tmp_path):
@@ -46,12 +48,14 @@ def is_closed(path):
         return False
 
 
+@needs_proc_on_linux
 def test_a_program_that_holds_no_lock_is_found(path):
     with open_elsewhere(path):
         assert not is_closed(path)
     assert is_closed(path)
 
 
+@needs_proc_on_linux
 def test_looking_leaves_this_process_its_locks(path):
     with closing(sqlite3.connect(path)) as db:
         db.execute("BEGIN EXCLUSIVE")
@@ -72,6 +76,7 @@ if sys.platform == "linux":
         lines = Path("/proc/locks").read_text().splitlines()
         return [line.split()[2] for line in lines if "LEASE" in line and f":{path.stat().st_ino} " in line]
 
+    @pytest.mark.needs("/proc")
     def test_a_program_without_a_busy_timeout_is_delayed_instead_of_locked_out(path):
         with open_if_closed(path, 60) as db:
             db.executescript("BEGIN EXCLUSIVE; INSERT INTO t VALUES (7)")
@@ -81,16 +86,19 @@ if sys.platform == "linux":
             db.execute("COMMIT")
         assert other.communicate() == ("[(7,)]\n", "")
 
+    @pytest.mark.needs("/proc")
     def test_a_lease_ends_in_time_for_code_that_the_holder_waits_for(path):
         with open_if_closed(path, 0.1), private_files.open_file(path) as file:
             assert (file.read(6), leases(path)) == (b"SQLite", [])
 
+    @pytest.mark.needs("/proc")
     def test_the_holder_can_open_the_file_again(path):
         with open_if_closed(path, 60):
             assert leases(path) == ["ACTIVE"]
             with app_file.open_file(path):
                 assert leases(path) == []
 
+    @pytest.mark.needs("/proc")
     def test_processes_are_searched_where_no_lease_is_granted(path, monkeypatch):
         monkeypatch.setattr(file_use, "_take_lease", lambda _descriptor: PermissionError())
         with open_elsewhere(path):

@@ -3,11 +3,14 @@
 import asyncio
 import os
 
+import pytest
+
 from meshnode.limits import CAPTURE_POLL_S
 from meshnode.util import file_watch
 from meshnode.util.file_watch import DatabaseWatch
 
 
+@pytest.mark.needs("/proc")
 async def test_a_write_calls_back_and_leaves_no_descriptor_open(tmp_path):
     written = asyncio.Event()
     before = len(os.listdir("/proc/self/fd"))

@@ -17,6 +17,8 @@ from support.command import Result, meshnode
 from meshnode.home.directory import Home
 from meshnode.home.lock import try_lock
 
+pytestmark = pytest.mark.slow
+
 # The fake tool logs its arguments, and responds with the first line of `answers` that matches one of them.
 TOOL = r"""#!/bin/sh
 here=${0%/*}
@@ -79,7 +81,6 @@ def unit_in(tools: Tools) -> Path:
     return unit
 
 
-@pytest.mark.slow
 async def test_install_status_change_and_remove(node_home: Path, tools: Tools) -> None:
     before = await service(node_home, tools, "status", "--output", "json")
     assert (before.code, before.json["installed"], tools.calls()) == (4, False, [])
@@ -117,7 +118,6 @@ async def test_install_status_change_and_remove(node_home: Path, tools: Tools) -
     assert "No service" in nothing.out
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("active", "result", "code"), [("active", "success", 0), ("inactive", "success", 3), ("failed", "exit-code", 3)]
 )
@@ -135,7 +135,6 @@ async def test_status_reflects_systemd_state(
     assert ("exit-code" in said["says"]) is (result == "exit-code")
 
 
-@pytest.mark.slow
 async def test_modified_service_file_is_reported(node_home: Path, tools: Tools) -> None:
     await service(node_home, tools, "install", "--log-level", "debug")
     unit = unit_in(tools)
@@ -210,7 +209,6 @@ async def test_running_windows_service_is_updated(node_home: Path, tools: Tools)
     assert [call.split()[1] for call in tools.calls()[-3:]] == ["/Create", "/End", "/Run"]
 
 
-@pytest.mark.slow
 async def test_windows_update_stops_the_node_cleanly(node_home: Path, tools: Tools) -> None:
     await service(node_home, tools, "install", "--no-start", manager="windows")
     up = ("-m", "meshnode", "--home", str(node_home), "up", "--no-mdns", "--listen", "127.0.0.1")
@@ -233,7 +231,6 @@ async def test_missing_tool_is_reported(node_home: Path, tools: Tools) -> None:
     assert "`launchctl` not found" in failed.err
 
 
-@pytest.mark.slow
 async def test_launchd_and_windows_tools_run_with_an_untested_note(node_home: Path, tools: Tools) -> None:
     uid = os.getuid()
     done = await service(node_home, tools, "install", manager="launchd")
@@ -286,7 +283,6 @@ async def test_dangling_unit_symlink_is_removed(tmp_path: Path, node_home: Path,
     assert "No service" in (await service(node_home, tools, "remove")).out
 
 
-@pytest.mark.slow
 async def test_unstartable_service_is_not_installed(
     tmp_path: Path, node_home: Path, tools: Tools, cheap_passphrases: None
 ) -> None:

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
-from playwright.sync_api import Browser, sync_playwright
 from support.dashboard import chromium, chromium_program
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
     if "browser" in item.fixturenames:
-        item.add_marker(pytest.mark.needs(chromium_program()))
+        item.add_marker(pytest.mark.needs("playwright", chromium_program()))
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
+def browser():
+    from playwright.sync_api import sync_playwright
+
     with sync_playwright() as playwright:
         found = chromium(playwright)
         yield found

@@ -18,6 +18,8 @@ from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Stride
 from meshnode.model.record import Void
 from meshnode.store.log import held
 
+pytestmark = pytest.mark.slow
+
 OWNED = TableSpec("main", "owned", {"id": "", "meshnode_origin": "TEXT"}, {"a": ""})
 
 

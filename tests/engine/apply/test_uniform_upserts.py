@@ -5,11 +5,14 @@ from collections import Counter
 from contextlib import closing
 from unittest.mock import patch
 
+import pytest
 from support.engines import MemoryBench
 
 from meshnode.engine.apply import materialize, uniform_upserts
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.store.tables.table_writer import TableWriter
+
+pytestmark = pytest.mark.slow
 
 SHAPES = (
     "(id TEXT PRIMARY KEY, a, b, c)",

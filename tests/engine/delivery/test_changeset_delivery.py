@@ -87,6 +87,7 @@ def states_shown(node, *wires):
     return {tuple(int(title) for _, title in sorted(node.rows().items())) for _ in steps(*wires)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("features", [FEATURES, RELEASED, ()], ids=["current", "0.2.0", "no features"])
 def test_a_relayed_transaction_is_whole(tmp_path, features):
     author, relay, reader = mesh(tmp_path, 3, features=features)

@@ -243,6 +243,7 @@ def test_a_sender_restored_from_an_old_copy_asks_for_its_own_events(tmp_path: Pa
     assert right.rows() == {"n1": "before", "n2": "after", "n3": "new"}
 
 
+@pytest.mark.slow
 def test_a_copy_made_during_a_request_gets_the_whole_answer_again(tmp_path: Path) -> None:
     """The request has the same id, but the first part of the answer was lost with the disk."""
     left, right = mesh(tmp_path, 2, features=())

@@ -43,6 +43,8 @@ from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import FEATURES, BatchFrame, Live, Records, digest, encode_frame
 from meshnode.wire.stream_state import PATH, AdoptEpoch, AdvanceResult, ReceivedFrame, Settlement, StagedFrame
 
+pytestmark = pytest.mark.slow
+
 PEER = site_key(2).site
 AGREED = frozenset(FEATURES)
 BEHIND = LIVE_BACKLOG + 10  # still a backlog after a few events settle
@@ -467,7 +469,6 @@ def test_a_backlog_is_still_awaited_after_a_restart_in_the_middle_of_it(tmp_path
     assert not wire.right.session.awaits_backlog
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("relayed", [False, True])
 def test_an_author_that_left_mid_backlog_stays_ahead_until_a_relay_delivers_it(tmp_path: Path, relayed: bool) -> None:
     author, relay, node = mesh(tmp_path, 3)

@@ -21,6 +21,8 @@ from meshnode.sync.effects import RolledBack, SendEvents
 from meshnode.wire.frames import FEATURE_OFFER, FEATURES, OFFERED_ID_BYTES
 from meshnode.wire.stream_state import PATH
 
+pytestmark = pytest.mark.slow
+
 LINE = [(0, 1), (1, 2)]
 STAR = [(0, 1), (0, 2), (0, 3), (0, 4)]
 RING = [(0, 1), (1, 2), (2, 3), (0, 3)]
@@ -65,7 +67,6 @@ def settled(node: Node, peer: Node) -> bool:
         return backlog(tx, peer.site, PATH, lambda *_: True).settled
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pairs", "writers"),
     [(LINE, [0]), (LINE, [2, 0]), (STAR, [0]), (STAR, [3, 1]), (full(4), [0, 1, 2]), (PENDANT, [4])],
@@ -84,7 +85,6 @@ def test_each_node_is_sent_each_event_once(tmp_path: Path, pairs: list[tuple[int
     assert all(settled(end.node, end.peer) for end in mesh.ends)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pairs", [LINE, STAR, RING, full(4), PENDANT])
 def test_an_event_reaches_every_node_without_a_delay(tmp_path: Path, pairs: list[tuple[int, int]]) -> None:
     count = 1 + max(max(pair) for pair in pairs)

@@ -38,6 +38,8 @@ from meshnode.wire.stream_state import (
     StagedFrame,
 )
 
+pytestmark = pytest.mark.slow
+
 PEER, AUTHOR, OTHER = site_key(2).site, site_key(3).site, site_key(4).site
 AGREED = frozenset({FEATURE_OFFER})
 OFFERS = PeerFilter(features=AGREED)

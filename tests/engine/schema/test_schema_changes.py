@@ -126,6 +126,7 @@ def test_dropped_column_forgets_its_clocks(notice: Notice, tmp_path: Path) -> No
     assert bench.get({"id": 7}) == {}
 
 
+@pytest.mark.slow
 @noticed
 @pytest.mark.parametrize("declared", ["b", "b DEFAULT 5", "b TEXT NOT NULL DEFAULT 'x'"])
 def test_a_dropped_and_readded_column_is_restored(notice: Notice, declared: str, tmp_path: Path) -> None:

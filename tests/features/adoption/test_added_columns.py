@@ -5,6 +5,8 @@ from support.working_copies import adopted, sync
 
 from meshnode.features.app_files import app_file
 
+pytestmark = pytest.mark.slow
+
 ROWS = "SELECT v, w FROM t ORDER BY id"
 
 

@@ -67,6 +67,7 @@ def test_a_changeset_that_began_to_arrive_before_the_adoption_is_shown_whole(bef
     assert deliver(b, events[2:]) == "abc"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("meanwhile", ["", "INSERT INTO t VALUES ('other', 0)", "UPDATE t SET v = 1 WHERE id = '0'"])
 def test_a_round_does_not_read_the_rows_of_an_arriving_changeset_again(meanwhile, tmp_path, monkeypatch):
     a, b = adopted(tmp_path, TABLE)
@@ -96,6 +97,7 @@ def test_a_transaction_of_the_node_is_a_changeset(tmp_path):
     assert (deliver(b, events[:1]), deliver(b, events[1:])) == (None, "ab")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("reporter", "newest", "shown"), [(1, 0, "a"), (3, 0, None), (3, 1, "a")])
 def test_events_that_will_never_arrive_do_not_delay_a_changeset(reporter, newest, shown, tmp_path):
     mesh = a, b, _ = adopted(tmp_path, TABLE + "; CREATE TABLE unsent (id TEXT PRIMARY KEY)", count=3)

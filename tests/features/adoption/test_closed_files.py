@@ -20,6 +20,8 @@ from meshnode.features.app_files import access, app_file
 from meshnode.features.app_files.access import EXCLUSIVE_S, IN_USE, Timing
 from meshnode.store.tables.adopted_files import Wait
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = "CREATE TABLE card (id INTEGER PRIMARY KEY, front TEXT)"
 FRONTS = "SELECT front FROM card ORDER BY 1"
 WHEN_CLOSED = 'access = "when-closed"'
@@ -165,7 +167,6 @@ async def node(tmp_path, monkeypatch):
         yield node
 
 
-@pytest.mark.slow
 async def test_operations_report_an_open_file_and_finish_once_it_is_closed(node, tmp_path):
     path = tmp_path / "app.db"
     with closing(sqlite3.connect(path, isolation_level=None)) as window:
@@ -182,7 +183,6 @@ async def test_operations_report_an_open_file_and_finish_once_it_is_closed(node,
         assert db.execute(FRONTS).fetchall() == [("put",), ("typed",)]
 
 
-@pytest.mark.slow
 async def test_a_live_query_does_not_keep_the_file_open(node):
     async with asyncio.timeout(PATIENCE_S), aclosing(node.live(FRONTS)) as results:
         assert await anext(results) == []

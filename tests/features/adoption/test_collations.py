@@ -16,6 +16,8 @@ from meshnode.errors import MeshError
 from meshnode.features.app_files import index_order
 from meshnode.store.tables.adopted_files import Existing
 
+pytestmark = pytest.mark.slow
+
 PROFILE = 'collations = { unicase = "casefold" }'
 DECKS = "CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT COLLATE unicase UNIQUE, n)"
 TAGS = "CREATE TABLE t (name TEXT COLLATE unicase PRIMARY KEY, n) WITHOUT ROWID"
@@ -92,7 +94,6 @@ def test_adopt_refuses_a_wrong_stand_in(tmp_path):
         pair(tmp_path, DECKS, ["b", "c", "~a"])
 
 
-@pytest.mark.slow
 async def test_all_that_opens_the_file_has_the_stand_in(tmp_path):
     home, path, profile = tmp_path / "home", tmp_path / "app.db", tmp_path / "app.toml"
 

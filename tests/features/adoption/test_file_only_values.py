@@ -5,6 +5,8 @@ from support.working_copies import adopted, agreed, listed, sync, with_profile
 
 from meshnode.features.adoption.migrations import announce
 
+pytestmark = pytest.mark.slow
+
 TABLE = "CREATE TABLE t (id INTEGER PRIMARY KEY, a, b)"
 ROWS = "INSERT INTO t VALUES (1, CAST('old' AS BLOB), 'first'), (2, 'other', 'second')"
 PROFILE = 'name = "app"\n'

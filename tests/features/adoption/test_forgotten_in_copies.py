@@ -4,7 +4,10 @@ import json
 import sqlite3
 from contextlib import closing
 
+import pytest
 from support.verbs import done
+
+pytestmark = pytest.mark.slow
 
 
 def test_only_a_copy_with_the_row_is_named(tmp_path):

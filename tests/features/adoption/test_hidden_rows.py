@@ -22,6 +22,7 @@ def kinds(device):
     return sorted(each.detail.kind for each in device.conflicts())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("index", "second", "clashes"),
     [
@@ -46,6 +47,7 @@ def test_the_earlier_claim_to_a_unique_value_is_shown(index, second, clashes, tm
     assert kinds(a) == kinds(b) == ["unique"] * clashes
 
 
+@pytest.mark.slow
 def test_a_row_that_lost_its_unique_value_comes_back_with_its_children(tmp_path):
     a, b = adopted(tmp_path, TAGS)
     add_tagged_note(a, "A", "red")
@@ -91,6 +93,7 @@ def test_two_rows_can_swap_unique_values(tmp_path):
     assert agreed([a, b], "SELECT * FROM t ORDER BY 1") == [("x", 2), ("y", 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
 @pytest.mark.parametrize(
     ("action", "parents", "children"),

@@ -29,6 +29,7 @@ def whole(*titles):
     return [(title, title, title) for title in sorted(titles)]
 
 
+@pytest.mark.slow
 def test_offline_inserts_keep_their_own_children_without_foreign_keys(tmp_path):
     mesh, titles = adopted(tmp_path, UNDECLARED, count=3), []
     for turn in range(3):
@@ -44,6 +45,7 @@ def test_every_member_of_a_full_mesh_has_its_own_slot():
     assert {slot_of(membership, site) for site in membership.by_site} == set(range(256))
 
 
+@pytest.mark.slow
 def test_small_blocks_keep_ids_low_and_an_overflow_moves_to_the_next_one(tmp_path):
     a, b = adopted(tmp_path, DECLARED, id_block=16)
     for _ in range(20):
@@ -72,6 +74,7 @@ def test_the_largest_possible_id_does_not_stop_inserts(tmp_path):
     assert agreed([a, b], "SELECT count(*) FROM t") == [(3,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("resolver", [0, 1])
 def test_rows_with_one_id_stay_apart_and_resolving_renumbers_the_younger(resolver, tmp_path):
     mesh = adopted(tmp_path, DECLARED)
@@ -84,6 +87,7 @@ def test_rows_with_one_id_stay_apart_and_resolving_renumbers_the_younger(resolve
     assert [device.conflicts() for device in mesh] == [[], []]
 
 
+@pytest.mark.slow
 def test_a_collision_pauses_the_file_if_an_undeclared_reference_may_be_affected(tmp_path):
     a, b = adopted(tmp_path, UNDECLARED)
     add_album(a, "older", 7)

@@ -12,6 +12,8 @@ from meshnode.features.app_files import ledgers
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.adopted_files import FileOptions
 
+pytestmark = pytest.mark.slow
+
 BIRDS = "CREATE TABLE bird (id INTEGER PRIMARY KEY, name); CREATE TABLE migrations (id INTEGER PRIMARY KEY, name TEXT)"
 LEDGERS = {
     "django": "django_migrations (id, app, name, applied)",

@@ -37,6 +37,8 @@ from meshnode.features.apps.projection import Projection
 from meshnode.features.tables import change_feed
 from meshnode.home.database_file import DatabaseFile
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[Node]:
@@ -186,7 +188,6 @@ async def test_writes_reach_the_app_on_another_device(tmp_path: Path) -> None:
             assert [peer.name for peer in await here.peers()] == ["b"]
 
 
-@pytest.mark.slow
 async def test_a_lost_file_is_rebuilt(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:
         items = await app.table("items", Item).create(key="id")
@@ -410,7 +411,6 @@ async def test_erasure_preserves_the_rowids_and_schema_of_app_tables(node: Node,
         assert plain.execute(schema).fetchall() == before
 
 
-@pytest.mark.slow
 async def test_a_hung_app_does_not_block_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Pages are built on demand, so peers and other apps are served while this app reads nothing."""
     told: list[int] = []
@@ -497,7 +497,6 @@ async def test_an_unexpected_error_in_the_follower_is_raised_instead_of_waited_f
             pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("held_bytes", "is_whole"), [(attached_follower.HELD_BYTES, True), (1, False)])
 async def test_a_transaction_reaches_the_copy_whole_up_to_a_limit(node, tmp_path, monkeypatch, held_bytes, is_whole):
     counts, apply, rows = set(), Projection.apply, change_feed.CHANGE_PAGE + 1

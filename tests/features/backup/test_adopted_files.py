@@ -14,7 +14,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.features.identity.renewal import renew
 from meshnode.features.identity.transfer import export_device, import_device
 
-pytestmark = pytest.mark.usefixtures("cheap_passphrases")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("cheap_passphrases")]
 
 
 @pytest.fixture
@@ -22,7 +22,6 @@ def file(tmp_path):
     return tmp_path / "backup"
 
 
-@pytest.mark.slow
 def test_every_adopted_file_returns_with_local_tables_and_unsigned_writes(tmp_path, file):
     home, app = adopted_home(tmp_path)
     other = tmp_path / "other.db"
@@ -43,7 +42,6 @@ def test_every_adopted_file_returns_with_local_tables_and_unsigned_writes(tmp_pa
     assert (conflicts(home), call(home, "check").code, app.stat().st_mode & 0o077) == ([], 0, 0)
 
 
-@pytest.mark.slow
 def test_a_missing_folder_is_created_or_else_a_further_file_goes_into_the_home(tmp_path, file):
     home, app = adopted_home(tmp_path)
     other = tmp_path / "drive" / "data" / "other.db"
@@ -92,7 +90,6 @@ def test_a_damaged_file_in_a_backup_changes_nothing(tmp_path, file):
     assert labels(app) == ["first"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("force", [False, True], ids=["newer file", "backup's file"])
 def test_writes_that_were_signed_after_the_backup_are_not_repeated(tmp_path, file, force):
     home, app = adopted_home(tmp_path)
@@ -120,7 +117,6 @@ def test_an_output_never_replaces_an_adopted_file(tmp_path, command, suffix):
     assert (refused.code, "adopted database" in refused.err, labels(app)) == (2, True, ["first"])
 
 
-@pytest.mark.slow
 def test_an_export_moves_the_adopted_files_into_the_new_home(tmp_path, file):
     (home, app), new = adopted_home(tmp_path), tmp_path / "new"
     execute(app, "INSERT INTO items (label) VALUES ('unsigned')")
@@ -140,7 +136,6 @@ def test_an_export_moves_the_adopted_files_into_the_new_home(tmp_path, file):
     assert restore(file, tmp_path / "third").adopted == [moved.replace("/new/", "/third/")]
 
 
-@pytest.mark.slow
 def test_a_renewed_copy_takes_other_ids_than_the_original(tmp_path, file):
     home, app = adopted_home(tmp_path)
     backup(file, home)

@@ -81,6 +81,7 @@ def home(tmp_path, file):
     return tmp_path / "home"
 
 
+@pytest.mark.slow
 async def test_peers_supply_what_came_after_the_backup(tmp_path, file):
     ports = free_port(), free_port()
     home_a, home_b = await pair_of_homes(tmp_path, ports)
@@ -122,6 +123,7 @@ def test_no_hlc_is_reused_when_the_wall_clock_is_behind(home, file, monkeypatch)
     assert len({physical for physical, _ in clocks}) == 1
 
 
+@pytest.mark.slow
 def test_a_large_backup_streams_one_snapshot_while_the_node_writes(home, file, new):
     size, steps = 12_000_000, {}
     sql(home / "meshnode.db", f"CREATE TABLE big AS SELECT zeroblob({size})")
@@ -171,6 +173,7 @@ def test_protected_keys_are_backed_up_without_their_passphrase(new, file):
     assert backup(file, new).keys_protected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("passphrase", [None, "secret"])
 def test_bad_files_change_nothing(home, file, new, passphrase):
     backup(file, home, passphrase=passphrase, force=True)
@@ -186,6 +189,7 @@ def test_bad_files_change_nothing(home, file, new, passphrase):
     assert set(home.parent.iterdir()) == {home, file}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("app_index", [None, "a COLLATE custom", "twice(a)"])
 def test_a_damaged_database_does_not_replace_a_good_backup(home, file, app_index):
     database = home / "meshnode.db"
@@ -247,6 +251,7 @@ def test_a_home_with_broken_settings_is_restored_from_a_backup_inside_it(home, f
     assert (ids(home), inside.exists()) == (["first"], True)
 
 
+@pytest.mark.slow
 def test_a_failure_at_any_step_of_the_swap_is_undone(home, file, monkeypatch):
     before = tree(home)
     for failing in itertools.count():
@@ -275,6 +280,7 @@ meshnode.restore(sys.argv[1], sys.argv[2], force=True)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["incarnation", "site.key"])
 def test_a_killed_restore_can_be_repeated(home, file, name):
     assert asyncio.run(run_code(KILLED, str(file), str(home), str(home / name))).code == 9
@@ -297,6 +303,7 @@ def app(tmp_path, new):
     return path
 
 
+@pytest.mark.slow
 def test_an_adopted_database_returns_to_its_place(app, new, file):
     backup(file, new)
     sql(app, "INSERT INTO t VALUES ('later', '')")
@@ -325,6 +332,7 @@ def test_an_adopted_database_returns_to_its_place(app, new, file):
     assert (adopted_paths(Home(other)), ids(other)) == ([elsewhere], ["first"])
 
 
+@pytest.mark.slow
 async def test_sql_writes_caught_unsigned_do_not_beat_later_edits(app, new, file):
     port, peer = free_port(), new.with_name("peer")
     async with Node(new, config=loopback()) as a:
@@ -340,6 +348,7 @@ async def test_sql_writes_caught_unsigned_do_not_beat_later_edits(app, new, file
             assert [(await node.get("t", {"id": "first"})).columns["title"] for node in (a, b)] == ["newest"] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flag", ["--passphrase-fd", "--backup-passphrase-fd"])
 def test_the_commands_read_a_passphrase_from_a_descriptor(home, file, new, flag):
     (home / "secret").write_text("horse\nhorse\n")
@@ -359,6 +368,7 @@ def test_backups_and_identity_exports_are_told_apart(home, file, new):
     assert ids(new) == ["first", "later"]
 
 
+@pytest.mark.slow
 def test_a_partial_bundle_warns_that_it_is_not_a_backup(tmp_path, file):
     a, b = asyncio.run(pair_of_homes(tmp_path, (free_port(), free_port())))
     done(a, "put", TABLE, "id=1", "title=x")
@@ -368,6 +378,7 @@ def test_a_partial_bundle_warns_that_it_is_not_a_backup(tmp_path, file):
     assert "use `meshnode backup`" in done(a, "export-events", str(file), "--all", "--force").out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["meshnode.db.rebuilt", "meshnode.db.rescued"])
 def test_restore_moves_the_result_of_an_interrupted_repair_aside(home, file, name):
     content = (home / "meshnode.db").rename(home / name).read_bytes()

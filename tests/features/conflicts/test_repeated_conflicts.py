@@ -18,6 +18,8 @@ from meshnode.features.conflicts.service import _find_conflict
 from meshnode.model.conflict import Status, Version
 from meshnode.store.sqlite.reader import Reader
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, name UNIQUE, price)"
 ROWS = "INSERT INTO t VALUES ('x', 'x', 1), ('y', 'y', 2), ('z', 'z', 3)"
 

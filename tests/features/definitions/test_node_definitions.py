@@ -17,6 +17,8 @@ from support.verbs import done
 from meshnode import Node
 from meshnode.features.pairing.invite_join import join
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def joined(inviter: Node, home: Path, via: Node | None = None, **settings: Any) -> AsyncIterator[Node]:

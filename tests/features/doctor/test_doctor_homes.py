@@ -8,7 +8,6 @@ import os
 import shutil
 import socket
 import sqlite3
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -180,6 +179,7 @@ DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # damage, failin
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGE)
 async def test_damage_is_reported_and_other_checks_still_run(path: Path, damage: str) -> None:
     do, check, named = DAMAGE[damage]
@@ -405,9 +405,9 @@ async def test_scan_timeout_warns(path: Path) -> None:
     assert scan_database(DiagnosticContext(home, 0, home.config), 60.0).finished
 
 
+@pytest.mark.needs("sqlcipher3")
 @pytest.mark.usefixtures("cheap_passphrases")
 async def test_missing_passphrase_warns_and_a_wrong_one_fails(tmp_path: Path) -> None:
-    pytest.importorskip("sqlcipher3")
     home = Home(tmp_path / "n", loopback(), passphrase="correct horse", encrypt=True)
     home.prepare()
     await create_mesh(home, name="desk")
@@ -429,22 +429,23 @@ async def test_missing_passphrase_warns_and_a_wrong_one_fails(tmp_path: Path) ->
     assert "horse" not in repr(view) + repr(wrong)
 
 
+@pytest.mark.needs("/proc")
 async def test_udp_port_in_use_warns(path: Path) -> None:
     with closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as taking:
         taking.bind(("127.0.0.1", Home(path).config.port))
         verdict, said = of(await diagnose_offline(path, ["port"]), "port")
     assert verdict == "warn"
-    if sys.platform.startswith("linux"):
-        assert f"process {os.getpid()} (" in said
+    assert f"process {os.getpid()} (" in said
     assert of(await diagnose_offline(path, ["port"]), "port")[0] == "pass"
 
 
+@pytest.mark.needs("/proc")
 async def test_metrics_port_in_use_is_reported(path: Path) -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as taking:
         config = Config(metrics_port=taking.getsockname()[1], dashboard_port=free_port())
         context = DiagnosticContext(Home(path), 0, config)
         said = of(await diagnose(context, ["port"]), "port")[1]
-    assert f"(`metrics_port`) is taken by {'process' if sys.platform.startswith('linux') else ''}" in said
+    assert "(`metrics_port`) is taken by process" in said
     assert "dashboard_port" not in said
     assert "metrics_port" not in of(await diagnose(context, ["port"]), "port")[1]
 
@@ -513,12 +514,12 @@ async def test_running_node_reports_connections_clocks_and_streams(tmp_path: Pat
         assert ("offline" in of(cut, "links")[1], of(cut, "port")[0]) == (True, "pass")
 
 
+@pytest.mark.needs("/proc")
 def test_a_process_is_found_by_its_port() -> None:
     with closing(socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)) as taking:
         taking.bind(("::", 0))
         port = taking.getsockname()[1]
-        expected = os.getpid() if Path("/proc/net/udp6").exists() else None
-        assert process_at(port) == expected
+        assert process_at(port) == os.getpid()
     assert process_at(port) is None
 
 

@@ -19,6 +19,8 @@ from meshnode.home.directory import Home
 from meshnode.store.sqlite import row_hashes
 from meshnode.store.sqlite.stored_events import unpack
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def home(tmp_path, clock):
@@ -106,7 +108,6 @@ def test_check_finds_and_repairs_a_damaged_index(home):
     assert len(parsed(home, "history", "t", "id=zoo")) == 1
 
 
-@pytest.mark.slow
 async def test_an_attached_app_queries_and_reverts_its_own_schema(tmp_path):
     async with serving_node(tmp_path / "n") as node, attached(tmp_path, tmp_path / "n") as app:
         await app.add_table("items", {"id": "TEXT"}, {"title": "TEXT"})

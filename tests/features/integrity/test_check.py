@@ -115,6 +115,7 @@ FALSIFIED: dict[str, tuple[Callable[[Bench], object], str, str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", FALSIFIED)
 def test_every_kind_of_tampering_is_reported(bench: Bench, kind: str) -> None:
     falsify, where, what = FALSIFIED[kind]
@@ -177,6 +178,7 @@ def test_the_index_by_row_is_written_in_batches(bench: Bench, monkeypatch: pytes
     assert checked(bench).count == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", [1, 200])
 def test_memory_does_not_grow_with_the_log(tmp_path: Path, rows: int) -> None:
     bench = Bench(tmp_path)

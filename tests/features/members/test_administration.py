@@ -122,6 +122,7 @@ async def test_a_member_was_last_seen_when_its_link_ended(tmp_path: Path) -> Non
         await until(a, noted)
 
 
+@pytest.mark.slow
 async def test_a_reader_cannot_write_until_promoted(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b") as (a, b):
         for role, allowed in (("reader", False), ("member", True)):
@@ -136,6 +137,7 @@ async def test_a_reader_cannot_write_until_promoted(tmp_path: Path) -> None:
         assert await a.get(TABLE, {"id": "1"}) is not None
 
 
+@pytest.mark.slow
 async def test_devices_with_the_same_name_need_an_id(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "twice", "twice") as (a, b, _c):
         with pytest.raises(UsageError, match="several devices are called 'twice'"):
@@ -147,6 +149,7 @@ async def test_devices_with_the_same_name_need_an_id(tmp_path: Path) -> None:
             await a.retire(b_site[:8])
 
 
+@pytest.mark.slow
 async def test_a_leaving_device_delivers_its_writes_first(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b", "c") as (a, b, c):
         await c.put(TABLE, {"id": "1"}, {"title": "the last word"})

@@ -119,6 +119,7 @@ def test_a_different_last_character_never_decodes_to_the_same_invite(address: st
             parse_invite_untrusted(text[:-1] + last)
 
 
+@pytest.mark.slow
 @settings(deadline=None, derandomize=True)
 @given(st.text(max_size=200))
 def test_any_text_is_an_invite_or_an_invite_error(text: str) -> None:

@@ -297,6 +297,7 @@ async def test_join_shows_the_inviter_and_waits_for_confirmation(tmp_path: Path,
         assert (silent.code, "not joined" in silent.err) == (2, True)
 
 
+@pytest.mark.slow
 async def test_approval_may_outlast_the_search_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """`--timeout` limits only the search. Approval can take until the invite expires, across reconnects."""
     monkeypatch.setattr(invite_handshake, "ASKED_S", 0.0)

@@ -34,6 +34,8 @@ from meshnode.store.delivery.outbound_stream import Outbound
 from meshnode.wire import comparison as words
 from meshnode.wire.stream_state import PATH
 
+pytestmark = pytest.mark.slow
+
 NOW = TestTime().now_ms
 OTHER = 4  # the second bench's site
 Pair: TypeAlias = tuple[Bench, Bench]
@@ -141,7 +143,6 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("here", [True, False], ids=["here", "there"])
 @pytest.mark.parametrize("planted", FAULTS)
 def test_a_fault_is_found_and_its_row_named_by_either_side(pair: Pair, planted: str, here: bool) -> None:

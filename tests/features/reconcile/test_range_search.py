@@ -26,6 +26,7 @@ def items(seed: int, count: int) -> list[bytes]:
     return [random.Random(f"{seed} {number}").randbytes(ITEM_BYTES) for number in range(count)]
 
 
+@pytest.mark.slow
 @given(st.integers(0, 2**32), st.integers(0, 400), st.integers(0, 40), st.integers(0, 40))
 @settings(max_examples=12, deadline=None)
 def test_the_difference_of_any_two_sets_is_found_exactly(seed: int, both: int, ours: int, theirs: int) -> None:

@@ -18,6 +18,8 @@ from meshnode.features.status.summary import progress_lines
 from meshnode.runtime.storage import wall_ms
 from meshnode.sync.send_window import SendWindow
 
+pytestmark = pytest.mark.slow
+
 ROWS = 20
 
 
@@ -107,7 +109,6 @@ async def test_a_device_without_history_is_in_sync_and_says_what_it_lacks(tmp_pa
             assert not (await b.check()).differences
 
 
-@pytest.mark.slow
 def test_an_adopted_file_shows_the_state_at_once_and_before_the_history(tmp_path, gate):
     gate.history = True
     home, source = adopted_home(tmp_path)

@@ -3,6 +3,7 @@
 import asyncio
 from functools import partial
 
+import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes
 
 from meshnode.testing import LocalMesh
@@ -42,6 +43,7 @@ async def test_a_live_write_takes_few_statements_and_commits():
     assert shortest.count("COMMIT") == COMMITS
 
 
+@pytest.mark.slow
 async def test_a_frame_leaves_before_the_caller_of_put_continues():
     async with LocalMesh() as mesh:
         sender, receiver = mesh

@@ -28,6 +28,8 @@ from meshnode import Node
 from meshnode.errors import ConfigError, NotFoundError, UsageError
 from meshnode.home.config_file import load_config
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def two_nodes(folder: Path, **settings: object) -> AsyncIterator[tuple[Node, Node]]:
@@ -57,7 +59,6 @@ async def complete(*nodes: Node) -> None:
         assert result.complete, result
 
 
-@pytest.mark.slow
 async def test_a_class_changes_under_a_live_link(tmp_path: Path) -> None:
     async with two_nodes(tmp_path) as (a, b):
         assert (await a.classify(TABLE, "private")).classes == {TABLE: "private"}

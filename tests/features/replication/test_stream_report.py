@@ -260,6 +260,7 @@ RECEIVING = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", RECEIVING)
 def test_an_unreadable_inbound_stream_refuses_connections_until_repaired(tmp_path: Path, what: str) -> None:
     left, right, third = mesh(tmp_path, 3)

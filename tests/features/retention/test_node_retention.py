@@ -15,6 +15,8 @@ from meshnode.features.retention import eviction
 from meshnode.model.hlc import Hlc
 from meshnode.runtime.storage import wall_ms
 
+pytestmark = pytest.mark.slow
+
 KEY = {"id": "n000001"}
 
 

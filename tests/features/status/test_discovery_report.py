@@ -21,6 +21,8 @@ from meshnode.net.host.interfaces import Selection
 from meshnode.net.mdns.announcement import AnnouncementStatus, SeenAnnouncement
 from meshnode.node.local import open_local
 
+pytestmark = pytest.mark.slow
+
 HERE, THERE = Address("10.0.0.1", 4747), Address("fe80::1%2", 4747)
 LINKED = PeerState(linked=True, address="10.0.0.1:4747", opened_by_us=True)
 

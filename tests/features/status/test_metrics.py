@@ -198,6 +198,7 @@ async def test_port_in_use_is_logged_and_not_fatal(caplog: pytest.LogCaptureFixt
             assert "meshnode config set metrics_port N" in caplog.text
 
 
+@pytest.mark.needs("127.0.0.2")
 async def test_port_refuses_foreign_host_headers() -> None:
     port = free_port()
     async with scraping(port):

@@ -84,6 +84,7 @@ def test_a_placeholder_is_not_the_result_of_a_formula():
     assert read(workbook("<c><f>1+1</f><v>2</v></c>"))[0] == ["2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("build", "limit"),
     [

@@ -80,6 +80,7 @@ SAVES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("save", list(SAVES))
 def test_an_edit_of_another_field_is_kept(desk, save):
     desk.remotely(body="an hour of writing")
@@ -87,6 +88,7 @@ def test_an_edit_of_another_field_is_kept(desk, save):
     assert (desk.shown(), desk.conflicts()) == (Note(desk.key, "Tour", "an hour of writing"), [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 200_000], ids=["small", "large"])
 def test_an_edit_of_the_same_field_becomes_a_conflict(desk, size):
     desk.remotely(body="theirs" * size)

@@ -52,6 +52,7 @@ async def following(results: AsyncIterator[Any]) -> Any:
         return await anext(results)
 
 
+@pytest.mark.slow
 async def test_random_queries_agree_with_plain_sqlite_after_every_write(tmp_path: Path) -> None:
     rng = random.Random(SEED or 0)
     selects = [f"{random_select(rng, 2)} ORDER BY 1, 2" for _ in range(60)]
@@ -87,7 +88,7 @@ async def test_a_renamed_column_is_a_new_result(tmp_path: Path) -> None:
             assert await following(results) == [{"id": "k", "total": 1}]
 
 
-@pytest.mark.skipif("sys.platform == 'win32'", reason="Windows cannot replace an open file")
+@pytest.mark.needs("posix")
 def test_a_replaced_file_is_opened_again(tmp_path: Path) -> None:
     for name in ("old", "new"):
         with closing(sqlite3.connect(tmp_path / name)) as plain:

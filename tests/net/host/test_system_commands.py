@@ -52,7 +52,7 @@ async def test_stdout_is_returned_unchanged(stub: Path) -> None:
     assert await run_tool(["stub"]) == b"a\xff\0b\n"
 
 
-@pytest.mark.needs("sleep", "yes")
+@pytest.mark.needs("sleep", "yes", "/proc")
 @pytest.mark.parametrize(
     ("script", "reason"),
     [
@@ -105,7 +105,7 @@ async def test_missing_and_unrunnable_commands_have_different_errors(stub: Path)
         await run_tool(["stub"])
 
 
-@pytest.mark.needs("sleep")
+@pytest.mark.needs("sleep", "/proc")
 @pytest.mark.parametrize("starting", [False, True])
 async def test_a_cancelled_run_leaves_no_process(stub: Path, starting: bool) -> None:
     pipe = f"{stub}.pipe"

@@ -269,6 +269,7 @@ async def test_missing_interfaces_are_reported_and_new_ones_are_used() -> None:
         await rig.until(lambda: rig.discovery.state.working)
 
 
+@pytest.mark.needs("127.0.0.2")
 async def test_a_new_address_is_announced_without_a_goodbye() -> None:
     async with running() as rig:
         await rig.until(lambda: len(rig.wire.log) >= 2)
@@ -465,6 +466,7 @@ CAREFUL = WifiPolicy(announce_on_untrusted_wifi=False, trusted_ssids=frozenset({
 QUIET = 'disabled on wlan0: connected to "Cafe", which is not in trusted_ssids'
 
 
+@pytest.mark.needs("127.0.0.2")
 async def test_an_untrusted_network_disables_discovery_without_a_notice() -> None:
     async with running() as rig:
         rig.interfaces, rig.joined = (LOOPBACK, WLAN), {"wlan0": Wifi(b"Cafe")}
@@ -483,6 +485,7 @@ async def test_an_untrusted_network_disables_discovery_without_a_notice() -> Non
         assert not [text for kind, text in rig.notices._queue if "disabled on" in text]  # type: ignore[attr-defined]
 
 
+@pytest.mark.needs("127.0.0.2")
 @pytest.mark.parametrize("moved", [False, True])
 async def test_goodbye_is_sent_when_trust_ends_but_not_on_a_new_network(moved: bool) -> None:
     async with running(DiscoveryTiming(rescan_s=LIMIT_S * 2)) as rig:
@@ -499,6 +502,7 @@ async def test_goodbye_is_sent_when_trust_ends_but_not_on_a_new_network(moved: b
         assert rig.wire.log[0] == ("close without a goodbye" if moved else "close")
 
 
+@pytest.mark.needs("127.0.0.2")
 async def test_a_move_that_changes_no_address_is_noticed_before_the_next_scan(monkeypatch) -> None:
     monkeypatch.setattr("meshnode.net.mdns.discovery.WIFI_POLL_S", 0.005)
     async with running(DiscoveryTiming(rescan_s=LIMIT_S * 2)) as rig:
@@ -511,6 +515,7 @@ async def test_a_move_that_changes_no_address_is_noticed_before_the_next_scan(mo
         await rig.until(lambda: "close without a goodbye" in rig.wire.log)
 
 
+@pytest.mark.needs("127.0.0.2")
 async def test_a_fully_blocked_node_rescans_soon() -> None:
     async with running(DiscoveryTiming(rescan_s=0.005, retry_s=LIMIT_S * 2)) as rig:
         rig.interfaces, rig.joined = (WLAN,), {"wlan0": Wifi(b"Cafe")}
@@ -576,6 +581,7 @@ async def test_an_attestation_too_large_for_a_txt_record_is_refused() -> None:
         await responder.close()
 
 
+@pytest.mark.needs("127.0.0.2")
 async def test_a_cleared_problem_ends_its_notice() -> None:
     async with running() as rig:
         rig.rules = Rules(deny=("lo",))

@@ -8,6 +8,8 @@ import pytest
 
 from meshnode.net.mdns.rate_limit import BURST_S, CORE, HOST, HOSTS, RateLimitedProtocol, TimeBudget
 
+pytestmark = pytest.mark.slow
+
 WORK_S = 0.001  # processing time per datagram
 
 

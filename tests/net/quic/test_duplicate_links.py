@@ -229,6 +229,7 @@ async def test_two_live_processes_of_one_site_are_closed_as_twins() -> None:
     assert ends == [CloseCode.DUPLICATE, CloseCode.TWIN]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dialed", [SMALL, LARGE], ids=["smaller", "larger"])
 @pytest.mark.parametrize("boots", [(b"boot-one", b"boot-two"), (b"boot-one", b"boot-one")], ids=["two", "one"])
 async def test_twins_with_crossed_links_are_detected(dialed: SiteKey, boots: tuple[bytes, bytes]) -> None:

@@ -108,6 +108,7 @@ async def test_a_flood_of_handshakes_keeps_no_member_out() -> None:
         assert here.kinds().count("handshakes") == 1
 
 
+@pytest.mark.needs("127.0.0.2")
 async def test_handshakes_from_one_address_are_bounded_and_do_not_block_others() -> None:
     """`127.0.0.2` is another host as far as QUIC can tell."""
     async with station(retry_from=0, handshakes_per_address=3) as here, AsyncExitStack() as stack:
@@ -131,6 +132,7 @@ async def test_spoofed_packets_do_not_count_against_an_address() -> None:
             await here.first()
 
 
+@pytest.mark.needs("127.0.0.2")
 async def test_the_oldest_handshake_of_the_busiest_address_is_evicted() -> None:
     async with station(retry_from=0, handshakes=4) as here, AsyncExitStack() as stack:
         alone = await stack.enter_async_context(
@@ -211,6 +213,7 @@ async def test_the_farthest_link_is_evicted_for_a_neighbour() -> None:
         assert here.notices == [], "few links are no condition to be told about"
 
 
+@pytest.mark.slow
 async def test_packets_that_are_never_acknowledged_are_bounded() -> None:
     async with station() as here, bare_client(here.endpoint.port, "alice") as peer:
         quic = (await here.first()).link.connection.quic

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from support.quic import ALICE, CAROL, PATIENCE_S, station
 from support.relay import Conditions, relay
 
 KEEP_ALIVE_S, SILENCE_S = 0.2, 1.5  # 15 s and 45 s, scaled down for a 50 ms path
 
 
+@pytest.mark.slow
 async def test_losses_neither_end_a_silent_link_nor_keep_a_dead_one() -> None:
     limits = {"keep_alive_s": KEEP_ALIVE_S, "silence_s": SILENCE_S}
     conditions = Conditions(loss=0.05, delay_s=0.02, carries=1472)

@@ -200,6 +200,7 @@ def test_a_dead_link_is_replaced_within_3_s(name: str) -> None:
     run_virtually(runs())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(name for name in CASES if CASES[name].restarted is None))
 def test_both_ends_keep_the_same_one_of_two_responsive_links(name: str) -> None:
     async def runs() -> None:

@@ -74,7 +74,7 @@ async def test_both_families_on_one_socket_for_dialing_and_accepting(host: str) 
         await carol.close()
 
 
-@pytest.mark.skipif(not sys.platform.startswith("linux"), reason="other platforms have one loopback address")
+@pytest.mark.needs("127.0.0.2")
 @pytest.mark.parametrize("bound", ["", "0.0.0.0"])
 async def test_replies_are_sent_from_the_dialed_address(bound: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """To a peer at 127.0.0.1 the kernel would answer from 127.0.0.1, whichever address the peer spoke to."""
@@ -283,7 +283,7 @@ async def test_an_oversized_datagram_is_dropped_and_never_fragmented(host: str) 
             assert plain.getsockopt(level, name) == 3
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="no packet information there")
+@pytest.mark.needs("posix")
 async def test_an_oversized_datagram_keeps_the_source_address() -> None:
     received: asyncio.Future[list[Datagram]] = asyncio.get_running_loop().create_future()
     server = DatagramSocket(open_socket("", 0), received.set_result)

@@ -6,7 +6,6 @@ import asyncio
 import errno
 import socket
 import struct
-import sys
 from collections.abc import Iterable
 from typing import Any
 
@@ -71,7 +70,7 @@ def test_an_invalid_segment_size_is_ignored(value: bytes) -> None:
     assert apart(b"aaaabbbb", (*GRO, value)) == [b"aaaabbbb"]
 
 
-@pytest.mark.skipif(not hasattr(socket, "MSG_CTRUNC"), reason="no ancillary data there")
+@pytest.mark.needs("posix")
 def test_a_truncated_read_is_dropped() -> None:
     """The datagram boundaries are unknown, and QUIC retransmits the lost data."""
     assert apart(b"aaaabbbb", flags=socket.MSG_CTRUNC) == []
@@ -171,7 +170,7 @@ class Refusing:
         return self._sock.sendmsg(parts, beside, flags, address)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="segments are of Linux")
+@pytest.mark.needs("linux")
 @pytest.mark.parametrize(
     ("number", "asked"),
     [(errno.EIO, 1), (errno.ENOPROTOOPT, 1), (errno.EINVAL, 8), (errno.EAGAIN, 20)],

@@ -1,13 +1,11 @@
 """Some scenarios of the simulator, and the planted faults that it must catch."""
 
-import sys
-
 import pytest
 
 from meshnode.features.whole_files import replacement, snapshots, state
 from sim.turns.run import Scenario, run
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs file leases")]
+pytestmark = pytest.mark.needs("linux")  # for file leases
 
 COMMIT = Scenario("read-open", "commit", within="take_unit")
 HALF = Scenario("read-open", "begin", "memory", within="_copy_all")

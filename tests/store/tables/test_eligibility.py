@@ -209,6 +209,7 @@ def test_a_later_schema_change_is_reported_and_reverting_it_restores_all_rows(
     assert set(bench.deliver([bench.event(2, 300, {"id": "r2"}, {"n": 7})])) == {"applied"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", REFUSALS)
 def test_registration_names_table_column_and_reason(kind: str, tmp_path: Path) -> None:
     refusal, bench = REFUSALS[kind], Bench(tmp_path)

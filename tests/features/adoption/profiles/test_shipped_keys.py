@@ -10,6 +10,8 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption.profiles import catalog
 from meshnode.store.tables.adopted_files import Existing
 
+pytestmark = pytest.mark.slow
+
 PHOTOS = """
 CREATE TABLE models (id INTEGER PRIMARY KEY AUTOINCREMENT, name);
 CREATE TABLE images (
