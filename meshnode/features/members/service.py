@@ -85,8 +85,13 @@ class MemberService:
 
     async def _require_received(self) -> None:
         """Require that some member has this device's changes, which it cannot send once it is retired."""
-        await self._runtime.files.flush()  # sign recent SQL writes to adopted files, so that they count too
+        stale = await self._runtime.files.flush()  # sign recent SQL writes to adopted files, so that they count too
         others = [peer for peer in await self._node.peers() if not peer.retired]
+        if others and stale:
+            path, reason = min(stale.items())
+            raise MembershipError(
+                f"this device has not left, because no other has confirmed that it has all of {path}: {reason}"
+            )
 
         def all_lack_writes(tx: Tx) -> bool:  # `behind` also counts records and relayed events
             return all(

@@ -1,7 +1,9 @@
 """A device that left, was removed or is a copy joins again, with the work that it has done meanwhile."""
 
+import sqlite3
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from unittest.mock import patch
 
 import pytest
@@ -199,6 +201,18 @@ def test_leaving_strands_no_write_by_accident(desk, lap):
     lap.node.set_online(True)
     sync(desk, lap)
     assert "unsent" in desk.titles()
+
+
+def test_leaving_is_refused_while_a_write_cannot_be_signed(desk, lap):
+    with closing(sqlite3.connect(lap.db.path, timeout=30)) as app:
+        app.executescript("PRAGMA locking_mode = EXCLUSIVE; INSERT INTO tags (title) VALUES ('unsent')")
+        lap.node.set_online(False)
+        with pytest.raises(MembershipError, match=r"no other has confirmed.*board\.db"):
+            lap.node.leave()
+    lap.node.set_online(True)
+    sync(desk, lap)
+    lap.node.leave()
+    assert desk.sql("SELECT count(*) FROM tags WHERE title = 'unsent'") == [(1,)]
 
 
 def upgrade(board):
