@@ -542,6 +542,8 @@ class Operations:
     async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
         """Erase a row from this device's files, and discard later events for it. Other devices keep the row.
 
+        Its words also leave an application's full-text indexes. The report names what may still hold the row.
+
         In a table with an origin key, a `key` without `meshnode_origin` means the versions of all origins, including
         later ones. With `undo`, accept the row again and request it from peers.
         """

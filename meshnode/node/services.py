@@ -172,9 +172,10 @@ class Services:
 
     @cached_property
     def retention(self) -> RetentionService:
+        from meshnode.features.app_files import remnants
         from meshnode.features.retention.service import RetentionService
 
-        return RetentionService(self._runtime, self.mesh)
+        return RetentionService(self._runtime, self.mesh, remnants.erase)
 
     @cached_property
     def replication(self) -> ReplicationService:

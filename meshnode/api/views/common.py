@@ -525,6 +525,7 @@ class ForgetReport(View, frozen=True, kw_only=True):
     undone: bool = False
     asked: int = 0  # peers asked to resend the erased events
     copies: list[str] = []  # files in `before-adopt` that have a row with this key, or cannot be searched
+    remnants: dict[str, list[str]] = {}  # by database: the indexes and other tables that may still hold its values
 
 
 class BehindView(View, frozen=True, kw_only=True):

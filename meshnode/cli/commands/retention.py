@@ -12,6 +12,7 @@ from meshnode.cli import connect
 from meshnode.cli.arguments import KEY, TABLE, argument, flag, table_name
 from meshnode.cli.columns import find_key
 from meshnode.cli.output import print_one, print_progress, print_warnings
+from meshnode.model.formatting import quoted
 
 
 @argument("table", metavar="TABLE", nargs="?", type=table_name, help="the table (default: all tables)")
@@ -68,7 +69,8 @@ async def run_forget(options: argparse.Namespace) -> None:
     """Erase a row from this device's database files and discard later changes for it.
 
     Other devices keep the row. --undo accepts its changes again and requests them from others. Backups, copies made by
-    `adopt`, repair, restore or an application, the sync folder and free disk space are not erased.
+    `adopt`, repair, restore or an application, the sync folder and free disk space are not erased. An
+    application's full-text indexes are, and the report names the tables that may still hold the row.
 
     In a table with an origin key, leave out `meshnode_origin` to forget the versions of all origins.
     """
@@ -78,3 +80,6 @@ async def run_forget(options: argparse.Namespace) -> None:
     print_one(report, options.output)
     for copy in report.copies:
         print_progress(f"meshnode: the unencrypted copy {copy} may still hold the row: delete it to erase the row")
+    for database, tables in report.remnants.items():
+        names = ", ".join(map(quoted, tables))
+        print_progress(f"meshnode: {names} in {database} may still hold the row: erase it with the application")

@@ -123,6 +123,9 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tu
             failed[str(name)] = "its definition is not UTF-8"
             continue
         trigger = sql_text.split_trigger(sql)
+        if missing := [why for table, _ in trigger.steps if table and (why := _missing_tokenizer(db, table))]:
+            failed[name] = missing[0]
+            continue
         can_stop = trigger.is_after or trigger.table not in synced  # stopping earlier would skip the row itself
         steps, writes = [], False
         for written_table, step in trigger.steps:
@@ -164,6 +167,17 @@ def _load(db: sqlite3.Connection, definitions: Mapping[str, str], triggers: Iter
             db.execute("ROLLBACK TO meshnode_schema")
             db.execute("RELEASE meshnode_schema")
     db.execute("PRAGMA ignore_check_constraints = ON")  # already evaluated, and may need the application's functions
+
+
+def _missing_tokenizer(db: sqlite3.Connection, table: str) -> str:
+    """Return which tokenizer a full-text index lacks, if any. A newer SQLite notices that only when it runs."""
+    try:
+        db.execute(f"SELECT 1 FROM main.{quote(table)} WHERE {quote(table)} MATCH 'meshnode' LIMIT 1").fetchall()  # noqa: S608
+    except sqlite3.DatabaseError as error:
+        if not db.in_transaction:  # the database has failed
+            raise
+        return str(error) if str(error).startswith("no such tokenizer") else ""
+    return ""
 
 
 def _missing_code(db: sqlite3.Connection, table: str) -> str:

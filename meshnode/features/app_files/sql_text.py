@@ -26,7 +26,7 @@ _CACHED: Final = 1024  # statements, which every checkout reads again
 _CONFLICT_CLAUSE: Final = 3  # tokens in `ON CONFLICT IGNORE`
 
 
-class _Token(NamedTuple):
+class Token(NamedTuple):
     word: str  # upper case and still quoted, so that only a keyword equals a keyword
     name: str  # unquoted and folded
     start: int
@@ -45,12 +45,12 @@ class Trigger(NamedTuple):
 
 def has_keyword(sql: str, keyword: str) -> bool:
     """Return whether a word occurs outside strings, comments and quoted names."""
-    return any(token.word == keyword for token in _tokens(sql))
+    return any(token.word == keyword for token in tokenize(sql))
 
 
 def names_in(sql: str) -> set[str]:
     """Return the folded words of an expression, which include the columns that it reads."""
-    return {token.name for token in _tokens(sql)}
+    return {token.name for token in tokenize(sql)}
 
 
 def verb(statement: str) -> str:
@@ -60,12 +60,12 @@ def verb(statement: str) -> str:
 
 def is_write(statement: str) -> bool:
     """Return whether a statement that starts with WITH inserts, updates or deletes."""
-    return any(token.word in ("INTO", "UPDATE", "DELETE") for token in _tokens(statement))
+    return any(token.word in ("INTO", "UPDATE", "DELETE") for token in tokenize(statement))
 
 
 def dropped_table(statement: str) -> str | None:
     """Return the folded name of the table that a DROP TABLE removes, or None for any other statement."""
-    tokens = [token for token in _tokens(statement) if token.word != ";"]
+    tokens = [token for token in tokenize(statement) if token.word != ";"]
     return tokens[-1].name if [token.word for token in tokens[:2]] == ["DROP", "TABLE"] else None
 
 
@@ -80,51 +80,69 @@ def split_script(script: str) -> Iterator[str]:
 
 
 def strings_in(sql: str) -> list[str]:
-    return [_unquoted(sql[token.start : token.end]) for token in _tokens(sql) if token.word[0] == "'"]
+    return [_unquoted(sql[token.start : token.end]) for token in tokenize(sql) if token.word[0] == "'"]
 
 
 def expression_names(create_table: str, keyword: str) -> list[set[str]]:
     """Return the folded words in the parentheses after each `keyword`, which is CHECK or AS."""
-    tokens = _tokens(create_table)
+    tokens = tokenize(create_table)
     starts = [at + 1 for at, token in enumerate(tokens[:-1]) if token.word == keyword and tokens[at + 1].word == "("]
-    return [{token.name for token in tokens[start : _closing(tokens, start)]} for start in starts]
+    return [{token.name for token in tokens[start : closing_index(tokens, start)]} for start in starts]
+
+
+def generated_columns(create_table: str) -> dict[str, str]:
+    """Return the expression of each generated column, by its folded name."""
+    found = {}
+    for column in _definitions(tokenize(create_table)):
+        for at, token in enumerate(column[:-1]):
+            if (token.word, token.depth, column[at + 1].word) == ("AS", 1, "("):
+                found[column[0].name] = text_of(create_table, column[at + 2 : closing_index(column, at + 1)])
+    return found
+
+
+def virtual_module(create_table: str) -> tuple[str, dict[str, str]]:
+    """Return a virtual table's module, and its arguments of the form `name = value`, all folded."""
+    tokens = tokenize(create_table)
+    using = next(at for at, token in enumerate(tokens) if token.word == "USING")
+    options = (each for each in _definitions(tokens) if len(each) > 1 and each[1].word == "=")
+    return tokens[using + 1].name, {each[0].name: "".join(token.name for token in each[2:]) for each in options}
 
 
 @lru_cache(maxsize=_CACHED)
 def index_parts(create_index: str) -> tuple[tuple[str, ...], str | None]:
     """Return an index's expressions without their sort orders, and its WHERE condition."""
     # After a parenthesis, WITH would begin a subquery. An index has none, so there it is a name.
-    for token in (each for each in reversed(_tokens(create_index)) if each.word == "WITH"):
+    for token in (each for each in reversed(tokenize(create_index)) if each.word == "WITH"):
         create_index = f"{create_index[: token.start]}[with]{create_index[token.end :]}"
-    tokens = _tokens(create_index)
+    tokens = tokenize(create_index)
     start = next(at for at, token in enumerate(tokens) if token.word == "(")
-    end = _closing(tokens, start)
+    end = closing_index(tokens, start)
     terms = (
-        term[:-1] if term[-1].word in ("ASC", "DESC") and not _is_expression(_text(create_index, term)) else term
-        for term in _split(tokens[start + 1 : end], ",", 1)
+        term[:-1] if term[-1].word in ("ASC", "DESC") and not _is_expression(text_of(create_index, term)) else term
+        for term in split_tokens(tokens[start + 1 : end], ",", 1)
     )
     condition = tokens[end + 2 :]  # after `) WHERE`
-    return tuple(_text(create_index, term) for term in terms), _text(create_index, condition) if condition else None
+    return tuple(text_of(create_index, term) for term in terms), text_of(create_index, condition) if condition else None
 
 
 @lru_cache(maxsize=_CACHED)
 def split_trigger(create_trigger: str) -> Trigger:
     """Split a trigger as `sqlite_master` stores it, which always begins with CREATE TRIGGER."""
-    tokens = _tokens(create_trigger)
+    tokens = tokenize(create_trigger)
     first_words = ("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT", "WITH", "VALUES")
     on = next(at for at, token in enumerate(tokens) if token.word == "ON")
     # BEGIN may also be a name, so look for the one that a statement follows.
     begins = (at for at in range(on, len(tokens)) if tokens[at].word == "BEGIN" and not tokens[at].depth)
     begin = next(at for at in begins if tokens[at + 1].word in first_words)
     body = tokens[begin + 1 : max(at for at, token in enumerate(tokens) if token.word == "END")]
-    steps = [(_written_table(step), _text(create_trigger, step)) for step in _split(body, ";", 0)]
+    steps = [(_written_table(step), text_of(create_trigger, step)) for step in split_tokens(body, ";", 0)]
     table = tokens[on + 3 if tokens[on + 2].word == "." else on + 1].name  # `ON schema.table` or `ON table`
-    return Trigger(_text(create_trigger, tokens[2 : begin + 1]), table, tokens[3].word == "AFTER", steps)
+    return Trigger(text_of(create_trigger, tokens[2 : begin + 1]), table, tokens[3].word == "AFTER", steps)
 
 
 def updated_columns(create_trigger: str) -> list[str]:
     """Return the names in a trigger's UPDATE OF clause, with their case."""
-    tokens = _tokens(create_trigger)
+    tokens = tokenize(create_trigger)
     words = [token.word for token in tokens]
     return [
         _unquoted(create_trigger[each.start : each.end])
@@ -134,7 +152,7 @@ def updated_columns(create_trigger: str) -> list[str]:
 
 def only_assigning(statement: str, columns: Collection[str]) -> str | None:
     """Return an UPDATE that sets only these folded columns. Return None if it sets none of them, or is no UPDATE."""
-    tokens = _tokens(statement) if columns else []
+    tokens = tokenize(statement) if columns else []
     if not tokens or tokens[0].word != "UPDATE":
         return None
     start = next(at for at, token in enumerate(tokens) if token.word == "SET") + 1
@@ -142,12 +160,13 @@ def only_assigning(statement: str, columns: Collection[str]) -> str | None:
     # Not the FROM of IS DISTINCT FROM.
     end = next((at for at in clauses if tokens[at - 1].word != "DISTINCT"), len(tokens))
     kept = []
-    for assignment in _split(tokens[start:end], ",", 0):
+    for assignment in split_tokens(tokens[start:end], ",", 0):
         # An assignment can set several columns, as in `(a, b) = (1, 2)`. It is kept only if all are in `columns`.
         targets = takewhile(lambda token: token.word != "=", assignment)
         if all(each.name in columns for each in targets if each.word not in ("(", ",", ")")):
-            kept.append(_text(statement, assignment))
-    return f"{_text(statement, tokens[:start])} {', '.join(kept)} {statement[tokens[end - 1].end :]}" if kept else None
+            kept.append(text_of(statement, assignment))
+    rest = statement[tokens[end - 1].end :]
+    return f"{text_of(statement, tokens[:start])} {', '.join(kept)} {rest}" if kept else None
 
 
 def raises(sql: str) -> set[str]:
@@ -165,7 +184,7 @@ def replace_raises(sql: str, replacements: Mapping[str, str]) -> str:
 @lru_cache(maxsize=_CACHED)
 def without_on_conflict(create_table: str) -> str:
     """Return a table's definition without its ON CONFLICT clauses, so that every constraint aborts."""
-    tokens = _tokens(create_table)
+    tokens = tokenize(create_table)
     for at in reversed(range(len(tokens) - _CONFLICT_CLAUSE)):
         if (tokens[at].word, tokens[at + 1].word) == ("ON", "CONFLICT"):
             create_table = f"{create_table[: tokens[at].start]} {create_table[tokens[at + _CONFLICT_CLAUSE - 1].end :]}"
@@ -179,7 +198,7 @@ def equated_columns(
 
     `own_table` is the one that OLD and NEW stand for, and `tables` has the columns of each. All names are folded.
     """
-    tokens = _tokens(sql)
+    tokens = tokenize(sql)
     names = [token.name for token in tokens] + [""] * 4  # padding for looking ahead
     sources = {
         at + 1: names[at + 1]
@@ -215,10 +234,10 @@ def equated_columns(
 
 def autoincrement_offset(create_table: str) -> int:
     """Return where AUTOINCREMENT belongs in the definition of a table whose key is a rowid alias."""
-    tokens = _tokens(create_table)
+    tokens = tokenize(create_table)
     at = next(at for at, token in enumerate(tokens) if token.word == "PRIMARY") + 1
     if tokens[at + 1].word == "(":  # PRIMARY KEY (id AUTOINCREMENT)
-        return tokens[_closing(tokens, at + 1) - 1].end
+        return tokens[closing_index(tokens, at + 1) - 1].end
     # id INTEGER PRIMARY KEY [ASC] [ON CONFLICT action] AUTOINCREMENT
     if tokens[at + 1].word == "ASC":
         at += 1
@@ -227,22 +246,22 @@ def autoincrement_offset(create_table: str) -> int:
     return tokens[at].end
 
 
-def _tokens(sql: str) -> list[_Token]:
+def tokenize(sql: str) -> list[Token]:
     tokens, depth = [], 0
     for match in _TOKEN.finditer(sql):
         if match["skip"] is None:  # not whitespace or a comment
             text = match[0]
             word = text.upper() if text.isascii() else text
             depth -= text == ")"
-            tokens.append(_Token(word, fold_case(_unquoted(text)), match.start(), match.end(), depth))
+            tokens.append(Token(word, fold_case(_unquoted(text)), match.start(), match.end(), depth))
             depth += text == "("
     return tokens
 
 
 def _raises(sql: str) -> list[tuple[str, int, int]]:
-    tokens = _tokens(sql) if "RAISE" in sql.upper() else []
+    tokens = tokenize(sql) if "RAISE" in sql.upper() else []
     return [
-        (tokens[at + 2].word, token.start, tokens[_closing(tokens, at + 1)].end)
+        (tokens[at + 2].word, token.start, tokens[closing_index(tokens, at + 1)].end)
         for at, token in enumerate(tokens[:-2])
         if (token.word, tokens[at + 1].word) == ("RAISE", "(") and tokens[at - 1].word != "INTO"
     ]
@@ -265,12 +284,18 @@ def _unquoted(text: str) -> str:
     return text[1:-1] if text[0] == "[" else text
 
 
-def _closing(tokens: Sequence[_Token], opening: int) -> int:
+def _definitions(tokens: Sequence[Token]) -> Iterator[list[Token]]:
+    """Yield what the commas separate within a statement's first parentheses."""
+    start = next((at for at, token in enumerate(tokens) if token.word == "("), None)
+    return split_tokens([] if start is None else tokens[start + 1 : closing_index(tokens, start)], ",", 1)
+
+
+def closing_index(tokens: Sequence[Token], opening: int) -> int:
     return next(at for at in range(opening + 1, len(tokens)) if tokens[at].depth == tokens[opening].depth)
 
 
-def _split(tokens: Sequence[_Token], separator: str, depth: int) -> Iterator[list[_Token]]:
-    part: list[_Token] = []
+def split_tokens(tokens: Sequence[Token], separator: str, depth: int) -> Iterator[list[Token]]:
+    part: list[Token] = []
     for token in tokens:
         if token.word == separator and token.depth == depth:
             yield part
@@ -281,11 +306,11 @@ def _split(tokens: Sequence[_Token], separator: str, depth: int) -> Iterator[lis
         yield part
 
 
-def _text(sql: str, tokens: Sequence[_Token]) -> str:
+def text_of(sql: str, tokens: Sequence[Token]) -> str:
     return sql[tokens[0].start : tokens[-1].end]
 
 
-def _written_table(step: Sequence[_Token]) -> str | None:
+def _written_table(step: Sequence[Token]) -> str | None:
     if step[0].word == "UPDATE":
         return step[3 if step[1].word == "OR" else 1].name  # as in UPDATE OR IGNORE name
     if step[0].word in ("INSERT", "REPLACE", "DELETE"):

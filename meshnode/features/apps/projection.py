@@ -18,6 +18,7 @@ import msgspec
 
 from meshnode.api.views.apps import ProjectionPage, TableShape
 from meshnode.errors import BusyError, ConfigError, CorruptStateError, StoreError
+from meshnode.features.app_files import remnants
 from meshnode.features.apps import projection_tables
 from meshnode.features.apps.projection_tables import Feed, IncomingChange, Rows, SnapshotPruner
 from meshnode.features.retention.space_queries import vacuum
@@ -163,6 +164,7 @@ class Projection:
             for _, table in queries.registered_tables(tx):
                 if not isinstance(table, str):
                     search_index.erase_deleted(tx, table)
+            remnants.erase(tx, self._database.sqlite)
         feed.end()
         return msgspec.structs.replace(position, epoch=page.epoch, seq=page.seq, erasing=False), None
 

@@ -11,7 +11,7 @@ maintenance task retries. Other devices, and copies that the application has mad
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -69,13 +69,28 @@ EMPTY_WAL: Final = "empty the WAL"  # deleted data remains only in pages that a 
 _ERASURE: Final = "erasure"
 
 
-def forget(context: Context, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
+def forget(
+    context: Context,
+    schema: str,
+    name: str,
+    key: Mapping[str, KeyValue],
+    erase_derived: Callable[[Tx, ReplicatedTable], None] | None = None,
+) -> int:
     """Erase a row and discard its events until `unforget`. Return the number of events removed.
+
+    `erase_derived` runs in the same transaction, once the row has left its table.
 
     Raises UsageError if the key is invalid or a trigger blocks the delete. Raises StoreError if traces remain on disk;
     the row is still forgotten, and a later `erase` removes them.
     """
-    count = context.transact(lambda tx: _forget(context, tx, schema, name, key))
+
+    def job(tx: Tx) -> int:
+        count = _forget(context, tx, schema, name, key)
+        if erase_derived is not None:
+            erase_derived(tx, _table(context, tx, schema, name)[1])
+        return count
+
+    count = context.transact(job)
     erase(context)
     return count
 

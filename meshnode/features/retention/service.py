@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Collection
+from functools import partial
+from types import ModuleType
+from typing import Any, TypeAlias
 
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import ForgetReport, HistoryRequest, RetentionReport, Values, parse_table, table_text
@@ -11,14 +15,21 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.retention import eviction, maintenance
 from meshnode.features.retention.adoption_copies import copies_with_row
 from meshnode.features.retention.erasure import erase, forget, unforget
+from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
+from meshnode.store.tables.definition import ReplicatedTable
+
+EraseRemnants: TypeAlias = Callable[[Tx, ModuleType, Collection[str]], dict[str, list[str]]]
+"""Cleans an application's full-text indexes, and returns the tables that may still hold each given table's rows."""
 
 
 class RetentionService:
-    def __init__(self, runtime: Runtime, mesh: Mesh) -> None:
+    def __init__(self, runtime: Runtime, mesh: Mesh, erase_remnants: EraseRemnants) -> None:
         self._runtime = runtime
         self._mesh = mesh
+        self._erase_remnants = erase_remnants
 
     async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
         return await maintenance.evict(self._runtime.storage, self._mesh, table, before_ms, everything=everything)
@@ -35,14 +46,27 @@ class RetentionService:
         schema, name = parse_table(table)
         checked, text = validate_values(key), table_text(schema, name)
         if not undo:
-            events = await self._runtime.write(lambda engine: forget(engine.context, schema, name, checked))
+            events, table_no, in_store = await self._runtime.write(partial(self._forget, schema, name, checked))
             await self._erase_from_files()
             # The backups made at adoption are not erased, so report those that may still hold the row.
             files = await self._runtime.storage.read(lambda tx: adopted_files.read_all(tx, released=True))
             copies = await asyncio.to_thread(copies_with_row, self._runtime.home.path, files, name, checked)
-            return ForgetReport(table=text, events=events, copies=copies)
+            home = self._runtime.home
+            found = {home.path / each.path: each.state.remnants.get(table_no) for each in files}
+            remnants = {str(path): names for path, names in {**found, home.database_path: in_store}.items() if names}
+            return ForgetReport(table=text, events=events, copies=copies, remnants=remnants)
         asked = await self._runtime.write(lambda engine: unforget(engine.context, schema, name, checked))
         return ForgetReport(table=text, undone=True, asked=asked)
+
+    def _forget(self, schema: str, name: str, key: dict[str, Any], engine: Engine) -> tuple[int, int, list[str]]:
+        """Return the number of erased events, that of the table, and the store's tables that may still hold the row."""
+        found: tuple[int, list[str]] = 0, []
+
+        def erase_derived(tx: Tx, table: ReplicatedTable) -> None:
+            nonlocal found
+            found = table.no, self._erase_remnants(tx, engine.context.env.sqlite, [table.text])[table.text]
+
+        return forget(engine.context, schema, name, key, erase_derived), *found
 
     async def _erase_from_files(self) -> None:
         """Erase a forgotten row from the adopted files. Raises BusyError if one of them still has traces of it.

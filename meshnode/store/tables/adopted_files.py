@@ -228,6 +228,7 @@ class FileState(msgspec.Struct, kw_only=True):
     gap: CaptureGap | None = None  # the one before the rows were last matched
     recount: list[int] = []  # tables from which REPLACE may have removed rows unnoticed
     erase: bool = False  # the file may have traces of a forgotten row
+    remnants: dict[int, list[str]] = {}  # by table with forgotten rows: the file's other tables that may hold them
     version: FileVersion | None = None  # as of the last capture
     declares_migrations: bool = False  # the application runs its migrations inside `Database.migration`
     waiting: list[int] = []  # tables with rows that wait until the file is migrated
@@ -372,7 +373,7 @@ def request_erasure(tx: Tx, table_no: int) -> None:
     """Have a table's file vacuumed after its next checkout, so that no trace of a forgotten row remains."""
     for (file_no,) in tx.execute("SELECT file_no FROM meshnode_file_tables WHERE table_no = ?", (table_no,)).fetchall():
         (state,) = (file.state for file in read_all(tx) if file.no == file_no)
-        save_state(tx, file_no, msgspec.structs.replace(state, erase=True))
+        save_state(tx, file_no, msgspec.structs.replace(state, erase=True, remnants={**state.remnants, table_no: []}))
 
 
 def _after_rebuild() -> FileState:

@@ -60,6 +60,7 @@ from meshnode.features.app_files import (
     id_blocks,
     index_order,
     page_writer,
+    remnants,
     repeated_keys,
     setup,
     writer,
@@ -68,11 +69,12 @@ from meshnode.features.app_files.access import IN_USE, InUseError
 from meshnode.features.app_files.app_file import FileRow, Note, Stamp
 from meshnode.features.app_files.commits import Part
 from meshnode.features.app_files.tables import AppTable
-from meshnode.features.retention import erasure
+from meshnode.features.retention import erasure, space_queries
 from meshnode.limits import QUIET_WATERMARKS_MS
 from meshnode.model.collations import define_collations
 from meshnode.model.hlc import Rank
 from meshnode.model.problems import Problem, Remedy, as_problem
+from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue, Wait
 from meshnode.store.tables.pending_rows import RowId
@@ -566,19 +568,28 @@ class WorkingCopy:
 
     def _erase(self, db: sqlite3.Connection) -> None:
         """Rewrite the file without the traces of forgotten rows, and have the store do the same for their base."""
+        names = {each.no: each.app.name for each in self.session.tables if each.no in self.session.state.remnants}
 
         def done(workspace: Workspace, state: FileState) -> None:
             state.erase = False
+            state.remnants = state.remnants | {no: suspects[name] for no, name in names.items()}
             erasure.record_erasure(workspace.tx, erasure.REWRITE)
 
         # VACUUM must copy all triggers, but a checkout gives `db` a private schema that lacks some of them.
         with app_file.open_file(self._path) as other:
             index_order.check(other, self.session.options.profile.collations)
+            tx = Tx(other, no_fault)
+            with app_file.transaction(other, write=True):
+                suspects = remnants.erase(tx, sqlite3, names.values())
+                space_queries.pin_rowids(tx)
             try:
                 other.execute("VACUUM")
             except sqlite3.OperationalError as error:
                 if not app_file.needs_application_code(error):  # otherwise only the row itself can be erased
                     raise
+            finally:
+                while space_queries.unpin_one(tx):
+                    pass
         is_busy = db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
         if is_busy:
             raise BusyError(f"a forgotten row remains in old pages while another program reads {self._path}")
