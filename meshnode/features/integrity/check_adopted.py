@@ -12,7 +12,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.errors import BusyError, CodecError, DamagedError, MeshError, NotFoundError
 from meshnode.features.adoption import status
 from meshnode.features.adoption.rows import BaseRow, base_page, read_bindings, unpack_base
-from meshnode.features.app_files import app_file, limits, schema
+from meshnode.features.app_files import app_file, float_indexes, limits, schema
 from meshnode.features.app_files.newer_sqlite import NewerSqliteError
 from meshnode.features.app_files.tables import AppTable, differing
 from meshnode.features.integrity.check_file import check_file
@@ -78,7 +78,7 @@ def file_damage(path: Path, stand_ins: Mapping[str, Collation] | None = None) ->
     try:
         with app_file.open_file(path) as db, app_file.transaction(db):
             db.execute("PRAGMA ignore_check_constraints = ON")  # an application's invalid row is not damage
-            check_file(Tx(db, no_fault), sqlite3, findings)
+            check_file(Tx(db, no_fault), sqlite3, findings, float_indexes.unverifiable(db))
             # The full check has skipped indexes with custom collations, since a stand-in may order them differently.
             # With stand-ins, `quick_check` can still examine their pages, because it ignores order.
             define_collations(db, stand_ins or {})

@@ -7,6 +7,7 @@ valid rows as damaged.
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from types import ModuleType
 from typing import Final
 
@@ -31,10 +32,11 @@ _TYPES: Final = {
 }
 
 
-def check_file(tx: Tx, sqlite: ModuleType, findings: Findings) -> None:
+def check_file(tx: Tx, sqlite: ModuleType, findings: Findings, unverifiable: Collection[str] = ()) -> None:
+    """Record the faults of a database, except for the entries of the `unverifiable` indexes."""
     false_positives: set[str] = set()  # at most a few per column: the lines name no row
     for line in _run_integrity_check(tx, sqlite, findings):
-        if line == "ok" or line in false_positives:
+        if line == "ok" or line in false_positives or any(f"index {name} " in f"{line} " for name in unverifiable):
             continue
         if _is_false_positive(tx, line):
             false_positives.add(line)

@@ -13,6 +13,8 @@ from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.adoption.state.bindings import create_store_table
 from meshnode.features.integrity.check import check_store
 
+pytestmark = pytest.mark.slow
+
 # SQLite 3.53 writes both with 17 digits. Through rounding errors, 3.40 gets the second and `NUMBER` wrong.
 TEXTS = {0.1 + 0.2: "0.3", 7597579059529755.0: "7.59757905952976e+15"}
 NUMBER = "1.2306447052059055e-292"

@@ -12,6 +12,7 @@ from meshnode.features.adoption.profiles import catalog, companion
 from meshnode.features.adoption.state.questions import flags
 from meshnode.features.app_files import (
     app_file,
+    float_indexes,
     index_order,
     ledgers,
     nearby_files,
@@ -57,6 +58,8 @@ def choose(
             local[name] = stated_reason(options, name)
         elif (named and not options.whole) or name in left_out:
             local[name] = schema.NOT_CHOSEN
+    if not options.own:  # the application may have another SQLite than the node
+        local |= float_indexes.reasons(db, names.difference(local, options.tables))
     tables, reasons = schema.describe(db, {*names, *named} - local.keys(), options.profile)
     if options.own:  # the program gets warnings instead of an error, as for the tables that it adds later
         new = {table.name for table in tables}.difference(options.tables)
@@ -70,6 +73,7 @@ def choose(
     newer_sqlite.check_virtual_tables(db, path, (table.name for table in tables))
     warnings = _check_parents(db, options, tables, local, left_out)
     warnings += ledger_warnings(db, [table for table in tables if table.name not in named]).values()
+    warnings += () if options.own else float_indexes.warnings(db, [table.name for table in tables])
     return Choice(tables, dict(sorted(local.items())), [*warnings, *_unsynced_data(db, path, tables, options.profile)])
 
 

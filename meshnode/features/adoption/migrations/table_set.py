@@ -22,7 +22,7 @@ from meshnode.features.adoption.state import bindings
 from meshnode.features.adoption.state.bindings import Binding, Scan
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
-from meshnode.features.app_files import ledgers, schema, setup
+from meshnode.features.app_files import float_indexes, ledgers, schema, setup
 from meshnode.features.app_files.setup import Catalog
 from meshnode.features.app_files.tables import AppTable
 from meshnode.model.collations import fold_case
@@ -55,6 +55,9 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     added = [table for table in new if table.name not in renames.values()]
     # In a file that an earlier release adopted, a table whose key may be null stays local.
     added = [table for table in added if options.whole and (options.nullable_keys or not table.has_nullable_key)]
+    if not options.own:  # a table that has synced before goes on
+        bound = {each.name for each in session.bindings.values()}
+        unfit |= float_indexes.reasons(db, {table.name for table in added} - bound)
     unfit = with_descendants(db, unfit, {table.name for table in added}, options.profile)
     added = [table for table in added if table.name not in unfit]
     possible_ledgers = ledger_warnings(db, added)

@@ -57,6 +57,7 @@ from meshnode.features.app_files import (
     app_file,
     checkout_schema,
     commits,
+    float_indexes,
     id_blocks,
     index_order,
     page_writer,
@@ -509,6 +510,10 @@ class WorkingCopy:
         assert session.state.planned is not None
         tables = [table.app for table in session.tables]
         if plan.edits:
+            edits = (edit for page in plan.edits.pages() for edit in page)
+            if rejected := {} if session.options.own else float_indexes.rejected(db, plan.edits.tables, edits):
+                self._reject(rejected)
+                return False
             # Triggers and references may write local tables, in which the application's writes leave no notes.
             index_order.check(db, session.options.profile.collations, skip={table.name for table in tables})
             # Turn off capture on this connection, so that the edits are not noted as the application's.
@@ -546,9 +551,7 @@ class WorkingCopy:
         edits = [edit.in_file() for edit in page]
         rejected, unlinked = page_writer.write(db, edits, tables, session.options.profile)
         if rejected:
-            if rejected.keys() <= self._rejected.keys():  # leaving them out has not helped
-                raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
-            self._rejected.update(rejected)
+            self._reject(rejected)
             return False
         if session.options.own:
             self.departed.add(edits)
@@ -557,6 +560,12 @@ class WorkingCopy:
         if unlinked:
             session.run(partial(_report_unlinked, sorted(unlinked)))
         return True
+
+    def _reject(self, rejected: dict[RowId, str]) -> None:
+        """Have the next plan leave these rows out."""
+        if rejected.keys() <= self._rejected.keys():  # leaving them out has not helped
+            raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
+        self._rejected.update(rejected)
 
     def _must_clear_notes(self) -> bool:
         """Return whether to force a checkout only to clear the notes, which may be many or name a forgotten row."""
