@@ -123,6 +123,8 @@ class _Page:
         elif not edit.after:
             writer.write_row(db, edit)
             self._local.after_delete(self._edits[step.at], edit.before)
+        elif not (step.cascade or step.followers or self._local.links_of(edit)):
+            writer.write_row(db, edit)
         else:
             with self._cascades.before_triggers(partial(self._cascade, edit, step.cascade)):
                 writer.write_row(db, edit)

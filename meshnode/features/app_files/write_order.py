@@ -13,7 +13,7 @@ Only triggers can tell, so a *plain* order ignores references, and ends a cycle 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from itertools import chain, count, filterfalse
 from typing import Final, NamedTuple, TypeAlias
@@ -59,10 +59,24 @@ def plan(edits: Sequence[Edit], relations: Relations | None) -> tuple[list[Edit]
 
     The edits' tables come parents first. Without `relations`, the order is plain.
     """
-    if not any(edit.before for edit in edits) and (relations is None or _has_parents_first(edits)):  # a bulk import
-        return list(edits), [Step(at, None, edit.after) for at, edit in enumerate(edits) if edit.after]
+    if _gives_up_nothing(edits) and (relations is None or _has_parents_first(edits)):  # as in most bulk writes
+        steps = (Step(at, edit.before, edit.after) for at, edit in enumerate(edits) if edit.after)
+        return list(edits), sorted(steps, key=lambda step: not step.before)
     planner = _Planner(edits, relations)
     return planner.edits, planner.run()
+
+
+def _gives_up_nothing(edits: Sequence[Edit]) -> bool:
+    """Return whether all rows that are in the file keep their unique values and their parents."""
+    watched: dict[str, Collection[str]] = {}
+    for _, table, before, after, *_ in (edit for edit in edits if edit.before):
+        if table.name not in watched:
+            linked = (name for each in table.references for name in each.columns)
+            is_evaluated = any(each.columns is None for each in table.uniques)  # it may read any column
+            watched[table.name] = table.names if is_evaluated else {*table.key_names, *table.claimed, *linked}
+        if not after or differing(before or {}, after, watched[table.name]):
+            return False
+    return True
 
 
 def _has_parents_first(edits: Sequence[Edit]) -> bool:
