@@ -134,7 +134,7 @@ class _Planner:
         self._children = defaultdict[_Claim, dict[_Row, None]](dict)  # ordered sets
         self._predecessors = defaultdict[_Claim, list[_Row]](list)
         self._known_keys: set[_Claim] = set()  # as they are in the file
-        self._stand_ins: dict[_Row, _Row] = {}  # the temporary parent of each row's children
+        self._temporary_parents: dict[_Row, _Row] = {}  # for the children of each row
         self._broken: set[_Wait] = set()
         self._numbers = count()
 
@@ -369,15 +369,15 @@ class _Planner:
         for reference in (each for each in child.table.references if child.now.parents.get(each.cell) == wait.claim):
             if nullable := _nullable(child.table, set(reference.columns) - self._referred(child.table)):
                 values[nullable] = None
-            elif self._stand_ins.get(child) is not child and (parent := self._stand_in(wait.row)):
+            elif self._temporary_parents.get(child) is not child and (parent := self._temporary_parent(wait.row)):
                 values.update(_cells_for(reference, parent))
             else:
                 return None
         return values
 
-    def _stand_in(self, row: _Row) -> Values | None:
+    def _temporary_parent(self, row: _Row) -> Values | None:
         """Return a copy of a row with unused unique values, which is in the file until its children have left."""
-        if row not in self._stand_ins or self._stand_ins[row].is_done:
+        if row not in self._temporary_parents or self._temporary_parents[row].is_done:
             table, values = row.table, row.now.values
             for claim in row.now.claims:
                 if values and claim in self._state(table, values).claims:
@@ -386,9 +386,9 @@ class _Planner:
                 return None
             self.edits.append(Edit(self.edits[row.at].row, table, None, None, deleted=True))
             copy = self._add(len(self.edits) - 1, None, None)
-            self._stand_ins[row] = self._stand_ins[copy] = copy  # it gets no copy of its own
+            self._temporary_parents[row] = self._temporary_parents[copy] = copy  # it gets no copy of its own
             self._write(copy, self._state(table, values), self._steps)
-        copy = self._stand_ins[row]
+        copy = self._temporary_parents[row]
         return None if copy is row else copy.now.values
 
     def _without_missing_parents(self, row: _Row) -> Values | None:
