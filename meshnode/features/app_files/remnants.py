@@ -117,6 +117,7 @@ def _clean(tx: Tx, sqlite: ModuleType, index: _Virtual) -> bool:
             index.command(tx, "optimize")
             if index.module == "fts5":
                 _merge_again(tx, index)
+                index.command(tx, "integrity-check")  # which undoes the edit of its structure unless FTS5 accepts it
         if index.is_external:
             index.command(tx, "integrity-check", 1 if index.module == "fts5" else None)
     except sqlite.DatabaseError:
