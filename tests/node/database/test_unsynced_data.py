@@ -5,7 +5,7 @@ from contextlib import contextmanager
 import pytest
 from support.own_database import signed, sql, sync_status, until, warned
 
-from meshnode import BlockingNode, SyncWarning
+from meshnode import BlockingNode, NotFoundError, SyncWarning
 from meshnode.features.app_files import limits
 
 pytestmark = pytest.mark.slow
@@ -61,6 +61,32 @@ def test_a_row_is_reported_everywhere_until_it_is_corrected(code, tmp_path, monk
         commit(db, f"UPDATE stock SET {column} = 95")
         assert (warned(node), node.status().summary, node.notices()) == ([], "Up to date.", [])
         assert [row.columns.get(column, row.key.get(column)) for row in node.rows("stock")] == [95]
+
+
+@pytest.mark.filterwarnings("ignore::meshnode.SyncWarning")
+@pytest.mark.parametrize(
+    "commits",
+    [
+        ["UPDATE stock SET price = 9e999"],
+        [f"UPDATE stock SET price = 9e999, {LONG} = 1"],
+        ["UPDATE stock SET size = 9.5"],
+        ["INSERT INTO stock (size) VALUES (9.5)", "DELETE FROM stock WHERE size = 9.5"],
+        ["UPDATE stock SET price = 9e999", "UPDATE stock SET price = 5"],
+        ["UPDATE stock SET price = 9e999", "DELETE FROM stock"],
+    ],
+)
+def test_undo_stops_at_a_commit_that_did_not_wholly_sync(commits, tmp_path):
+    with started(tmp_path) as node:
+        db = node.database(tmp_path / "a.db")
+        for each in (STOCK, "INSERT INTO stock (size) VALUES (9)", *commits):
+            commit(db, each)
+        rows = db.query("SELECT * FROM stock")
+        commit(db, "INSERT INTO stock (size) VALUES (10)")
+        db.undo()
+        assert not db.can_undo
+        with pytest.raises(NotFoundError):
+            db.undo()
+        assert db.query("SELECT * FROM stock") == rows
 
 
 def test_a_foreign_key_that_is_not_kept_qualifies_the_headline(tmp_path):

@@ -54,12 +54,16 @@ class UnsyncedRows:
         self._session, self._db = session, db
         self._entries = {_Subject(each.table_no, each.cause, each.column): each for each in session.state.unsynced}
         self._has_unkept: dict[_Subject, bool] = {}  # whether any row seen, whose key is not kept, still exists
+        self.has_met_one = False  # an examined row has a cause, or may have had one
 
     def examine(self, table: BoundTable, rows: Iterable[FileRow]) -> None:
         """Take rows that have or had a cause as examples. Those that no longer have it are dropped by `save`."""
         app, to_look_up = table.app, []
+        of_values = [each for each in self._session.state.unsynced if each.table_no == table.no and each.column]
         for row in rows:
             key = app.key_of(row.values) if row.values else row.key
+            if of_values and any(each.has_more or key in each.examples for each in of_values):
+                self.has_met_one = True
             for cause, column in self._causes(app, key, row.values):
                 self._add(table, _Subject(table.no, cause, column), key, row)
             if self._session.has_forgotten and limits.is_valid_key(key):
@@ -102,6 +106,7 @@ class UnsyncedRows:
                 yield Cause.REPEATED_KEY, ""
 
     def _add(self, table: BoundTable, subject: _Subject, key: Key, row: FileRow) -> None:
+        self.has_met_one = True
         entry = self._entries.get(subject) or Unsynced(table.no, table.app.name, subject.cause, subject.column)
         if subject.cause is Cause.FORGOTTEN or not _can_keep(table.app, key):
             # A row that cannot be looked up has no values, so only its note says whether it exists.

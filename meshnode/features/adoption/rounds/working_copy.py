@@ -342,7 +342,7 @@ class WorkingCopy:
             changed.update((table.no, table) for table in reader.changed)
             self.written.update(table.app.name for table in reader.changed)
             if reader.changed:
-                self.undo_stack.captured(is_ordinary=is_ordinary)
+                self.undo_stack.captured(is_ordinary=is_ordinary, is_partial=reader.unsynced.has_met_one)
         return list(changed.values()) if captured else None
 
     def _check_index_order(self, db: sqlite3.Connection) -> None:
