@@ -14,6 +14,8 @@ from meshnode.errors import StoreError
 from meshnode.features.whole_files import pages, replacement
 from meshnode.runtime.storage import wall_ms
 
+pytestmark = pytest.mark.slow
+
 TABLE = "meshnode-versions"
 
 
@@ -56,7 +58,6 @@ async def test_a_new_file_in_place_of_a_lost_one_syncs_only_if_the_user_says_so(
     assert a.notes == ["fresh"]
 
 
-@pytest.mark.slow
 async def test_a_small_new_database_in_place_of_a_large_one_pauses(pair):
     a, b = pair
     a.do(BALLAST.format(20))
@@ -112,7 +113,6 @@ async def test_deleting_most_rows_and_saving_by_rename_need_no_answer(mesh, tmp_
     assert a.notes == ["0"]
 
 
-@pytest.mark.slow
 async def test_a_file_that_is_released_during_a_wait_stops_syncing(mesh, pair):
     a, b = pair
 
@@ -152,7 +152,6 @@ async def forge(device, content, **changes):
     await device.node.put(TABLE, {"id": "f" * 12}, cells)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "reported"),
     [("garbage", "not an intact database"), ("digest", "digest"), ("delta", "within a page"), ("huge", "fewer pages")],
@@ -174,7 +173,6 @@ async def test_a_version_with_bad_content_is_never_installed(pair, fault, report
     await sync(a, b)
 
 
-@pytest.mark.slow
 async def test_an_invalid_row_is_reported_until_a_version_follows(pair):
     a, b = pair
     for number, record in enumerate((None, 7, b"\xff", "[" * 5000, '{"format": 2}', "x" * 500_000)):
@@ -186,7 +184,6 @@ async def test_an_invalid_row_is_reported_until_a_version_follows(pair):
     assert b.notes == ["x"]
 
 
-@pytest.mark.slow
 async def test_retiring_a_lost_device_undoes_its_versions(mesh, pair):
     a, b = pair
     await a.write("before")
@@ -200,7 +197,6 @@ async def test_retiring_a_lost_device_undoes_its_versions(mesh, pair):
     assert (a.notes, notes(a.copies[0])) == (["before"], ["before", "by the thief"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("file", ["lost", "kept", "fresh"])
 async def test_a_restored_home(mesh, pair, tmp_path, file):
     a, b = pair
@@ -224,7 +220,6 @@ async def test_a_restored_home(mesh, pair, tmp_path, file):
     assert a.notes == b.notes == ["backed up", "after the backup"]
 
 
-@pytest.mark.slow
 async def test_a_rebuilt_store_still_syncs_the_file(mesh, pair):
     a, b = pair
     await b.node.close()
@@ -237,7 +232,6 @@ async def test_a_rebuilt_store_still_syncs_the_file(mesh, pair):
     assert b.notes == ["meanwhile"]
 
 
-@pytest.mark.slow
 async def test_a_home_that_was_copied_back_cannot_overwrite_its_later_versions(mesh, tmp_path):
     a, b = await sharing(mesh, tmp_path)
     await b.write("one")
@@ -258,7 +252,6 @@ async def test_a_home_that_was_copied_back_cannot_overwrite_its_later_versions(m
     assert (a.notes, b.notes) == (["one", "two"], ["one", "fork", "fork again"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("both_work", [False, True])
 async def test_a_removed_device_brings_its_work_back_when_it_rejoins(pair, both_work):
     a, b = pair

@@ -1,7 +1,6 @@
 """People hear of conflicts and of files that wait for them: as a notice, in the log, in streams and on the desktop."""
 
 import asyncio
-import shutil
 import sqlite3
 import subprocess
 import sys
@@ -81,7 +80,7 @@ def running(log, *command):
             process.terminate()
 
 
-@pytest.mark.skipif(not all(map(shutil.which, ("dbus-daemon", "dbus-monitor", "gdbus"))), reason="needs D-Bus")
+@pytest.mark.needs("dbus-daemon", "dbus-monitor", "gdbus")
 async def test_up_notifies_the_desktop_once_unless_that_is_off_and_names_stay_text(tmp_path, monkeypatch):
     (tmp_path / "bus.xml").write_text(BUS)
     with ExitStack() as stack:

@@ -21,7 +21,7 @@ from meshnode.util import file_use
 
 ADD = "INSERT INTO note VALUES ('{}');"
 NEW = f"{SCHEMA}; {ADD.format('new')}"
-on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs file leases")
+on_linux = pytest.mark.needs("linux", "/proc", "OFD locks")  # for file leases
 
 
 @pytest.fixture
@@ -77,6 +77,7 @@ def test_a_hot_journal_is_rolled_back(path, copy):
     assert read(path, copy) == before
 
 
+@pytest.mark.needs("OFD locks")
 def test_an_exclusive_lock_is_not_damage(path, copy):
     with closing(sqlite3.connect(path)) as app:
         app.executescript(f"PRAGMA locking_mode = EXCLUSIVE; {ADD.format('x')}")
@@ -149,7 +150,7 @@ def test_a_draft_must_match_its_digest(path, copy):
         job.stage(path, inspection.chunks_of(copy), expected, lambda *_: None)
 
 
-@pytest.mark.skipif(os.name != "posix", reason="needs modes and symbolic links")
+@pytest.mark.needs("posix")
 def test_replacing_keeps_permissions_and_links_and_removes_journals(path, stage, tmp_path):
     link = tmp_path / "link.db"
     link.symlink_to(path)
@@ -164,7 +165,7 @@ def test_replacing_keeps_permissions_and_links_and_removes_journals(path, stage,
     assert notes(link) == ["new"]
 
 
-@pytest.mark.skipif(os.name != "posix", reason="needs a ctime")
+@pytest.mark.needs("posix")
 def test_a_change_that_keeps_the_mtime_prevents_replacing(path, stage):
     time.sleep(snapshots.settles_in_s([stamp := snapshots.stamp_of(path)]))
     job = stage(path)

@@ -13,6 +13,8 @@ from meshnode import NotFoundError, RegistrationError, UsageError
 from meshnode.features.whole_files import retention
 from meshnode.runtime.storage import wall_ms
 
+pytestmark = pytest.mark.slow
+
 ODD_SCHEMA = """CREATE TABLE card(id INTEGER PRIMARY KEY, data BLOB); CREATE TABLE side(card, text);
 CREATE VIRTUAL TABLE search USING fts5(text); CREATE TABLE media(desc); CREATE INDEX by_desc ON media(desc)"""
 TURN = """INSERT INTO card(data) SELECT CAST(json_object('previous', max(id)) AS BLOB) FROM card;
@@ -79,7 +81,6 @@ async def test_an_idle_node_does_not_open_the_file(pair, monkeypatch):
     assert [each for each in opened if "app.db" in str(each)] == []
 
 
-@pytest.mark.slow
 async def test_only_changed_pages_are_stored_whatever_happens_to_the_file(mesh, tmp_path, monkeypatch):
     monkeypatch.setattr("meshnode.features.whole_files.writing.MAX_CHAIN", 6)
     a, b = await sharing(mesh, tmp_path, f"{SCHEMA}; {BALLAST.format(700)}")
@@ -98,7 +99,6 @@ async def test_only_changed_pages_are_stored_whatever_happens_to_the_file(mesh, 
         assert a.path.read_bytes()[100:] == b.path.read_bytes()[100:]
 
 
-@pytest.mark.slow
 async def test_changes_by_rename_by_a_crashed_application_and_while_stopped(mesh, pair):
     a, b = pair
     a.do(f"VACUUM INTO '{a.path}.new'")
@@ -167,7 +167,6 @@ async def test_history_and_revert(pair):
     assert (await a.node.revert(to_ms=1, file=a.path)).rows[0].reason == "no version from that time is kept"
 
 
-@pytest.mark.slow
 async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh, pair, tmp_path, monkeypatch):
     monkeypatch.setattr(retention, "KEPT_VERSIONS", 3)
     monkeypatch.setattr(retention, "worth_keeping", lambda *_: [])
@@ -222,7 +221,6 @@ async def test_a_conflict_names_files_whose_names_differ(mesh, tmp_path):
     assert "no table in common" in card.summary
 
 
-@pytest.mark.slow
 async def test_several_files_and_the_rules_for_names(mesh, pair, tmp_path):
     a, b = pair
     second, rows = (
@@ -313,7 +311,6 @@ async def test_a_mistyped_path_is_refused_on_the_only_device(mesh, tmp_path):
         await alone.adopt_file(tmp_path / "typo.db", whole=True)
 
 
-@pytest.mark.slow
 async def test_through_a_sync_folder(tmp_path):
     homes = await folder.paired(tmp_path, tmp_path / "shared", tmp_path / "shared")
     paths = [execute(tmp_path / "a.db", SCHEMA), tmp_path / "b.db"]

@@ -73,7 +73,7 @@ async def test_stopped_nodes(homes):
     assert (await b.run("status", "--output", "json")).json["files"] == []
 
 
-@pytest.mark.skipif(os.name != "posix", reason="needs SIGSTOP")
+@pytest.mark.needs("posix")
 async def test_a_node_killed_during_replacement_leaves_the_old_file_or_the_new_one(homes, ports):
     a, b = homes
     execute(a.path, f"PRAGMA journal_mode = WAL; {SCHEMA}; {BALLAST.format(1000)}")
