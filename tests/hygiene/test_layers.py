@@ -30,7 +30,7 @@ def test_offline_commands_import_no_network_code() -> None:
 
 
 def test_every_module_belongs_to_a_layer() -> None:
-    config = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    config = tomllib.loads((ROOT / ".ci/import-contracts.toml").read_text(encoding="utf-8"))
     layers = [*config["tool"]["importlinter"]["contracts"][0]["layers"], "meshnode._pyinstaller"]
     prefixes = tuple(f"{layer}." for layer in layers)
     files = [".".join(path.relative_to(ROOT).parts) for path in (ROOT / "meshnode").rglob("[!_]*.py")]
