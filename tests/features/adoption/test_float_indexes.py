@@ -103,6 +103,21 @@ def test_a_table_that_syncs_already_keeps_out_only_rows_with_long_floats(tmp_pat
     assert not b.conflicts()
 
 
+@pytest.mark.parametrize("stopped", [False, True])
+def test_dropping_an_index_that_only_this_device_has_lets_the_rows_in(stopped, tmp_path):
+    a, b = adopted(tmp_path, PLACES, "INSERT INTO places (id, name, lat) VALUES ('edited', 'x', 1.5)")
+    b.do(POSITION)
+    sync(a, b)
+    a.do(f"UPDATE places SET lat = {LONG}; INSERT INTO places (id, name, lat) VALUES ('new', 'x', {LONG})")
+    sync(a, b)
+    assert (b.query(ROWS), len(b.conflicts())) == ([("edited", 1.5)], 2)
+    b.do("DROP INDEX position")
+    if stopped:
+        b.restart()
+    assert agreed([a, b], ROWS) == [("edited", LONG), ("new", LONG)]
+    assert not b.conflicts()
+
+
 def test_an_index_that_has_long_floats_in_the_node_s_form_is_written(tmp_path):
     a, b = indexed_later(tmp_path)
     for device in (a, b):

@@ -31,7 +31,8 @@ from meshnode.features.adoption.profiles import fit, selection
 from meshnode.features.adoption.rounds import undeclared_references
 from meshnode.features.adoption.rounds.unknown_rows import UnknownRows
 from meshnode.features.adoption.showing import checkout
-from meshnode.features.adoption.state import bindings
+from meshnode.features.adoption.state import bindings, file_conflicts
+from meshnode.features.adoption.state.base_rows import Hidden
 from meshnode.features.adoption.state.bindings import BoundTable, Scan
 from meshnode.features.adoption.state.questions import flags
 from meshnode.features.adoption.state.session import FileChangedError, Session, is_expected
@@ -48,7 +49,7 @@ from meshnode.model.profiles import Access
 from meshnode.model.tokens import is_internal, plain_name, token_name
 from meshnode.store.blobs import content, large_values, waiting_rows
 from meshnode.store.sqlite import meta
-from meshnode.store.tables import adopted_files, row_states
+from meshnode.store.tables import adopted_files, pending_rows, row_states
 from meshnode.store.tables.adopted_files import CaptureGap, Existing, FileOptions, FileState, Position, Wait
 from meshnode.store.tables.pending_rows import RowId
 
@@ -452,7 +453,11 @@ class Preparation:
                     announce.announce_removal(workspace.context, workspace.tx, no)
                     bindings.unbind(workspace.context, workspace.tx, no, unregister=True, keep_values=True)
             file = session.read_file(workspace.tx)
-            return bindings.bind(workspace.context, workspace.tx, file, tables, unwatched, traces)
+            bound = bindings.bind(workspace.context, workspace.tx, file, tables, unwatched, traces)
+            for table in bound:  # the index or trigger that refused a row may be gone
+                refused = file_conflicts.undecided(workspace.tx, table.no, Hidden.INVALID)
+                pending_rows.add(workspace.tx, [each.row for each in refused])
+            return bound
 
         session.tables = session.update(job)
         while session.run(lambda workspace: schema_changes.step(workspace.context, workspace.tx)):
