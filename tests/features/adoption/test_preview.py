@@ -85,3 +85,42 @@ def test_a_second_device_is_not_told_that_a_table_stays_local_which_the_meshs_pr
     assert (view(b).local, "'marks' syncs only if another device has a profile" in said(b)) == ({}, True)
     b.receive(a)
     assert (view(b).local, view(b).tables, "marks" in said(b)) == ({}, ["marks", "notes"], False)
+
+
+def with_trigger(device, body):
+    device.do(
+        f"""CREATE TABLE counts (name TEXT PRIMARY KEY, label, "Count" INTEGER);
+        CREATE TRIGGER added AFTER INSERT ON notes BEGIN {body}; END"""
+    )
+    return device
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "UPDATE counts SET label = new.body, count = count + 1 WHERE name = 'notes'",
+        "UPDATE OR IGNORE Counts SET count = max(0, counts.count - new.id)",
+        "UPDATE counts SET (count) = (SELECT sum(id) FROM notes)",
+        "INSERT OR REPLACE INTO counts VALUES ('n', 'x', coalesce((SELECT count FROM counts WHERE name = 'n'), 0) + 1)",
+        "REPLACE INTO counts (count, name) SELECT count + 1, name FROM counts",
+        "INSERT INTO counts VALUES ('n', 'x', 1) ON CONFLICT (name) DO UPDATE SET count = count + excluded.count",
+        "DELETE FROM counts; INSERT INTO counts SELECT 'n', 'x', count(*) FROM notes",
+    ],
+)
+def test_a_total_that_a_trigger_keeps_is_named_unless_it_is_local_or_has_a_rule(device, body):
+    (warning,) = (each for each in view(with_trigger(device, body), dry_run=False).warnings if "a total" in each)
+    assert "column 'Count' of 'counts'" in warning
+    assert "a total" not in said(device, local=["counts"]) + said(device, 'tables.counts.merge.Count = "sum"')
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "UPDATE counts SET label = coalesce(new.body, label), count = max(new.id, 0) + 1",
+        "UPDATE counts SET label = 'label' || -1 WHERE count + 1 > (SELECT count(*) FROM notes)",
+        "INSERT INTO counts SELECT new.body, 'x', count(*) FROM notes",
+        "INSERT INTO counts VALUES ('n', 'x', 1) ON CONFLICT (name) DO UPDATE SET count = excluded.count + 1",
+    ],
+)
+def test_a_copy_or_a_log_is_no_total(device, body):
+    assert "a total" not in said(with_trigger(device, body))
