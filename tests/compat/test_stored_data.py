@@ -137,9 +137,9 @@ async def sync(desk, laptop):
             assert (await node.wait(timeout_s=TIMEOUT_S)).complete
 
 
+@pytest.mark.needs("sqlcipher3")
 @pytest.mark.parametrize("number", ENCRYPTED_FORMATS)
 def test_an_encrypted_home_is_read_and_then_migrated(number, unpack, tmp_path):
-    pytest.importorskip("sqlcipher3")
     unpack(f"format-{number}")
     vault = tmp_path / "vault"
     assert ids(unlocked(vault, "rows", "notes")) == {"secret"}
