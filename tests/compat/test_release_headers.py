@@ -1,5 +1,8 @@
 """The whole files whose header release 0.4.0 has altered are repaired after the upgrade, with their later edits."""
 
+import sqlite3
+from contextlib import closing
+
 import pytest
 from support.whole_files import SCHEMA, execute, notes, preallocate, query
 
@@ -27,6 +30,11 @@ def test_an_upgrade_repairs_a_file(build_of, tmp_path, edits):
         save(path, body)
     old.run("history")
     assert old.json("status")["files"][0]["state"] == ("paused" if edits else "up to date")
+    assert "replace" not in new.json("status")["files"][0]["problem"]  # that would discard the edits
+    with closing(sqlite3.connect(path)) as app:
+        app.execute("SELECT * FROM note").fetchall()
+        checked = new.attempt("check")
+        assert (checked.code != 0, "once the application is closed" in checked.out + checked.err) == (True, True)
 
     with new.running():
         new.run("wait", "--timeout", 60)

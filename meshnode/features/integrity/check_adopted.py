@@ -152,9 +152,11 @@ def _file_fault(tx: Tx, home: Path, file: WholeFile) -> str:
     paths, known = file.paths(home), state.load(tx, file)
     like = state.model_for(known, version_table.read(tx, file.schema).graph, len(paths))
     with scratch_folder(home) as folder, suppress(BusyError):
-        reading = snapshots.take_unit(paths, folder, like, pages.no_progress).reading
-        if isinstance(reading, Defect):
+        copy = snapshots.take_unit(paths, folder, like, pages.no_progress)
+        if isinstance(reading := copy.reading, Defect):
             return "" if known.base is None else str(whole_status.defect_problem(reading))
+        if copy.repaired:
+            return "it has a fault from release 0.4.0, which a running node repairs once the application is closed"
         is_unwritten = snapshots.stamps_of(paths) == known.stamps
         if is_unwritten and not isinstance(known.reading, Defect) and reading.digest != known.reading.digest:
             return str(whole_status.defect_problem(Defect.DAMAGED))

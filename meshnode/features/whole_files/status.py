@@ -224,7 +224,7 @@ def _assess(
     if known.base is not None and not stamps[0].database:
         return _paused(Defect.MISSING)
     if step is Step.PAUSE:
-        is_read = stamps == known.stamps
+        is_read = stamps == known.stamps and not (known.reading is Defect.DAMAGED and known.may_need_repair)
         return _paused(known.reading, _faults(paths, known)) if is_read else _Assessment(states.SYNCING, _NOT_CHECKED)
     is_newest = graph.current is None or (known.base is not None and known.base.digest == graph.current.digest)
     if stamps != known.stamps and not known.gives_way:
