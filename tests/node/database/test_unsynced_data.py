@@ -3,7 +3,7 @@
 from contextlib import contextmanager
 
 import pytest
-from support.own_database import signed, sql, sync_status, until, warned
+from support.own_database import held_back, signed, sql, sync_status, until, warned
 
 from meshnode import BlockingNode, NotFoundError, SyncWarning
 from meshnode.features.app_files import limits
@@ -75,11 +75,16 @@ def test_a_row_is_reported_everywhere_until_it_is_corrected(code, tmp_path, monk
         ["UPDATE stock SET price = 9e999", "DELETE FROM stock"],
     ],
 )
-def test_undo_stops_at_a_commit_that_did_not_wholly_sync(commits, tmp_path):
+@pytest.mark.parametrize("are_read_together", [False, True])
+def test_undo_stops_at_a_commit_that_did_not_wholly_sync(commits, are_read_together, tmp_path):
     with started(tmp_path) as node:
         db = node.database(tmp_path / "a.db")
-        for each in (STOCK, "INSERT INTO stock (size) VALUES (9)", *commits):
+        for each in (STOCK, "INSERT INTO stock (size) VALUES (9)", *([] if are_read_together else commits)):
             commit(db, each)
+        with held_back(node, db):
+            for each in commits if are_read_together else ():
+                sql(db, each)
+        signed(db)
         rows = db.query("SELECT * FROM stock")
         commit(db, "INSERT INTO stock (size) VALUES (10)")
         db.undo()

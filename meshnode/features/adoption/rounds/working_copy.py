@@ -329,6 +329,7 @@ class WorkingCopy:
             raise self._question[1].with_traceback(None)
         self._check_index_order(db)
         is_ordinary, captured, changed = session.is_announced and not session.scans, False, dict[int, BoundTable]()
+        is_partial = False  # holds for the later parts too, since one of them may have ended the cause
         for part in parts_of_snapshot(session, db, _PARTS if self._overtaken < _PATIENT_PLANS else _HURRIED_PARTS):
             if captured or (session.has_boundaries and self.undo_stack.is_signing):  # the part before this one
                 self._sign_all()
@@ -341,8 +342,9 @@ class WorkingCopy:
             self._may_have_unsigned |= captured
             changed.update((table.no, table) for table in reader.changed)
             self.written.update(table.app.name for table in reader.changed)
+            is_partial |= reader.unsynced.has_met_one
             if reader.changed:
-                self.undo_stack.captured(is_ordinary=is_ordinary, is_partial=reader.unsynced.has_met_one)
+                self.undo_stack.captured(is_ordinary=is_ordinary, is_partial=is_partial)
         return list(changed.values()) if captured else None
 
     def _check_index_order(self, db: sqlite3.Connection) -> None:
