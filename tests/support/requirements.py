@@ -18,6 +18,7 @@ DEV_MODULES = (
     "PyInstaller",
     "PySide6",
     "alembic",
+    "apsw",
     "axe_playwright_python",
     "build",
     "django",
