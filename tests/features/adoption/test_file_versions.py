@@ -7,6 +7,7 @@ from support import working_copies
 from support.working_copies import adopted, agreed, contested, devices, open_conflicts, sync
 
 from meshnode.features.adoption import status
+from meshnode.features.adoption.state import member_versions
 
 pytestmark = pytest.mark.slow
 
@@ -36,9 +37,8 @@ def migrate(device, sql, version=1, ledger="user_version", **options):
 
 
 def reports(device):
-    with patch.object(
-        status, "stored_membership", lambda *_: device.bench.engine.context.membership
-    ):  # it has no records
+    membership = device.bench.engine.context.membership  # its store has no records
+    with patch.object(member_versions, "stored_membership", lambda *_: membership):
         return device.bench.read(lambda tx: status.file_views(tx, device.path.parent))[0].versions
 
 
