@@ -86,7 +86,8 @@ def _risks(db: sqlite3.Connection, proposal: Proposal, tables: Sequence[AppTable
         yield (
             f"a trigger keeps a total in column {quoted(column)} of {quoted(table)}, which can miss changes that two "
             f"devices make at once, without a conflict: keep the table local ({flags('--local', [table])}), or give "
-            "a count or sum the merge rule `sum` (`meshnode table alter --merge`) if only one device creates its row"
+            "a count or sum a merge rule (`meshnode table alter TABLE --merge COLUMN=sum`) if only one device creates "
+            "its row"
         )
     numbered = [each for each in tables if each.rowid_key and profile.table(each.name).ids is not Ids.OWN]
     small = [each.name for each in numbered if not each.has_moving_key and id_blocks.largest_id(db, each) < 2**31]
