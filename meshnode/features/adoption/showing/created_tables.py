@@ -114,12 +114,13 @@ class TableWaits:
         """Yield the tables that this file has never had, and that the same file has on a device with its version."""
         workspace, context = self._workspace, self._workspace.context
         for (its_schema, name), defined in workspace.mesh.tables.items():
-            for site, _, file in defined.in_files() if its_schema == schema else ():
+            if its_schema != schema or context.tables.entry(workspace.tx, schema, name).no in context.adopted:
+                continue
+            for site, _, file in defined.in_files():
                 if site == context.site or fold_case(file.name) in present:
                     continue
                 order = workspace.mesh.versions.compare(defined.version_at(site), workspace.version)
-                is_bound = context.tables.entry(workspace.tx, schema, name).no in context.adopted
-                if order in (Order.SAME, Order.UNKNOWN) and not is_bound and is_same_file(workspace, site, file.file):
+                if order in (Order.SAME, Order.UNKNOWN) and is_same_file(workspace, site, file.file):
                     yield file.name
 
 

@@ -8,6 +8,7 @@ from meshnode.engine.members.membership import stored_membership
 from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.features.definitions.versions import AppVersion, Order
 from meshnode.model.site import short_text
+from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import AdoptedFile
@@ -30,7 +31,9 @@ def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
     """
     if file.state.version is None:
         return {}
-    mesh = MeshSchema(tx)
+    mesh: MeshSchema | None = tx.cache.get(__name__)  # status is read after every change, and this rarely differs
+    if mesh is None or mesh.generation != schema_records.generation(tx):
+        mesh = tx.cache[__name__] = MeshSchema(tx)
     own = AppVersion.of(file.state.version)
     site = meta.read_bytes(tx, meta.SITE)
     others: dict[bytes, AppVersion] = {}  # of the members' files that share a table with this one
