@@ -15,7 +15,7 @@ from meshnode.api.views.common import Receipt, WaitResult
 from meshnode.engine.core import ancestry_periods
 from meshnode.errors import MeshError
 from meshnode.features.identity.renewal import finish_renewal
-from meshnode.features.retention import maintenance
+from meshnode.features.retention import maintenance, upkeep
 from meshnode.features.tables.indexes import Indexes
 from meshnode.features.tables.row_writes import RequestedWrite
 from meshnode.features.tables.table_access import TableAccess
@@ -144,6 +144,8 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
             await node._runtime.finish_merges()
         await node._runtime.files.flush(math.inf)  # show what the command received
         await node._runtime.sync_whole_files(math.inf)
+        if writing:
+            await upkeep.finish_upkeep(node._runtime, node._services.mesh)
     finally:
         await storage.close()
 

@@ -33,6 +33,7 @@ from meshnode.features.reconcile.coordinator import ComparisonCoordinator
 from meshnode.features.replication.network import Network
 from meshnode.features.retention.history_limit import limit_history
 from meshnode.features.retention.maintenance import follow_purges, follow_requests, run_maintenance
+from meshnode.features.retention.upkeep import finish_upkeep
 from meshnode.features.settings.service import store_policy
 from meshnode.features.status import alerts
 from meshnode.features.status.sending import log_unsent, send_last_save
@@ -61,6 +62,8 @@ from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 if TYPE_CHECKING:
     from meshnode.features.folder.service import FolderSync
     from meshnode.node.database.database import Database
+
+_UPKEEP_TASKS = ("meshnode-house", "meshnode-history")
 
 
 class Node(LocalNode):
@@ -429,6 +432,9 @@ class Node(LocalNode):
                     await self._folder.stop()  # writes the last changes to the sync folder
                 if self._network and not self._runtime.closed:
                     await log_unsent(self._runtime, self._mesh)
+                if self._tasks and not self._runtime.closed:
+                    await cancel_and_wait(*(each for each in self._tasks if each.get_name() in _UPKEEP_TASKS))
+                    await finish_upkeep(self._runtime, self._mesh)
         finally:
             self._runtime.closing.set()
             async with self._repairing:
