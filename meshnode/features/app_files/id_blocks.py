@@ -7,6 +7,7 @@ largest id it has seen, so a device that receives another's rows must move on to
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -55,10 +56,21 @@ def slot_of(membership: Membership, site: bytes) -> int:
 
 def largest_id(db: sqlite3.Connection, table: AppTable) -> int:
     """Return the id above which SQLite numbers the table's next row."""
-    ((largest,),) = db.execute(f"SELECT max({quote(table.key[0].name)}) FROM {table.quoted}").fetchall()  # noqa: S608
+    return _largest_ids(db, [table])[0]
+
+
+def _largest_ids(db: sqlite3.Connection, tables: Sequence[AppTable]) -> list[int]:
+    """Return `largest_id` of each table, in two queries however many there are."""
+    queries = (f"((SELECT max({quote(each.key[0].name)}) FROM {each.quoted}))" for each in tables)  # noqa: S608
+    found = db.execute(f"VALUES {', '.join(queries)}").fetchall() if tables else []
+    largest = {
+        table.name: max(0, each) if type(each) is int else 0 for table, (each,) in zip(tables, found, strict=True)
+    }
     # With AUTOINCREMENT, SQLite also remembers the largest id that the table has ever had.
-    sequence = rows_if_present(db, "SELECT seq FROM sqlite_sequence WHERE name = ?", (table.name,))
-    return max(each for each in (0, largest, *(row[0] for row in sequence)) if type(each) is int)
+    for name, sequence in rows_if_present(db, "SELECT name, seq FROM sqlite_sequence"):
+        if name in largest and type(sequence) is int:
+            largest[name] = max(largest[name], sequence)
+    return list(largest.values())
 
 
 def can_number(largest: int) -> bool:
@@ -77,7 +89,7 @@ def has_overflowed(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks) ->
 
 
 def raised_sequence(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks) -> int | None:
-    """Return the table's sequence if it is above every id and just below a block, as `raise_sequence` leaves it."""
+    """Return the table's sequence if it is above every id and just below a block, as `raise_sequences` leaves it."""
     largest = largest_id(db, table)
     return largest if largest and (largest + 1) % blocks.size == 0 and not read_row(db, table, [largest]) else None
 
@@ -86,11 +98,11 @@ def reset_sequence(db: sqlite3.Connection, table: AppTable) -> None:
     db.execute("DELETE FROM sqlite_sequence WHERE name = ?", (table.name,))
 
 
-def raise_sequence(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks, largest_known: int) -> None:
-    """Make the table's next id one of this device's, and higher than any that the store knows."""
-    current = largest_id(db, table)
-    largest = max(current, largest_known)
-    sequence = largest if blocks.owns(largest + 1) else blocks.next_block(largest) - 1
-    if sequence != current and can_number(largest):  # near the largest integer, there is no next block
-        reset_sequence(db, table)
-        db.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", (table.name, sequence))
+def raise_sequences(db: sqlite3.Connection, tables: Sequence[tuple[AppTable, int]], blocks: IdBlocks) -> None:
+    """Make each table's next id one of this device's, and higher than the largest that the store knows for it."""
+    for (table, known), current in zip(tables, _largest_ids(db, [table for table, _ in tables]), strict=True):
+        largest = max(current, known)
+        sequence = largest if blocks.owns(largest + 1) else blocks.next_block(largest) - 1
+        if sequence != current and can_number(largest):  # near the largest integer, there is no next block
+            reset_sequence(db, table)
+            db.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", (table.name, sequence))

@@ -1,4 +1,4 @@
-"""Write a page of a checkout's edits to the file, through a connection that has loaded `checkout_schema`.
+"""Write a checkout's edits to the file a page at a time, through a connection that has loaded `checkout_schema`.
 
 The file may reject a row, for example in a trigger. The caller then rolls back, and plans again without it.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import sqlite3
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Final, NamedTuple
 
 from meshnode.features.app_files import checkout_schema, foreign_keys, write_order, writer
@@ -33,43 +33,49 @@ class Outcome(NamedTuple):
     unlinked: set[str]  # the local tables with rows whose parent may have been either deleted or rekeyed
 
 
-def write(db: sqlite3.Connection, edits: Sequence[Edit], synced: Sequence[AppTable], profile: Profile) -> Outcome:
-    """Apply the edits, whose tables come parents first. Commit only if the file rejected none."""
-    page = _Page(db, synced, profile)
-    triggers = db.execute("SELECT name FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
-    has_triggers = not all(is_capture_trigger(name) for (name,) in triggers)
-    return (has_triggers and _write_for_triggers(db, page, edits)) or page.write(*write_order.plan(edits, None))
+class PageWriter:
+    """Loads the schema for checkouts, which needs the write lock. It can be used until the file's schema changes."""
 
-
-def _write_for_triggers(db: sqlite3.Connection, page: _Page, edits: Sequence[Edit]) -> Outcome | None:
-    """Write the edits in an application's order. If anything fails, undo them, and leave it to the plain order.
-
-    The cause may be only the order, or a temporary value.
-    """
-    db.execute("SAVEPOINT meshnode_page")
-    try:
-        outcome = page.write(*write_order.plan(edits, page.relations()))
-    except (sqlite3.Error, NewerSqliteError) as error:
-        if not db.in_transaction or (isinstance(error, sqlite3.Error) and not is_row_level(error)):
-            raise
-        outcome = None
-    if db.in_transaction:  # or else a trigger has rolled everything back
-        if outcome is None or outcome.rejected:
-            db.execute("ROLLBACK TO meshnode_page")
-            outcome = None
-        db.execute("RELEASE meshnode_page")
-    return outcome
-
-
-class _Page:
     def __init__(self, db: sqlite3.Connection, synced: Sequence[AppTable], profile: Profile) -> None:
+        checkout_schema.load(db, synced)
+        triggers = db.execute("SELECT name FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
+        self._has_triggers = not all(is_capture_trigger(name) for (name,) in triggers)
         self._db, self._synced = db, synced
         self._local = LocalChildren(db, synced, profile)
         self._edits: list[Edit] = []
         self._rowids = writer.Rowids(db, [])
         self._cascades = checkout_schema.Cascades(db)
 
-    def relations(self) -> Relations:
+    def write(self, edits: Sequence[Edit]) -> Outcome:
+        """Apply the edits, whose tables come parents first. Commit only if the file rejected none."""
+        try:
+            outcome = self._write_for_triggers(edits) if self._has_triggers else None
+            return outcome or self._write(*write_order.plan(edits, None))
+        finally:
+            self._edits = []
+
+    def _write_for_triggers(self, edits: Sequence[Edit]) -> Outcome | None:
+        """Write the edits in an application's order. If anything fails, undo them, and leave it to the plain order.
+
+        The cause may be only the order, or a temporary value.
+        """
+        db = self._db
+        db.execute("SAVEPOINT meshnode_page")
+        try:
+            outcome = self._write(*write_order.plan(edits, self._relations))
+        except (sqlite3.Error, NewerSqliteError) as error:
+            if not db.in_transaction or (isinstance(error, sqlite3.Error) and not is_row_level(error)):
+                raise
+            outcome = None
+        if db.in_transaction:  # or else a trigger has rolled everything back
+            if outcome is None or outcome.rejected:
+                db.execute("ROLLBACK TO meshnode_page")
+                outcome = None
+            db.execute("RELEASE meshnode_page")
+        return outcome
+
+    @cached_property
+    def _relations(self) -> Relations:
         referrers, referred = defaultdict[str, list[Referrer]](list), defaultdict[str, set[str]](set)
         for table in (each for each in self._synced if each.references):
             keys = (key for key in foreign_keys.declared(self._db, table.name) if key.on_update == "CASCADE")
@@ -84,7 +90,7 @@ class _Page:
             referred[parent].update(columns)
         return Relations(referrers, referred, partial(_read_children, self._db))
 
-    def write(self, edits: list[Edit], steps: list[Step]) -> Outcome:
+    def _write(self, edits: list[Edit], steps: list[Step]) -> Outcome:
         db, rejected = self._db, {}
         self._edits = edits = writer.with_local(db, edits)
         unlinked = self._local.detach(edits)

@@ -49,7 +49,7 @@ class Connection(sqlite3.Connection):
         self._had_foreign_keys = True  # before that block
         with self._outside_transaction() as plain:
             flush_fully(plain).execute("PRAGMA foreign_keys = ON")
-        self.file.add_connection(self)
+        self._report_closed = self.file.add_connection(self)
         define_collations(self, self.file.for_reading().collations)
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
@@ -87,6 +87,7 @@ class Connection(sqlite3.Connection):
         with suppress(sqlite3.Error):  # a cursor in a traceback would keep the transaction and its lock
             sqlite3.Cursor(self).execute("ROLLBACK")
         super().close()
+        self._report_closed()
 
     @property
     def _mode(self) -> int:
@@ -253,7 +254,7 @@ class _Cursor(sqlite3.Cursor):
         db._prepare_for(verb, watch=not self._is_in_script)
         self._buffered = self._read_error = None
         if verb != "SELECT":
-            db.file.notice_statement(sql)
+            db.file.notice_statement(verb, sql)
         return verb
 
     # --- Buffered reads
