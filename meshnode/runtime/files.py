@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final, Protocol
 
@@ -12,6 +13,10 @@ FLUSH_S: Final = 5.0  # how long a call waits for a file that has a backlog
 
 class Files(Protocol):
     """The adopted files. Implemented by `AdoptionService` and `NoFiles`."""
+
+    @property
+    def commits(self) -> Counter[str]:
+        """By table, how often the applications' writes have been captured."""
 
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         """Bring the store and the files up to date with each other. Return why a file is not, by path."""
@@ -34,6 +39,10 @@ class Files(Protocol):
 
 class NoFiles:
     """Nothing is adopted, or the node is open only for reading."""
+
+    @property
+    def commits(self) -> Counter[str]:
+        return Counter()
 
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         return {}

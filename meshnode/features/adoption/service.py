@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -269,6 +269,11 @@ class AdoptionService:
     def follower_of(self, file_no: int) -> Follower | None:
         """Return a file's follower, or None if the file is not being synced. Any thread may call this."""
         return self._followers.get(file_no)
+
+    @property
+    def commits(self) -> Counter[str]:
+        """By table, how often the applications' writes have been captured."""
+        return sum((Counter(dict(each.copy.commits)) for each in self._followers.values()), Counter())
 
     @property
     def sessions(self) -> list[Session]:

@@ -21,6 +21,7 @@ from meshnode.features.replication.handlers import RowComparison
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views
 from meshnode.features.status import files
+from meshnode.features.status.later_writes import LaterWrites
 from meshnode.features.status.sending import sent_result
 from meshnode.features.status.service import StatusService
 from meshnode.features.status.summary import verdicts
@@ -163,16 +164,21 @@ class WaitService:
         """
         loop = asyncio.get_running_loop()
         deadline, hurry_at = loop.time() + timeout_s, 0.0
-        row_check, is_repeated = RowCheck(self._mesh, deadline), False
+        later = LaterWrites(self._runtime)
+        row_check, is_repeated = RowCheck(self._mesh, deadline, later), False
         while True:
             stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
+            if not stale_files:
+                later.files_are_signed()
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(deadline):
                     await self._update_definitions()
             changed = self._runtime.storage.changed.listen()
             check_started = loop.time()
             merges_before = await self._merge_count()
-            result, views = await self._check_delivery(live_only=live_only, only=only, require_contact=require_contact)
+            result, views = await self._check_delivery(
+                later, only, live_only=live_only, require_contact=require_contact
+            )
             if result.complete and not stale_files:  # for the events that arrived during the check
                 stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
             delivered, last_change = _with_files(result, stale_files), self._runtime.storage.last_change()
@@ -188,6 +194,8 @@ class WaitService:
                 result = _with_reasons(result, "concurrent edits are being merged")
             if result.complete and not live_only and (reason := await self._deleted_rows_reason(views)):
                 result = _with_reasons(result, reason)
+            if result.complete and not (is_last or later.may_end()):
+                continue
             remaining_s = deadline - loop.time()
             if result.complete or is_last or self._runtime.closed:
                 return result if result.complete or self._mesh.config.enabled else replace(result, reason=DISABLED)
@@ -208,11 +216,13 @@ class WaitService:
         return await runtime.storage.read(lambda tx: files.with_causes(tx, home, runtime.membership(tx), reasons))
 
     async def _check_delivery(
-        self, *, live_only: bool, only: bytes | None, require_contact: bool
+        self, later: LaterWrites, only: bytes | None, *, live_only: bool, require_contact: bool
     ) -> tuple[WaitResult, list[PeerView]]:
         """Check once whether events and blobs are delivered both ways. Also return the members that were checked."""
         before = self._mesh.peer_states
-        views, blobs = await self._mesh.read(lambda mesh: (peer_views(mesh), unfinished_reason(mesh.tx)))
+        views, blobs = await self._mesh.read(
+            lambda mesh: (later.without_them(mesh, peer_views(mesh)), unfinished_reason(mesh.tx))
+        )
         views = [view for view in views if only is None or view.site == site_text(only)]
         unsure = set()  # members that count as not in sync, whatever their acks say
         for view in views:
@@ -305,11 +315,12 @@ def _with_reasons(result: WaitResult, *reasons: str) -> WaitResult:
 class RowCheck:
     """The last step of `wait`: checks that connected members show the same rows, by the event loop's `deadline`."""
 
-    def __init__(self, mesh: Mesh, deadline: float) -> None:
+    def __init__(self, mesh: Mesh, deadline: float, later: LaterWrites) -> None:
         self.is_final = False
         """Whether the last result has only differences that waiting longer cannot remove."""
         self._mesh = mesh
         self._deadline = deadline
+        self._later = later
         self._changing_rounds: Counter[str] = Counter()  # consecutive rounds, by site
         self._never_equal: dict[str, dict[str, _SeenChecksums]] = {}  # by site, the tables that have not matched yet
 
@@ -337,7 +348,7 @@ class RowCheck:
         """Compare rows with a peer.
 
         Under constant writes the two may never be equal at the same moment. After CHANGING_ROUNDS, it is therefore
-        enough that each table has been in the same state on both.
+        enough that each table has been in the same state on both. See `LaterWrites` for the writes of this device.
         """
         network = self._mesh.network
         driver = network and network.driver_to(bytes.fromhex(peer.site))
@@ -350,7 +361,8 @@ class RowCheck:
             return RowComparison(pending="rows are still being compared")
         self._changing_rounds[peer.site] = self._changing_rounds[peer.site] + 1 if comparison.changing else 0
         all_matched = self._record_checksums(peer.site, comparison)
-        if not all_matched or self._changing_rounds[peer.site] < CHANGING_ROUNDS:
+        is_written_here = comparison.unequal and self._later.tables.issuperset(name for name, *_ in comparison.unequal)
+        if not (is_written_here or (all_matched and self._changing_rounds[peer.site] >= CHANGING_ROUNDS)):
             return comparison
         return comparison._replace(
             pending="", intended=(*comparison.intended, "some rows keep changing, and were not compared")
