@@ -1,9 +1,19 @@
 """Statements that turn a current database into one of an earlier format."""
 
+import sqlite3
+from contextlib import closing
+
+from meshnode.features.adoption.state import base_rows
+from meshnode.store.log import changes
+from meshnode.store.sqlite import layouts, stored_bases, stored_keys, stored_states
+from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.formats import MIGRATIONS
+
+BACK_TO_FORMAT_14 = tuple(f"DROP TABLE {name}" for name in layouts.TABLES)  # with adopted files, `lengthen` first
 
 _IN_14 = "key", "active", "waiting", "rival", "joined", "site", "open"
 BACK_TO_FORMAT_13 = (
+    *BACK_TO_FORMAT_14,
     *(each for each in "".join(MIGRATIONS[:13]).split(";\n") if "meshnode_file_conflicts" in each),
     "INSERT INTO meshnode_file_conflicts SELECT id, table_no, key, status, active, change, recorded_ms, detail"
     " FROM meshnode_conflicts WHERE detail NOT NULL",
@@ -33,3 +43,18 @@ BACK_TO_FORMAT_11 = (
     "ALTER TABLE meshnode_conflicts DROP COLUMN cells",
     "ALTER TABLE meshnode_invites DROP COLUMN role",
 )
+
+
+def lengthen(path):
+    """Replace every short record by its full form, as up to format 14."""
+    with closing(sqlite3.connect(path)) as db, db:
+        tx = Tx(db, no_fault)
+        layouts.read_all(tx)
+        for table, column, full in (
+            ("base", "row", lambda stored: base_rows.pack(base_rows.read(tx, stored))),
+            ("rows", "state", lambda stored: stored_states.expand(tx, stored)),
+            ("claims", "row_key", stored_keys.expand),
+            ("changes", "change", lambda stored: stored_bases.encode(changes.unpack(stored))),
+        ):
+            db.create_function(f"full_{table}", 1, full)
+            db.execute(f"UPDATE meshnode_{table} SET {column} = full_{table}({column}) WHERE {column} < x'03'")

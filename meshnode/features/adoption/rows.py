@@ -3,7 +3,7 @@
 from meshnode.features.adoption.state.base_rows import BaseRow, Role, linked
 from meshnode.features.adoption.state.base_rows import get as base_of
 from meshnode.features.adoption.state.base_rows import page as base_page
-from meshnode.features.adoption.state.base_rows import unpack as unpack_base
+from meshnode.features.adoption.state.base_rows import read as read_base
 from meshnode.features.adoption.state.bindings import Binding, BoundTable, read_binding, read_bindings
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.store_rows import load as stored_row
@@ -20,8 +20,8 @@ __all__ = [
     "base_page",
     "linked",
     "mesh_schema",
+    "read_base",
     "read_binding",
     "read_bindings",
     "stored_row",
-    "unpack_base",
 ]

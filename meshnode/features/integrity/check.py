@@ -32,7 +32,7 @@ from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files, queries, shapes
 from meshnode.store.tables.conversion import convert, sqlite_may_store
 from meshnode.store.tables.definition import ReplicatedTable
-from meshnode.store.tables.row_states import unpack_state
+from meshnode.store.tables.row_states import read_state
 
 _UNLOGGED_ROWS_ADVICE: Final = ": write them with `meshnode import`, or delete them"
 
@@ -203,7 +203,7 @@ class _TableChecker:
         sql_row = self._shadow.find(self._tx, key)
         self._rows_in_sql += sql_row is not None
         try:
-            state = unpack_state(packed)
+            state = read_state(self._tx, packed)
         except CorruptStateError as error:
             self._report_row(key_bytes, str(error))
             return

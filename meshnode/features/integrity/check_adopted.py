@@ -11,7 +11,7 @@ from typing import Final
 from meshnode.engine.conflicts import conflict_store
 from meshnode.errors import BusyError, CodecError, DamagedError, MeshError, NotFoundError
 from meshnode.features.adoption import status
-from meshnode.features.adoption.rows import BaseRow, base_page, read_bindings, unpack_base
+from meshnode.features.adoption.rows import BaseRow, base_page, read_base, read_bindings
 from meshnode.features.app_files import app_file, float_indexes, limits, schema
 from meshnode.features.app_files.newer_sqlite import NewerSqliteError
 from meshnode.features.app_files.tables import AppTable, differing
@@ -65,7 +65,7 @@ def stored_fault(tx: Tx) -> str:
         for (row,) in tx.execute(
             "SELECT row FROM meshnode_base UNION ALL SELECT row FROM meshnode_undo WHERE row NOT NULL"
         ):
-            unpack_base(row)
+            read_base(tx, row)
         conflict_store.select(tx, "detail NOT NULL")
     except UNREADABLE as error:
         return f"unreadable state of an adopted file: {error}"

@@ -26,7 +26,7 @@ from meshnode.model.record import split_record_untrusted
 from meshnode.model.schema_records import split_schema_record_untrusted
 from meshnode.store.delivery import bundles, frontier, policies
 from meshnode.store.log import changes, event_log, removed_ranges, schema_records
-from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite import layouts, meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import adopted_files, catalog, origins, renames, shapes, whole_files
@@ -118,6 +118,8 @@ def _value_faults(tx: Tx) -> Iterator[str]:
         bundles.for_peer(tx, site_no)
     for (change,) in tx.execute("SELECT change FROM meshnode_changes"):
         changes.unpack(change)
+    if layouts.has_damage(tx):
+        yield "a copy of the column names of stored rows is damaged"
     sql = "SELECT 1 FROM meshnode_rows WHERE table_no NOT IN (SELECT no FROM meshnode_tables) LIMIT 1"
     if tx.execute(sql).fetchall():
         yield "rows belong to a table that is not listed"

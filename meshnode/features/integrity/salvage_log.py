@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, NamedTuple
 
 from meshnode.codec import cbor
@@ -29,7 +30,7 @@ from meshnode.model.event import Event, KeyValue, author_event, encode_key, open
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
 from meshnode.model.scope import Scope
 from meshnode.store.log import event_log, held
-from meshnode.store.sqlite import stored_events
+from meshnode.store.sqlite import layouts, stored_events, stored_states
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_heads, row_states
@@ -111,8 +112,18 @@ class LogSalvage:
         sql = "INSERT OR IGNORE INTO meshnode_salvaged VALUES (?, ?, ?)"
         return bool(self._tx.execute(sql, (event.rank, event.data, position)).rowcount)
 
+    @cached_property
+    def _layouts(self) -> dict[bytes, bytes]:
+        """The intact layouts of the damaged file, from either copy, by reference."""
+        rows = (row for table in layouts.TABLES for row in self._source.rows(self._tx, table, verified=True))
+        return {
+            layouts.reference_to(row["no"]): row["layout"]
+            for row in rows
+            if layouts.is_intact(row.get("no"), row.get("layout"))
+        }
+
     def _rows(self) -> Iterator[tuple[SurvivingRow, row_states.StoredRow]]:
-        """Yield each readable, plausible row state of the damaged file: decoded with its values, and as stored."""
+        """Yield each readable, plausible row state of the damaged file: decoded with its values, and packed."""
         context, tx = self._context, self._tx
         tables = {
             destination.no: (entry, destination, Rematerializer(context, tx, entry, destination))
@@ -124,8 +135,9 @@ class LogSalvage:
                 continue
             entry, destination, rematerializer = tables[row["table_no"]]
             try:
-                key, state = key_of(destination, row["key"]), row_states.unpack_state(row["state"])
-                stored = (destination.no, row["key"], row["state"], row["reason"])
+                packed = stored_states.expand_with(self._layouts, row["state"])
+                key, state = key_of(destination, row["key"]), row_states.unpack_state(packed)
+                stored = (destination.no, row["key"], packed, row["reason"])
                 plausible = all(self._is_plausible(rank) for rank in state.ranks())
             except UNREADABLE:
                 self._source.damaged.add("meshnode_rows")

@@ -18,6 +18,7 @@ from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.merge.rows import clock_groups
 from meshnode.model.hlc import RANK_BYTES, Rank
 from meshnode.store.log import event_log
+from meshnode.store.sqlite import stored_states
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import ReplicatedTable, quote
@@ -116,7 +117,7 @@ class ComparedTable:
     def _clocks(self, found: Sequence[tuple[bytes, bytes, str | None]]) -> list[tuple[Rank | None, _Groups]]:
         """Decode stored (key, state, reason) rows into (tombstone, groups), sorted so that both sides hash alike."""
         try:
-            clocks = clock_groups([state for _, state, _ in found])
+            clocks = clock_groups([stored_states.expand(self._tx, state) for _, state, _ in found])
         except (msgspec.DecodeError, TypeError) as error:
             raise CorruptStateError(
                 f"the clocks of rows in the database cannot be read: {error}; {REPAIR_ADVICE}"

@@ -38,7 +38,7 @@ from meshnode.store.delivery.resend_queue import EVENT, kind_of
 from meshnode.store.log import changes, event_log, held, notices, removed_ranges, replay_bounds
 from meshnode.store.log.changes import RowEffect
 from meshnode.store.log.notices import OTHER_TABLES
-from meshnode.store.sqlite import meta, stored_events
+from meshnode.store.sqlite import meta, stored_events, stored_keys
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, known_sites
 from meshnode.store.tables import (
@@ -327,7 +327,8 @@ def _deflated_contains(frame: bytes, key_bytes: bytes) -> bool:
 
 def remove_changes(tx: Tx, table_no: int, key_bytes: bytes) -> None:
     candidates = tx.execute(
-        "SELECT seq, change FROM meshnode_changes WHERE table_no = ? AND instr(change, ?) > 0", (table_no, key_bytes)
+        "SELECT seq, change FROM meshnode_changes WHERE table_no = ? AND (instr(change, ?) > 0 OR change = ?)",
+        (table_no, key_bytes, stored_keys.shorten(key_bytes)),
     )
     # `instr` also matches entries that merely contain the key's bytes.
     of_row = [(seq,) for seq, change in candidates if changes.unpack(change).key_bytes == key_bytes]

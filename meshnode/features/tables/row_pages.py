@@ -30,7 +30,7 @@ _STATE: Final = itemgetter(-1)  # of a record
 
 
 class _Layout:
-    """The cells that a row type reads from a table. A *record* has those cells, and then the row's packed state.
+    """The cells that a row type reads from a table. A *record* has those cells, and then the row's stored state.
 
     The state is null for a *stray*: a row that is in the SQL table without being live, as when plain SQL inserted it.
     """
@@ -72,7 +72,9 @@ class _Layout:
         """Return the rows that the row type sees, given records that are not strays."""
         # Picking out the irregular rows in bulk is quicker only if there are several.
         singly = len(records) == 1 or self.table.last_valid_versions(tx)
-        indexes = range(len(records)) if singly else row_states.irregular([each[-1] for each in records], self._values)
+        indexes = (
+            range(len(records)) if singly else row_states.irregular(tx, [each[-1] for each in records], self._values)
+        )
         for index in reversed(indexes):
             if (cells := self._shown_cells(tx, records[index])) is None:
                 del records[index]
@@ -85,7 +87,7 @@ class _Layout:
         versions = self.table.last_valid_versions(tx)
         if versions and (values := versions.get(cbor.encode(key := self.key(record)))):
             return [key[name] if name in key else values.get(name, UNSET) for name in self.columns]
-        state = row_states.unpack_state(record[-1])
+        state = row_states.read_state(tx, record[-1])
         if state.tombstone is None and state.columns.keys() >= self._values:
             return record
         is_typed, is_cleared = bool(self._row_type.fields), bool(state.cleared(self.table.definition.columns))
@@ -100,7 +102,7 @@ class _Layout:
         table, versions = self.table.rows(tx), {} if hidden else self.table.last_valid_versions(tx)
         for *cells, packed in records:
             values = {name: cell for name, cell in zip(self.columns, cells, strict=True) if name in self._values}
-            yield table.row_of(self.key(cells), row_states.unpack_state(packed), values).as_in_file(versions)
+            yield table.row_of(self.key(cells), row_states.read_state(tx, packed), values).as_in_file(versions)
 
 
 def _layout(tx: Tx, cache: ReadCache, name: tuple[str, str], row_type: RowType[Any]) -> _Layout:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Mapping, Sequence
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
@@ -20,6 +20,7 @@ from meshnode.features.tables.read_cache import CachedTable
 from meshnode.features.tables.row_fields import Field
 from meshnode.features.tables.row_types import RowType
 from meshnode.model.event import Scalar
+from meshnode.store.sqlite import layouts, stored_states
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import file_rows, queries
 from meshnode.store.tables.affinity import Affinity
@@ -177,6 +178,7 @@ class TypedView:
         self._defaults.append((field, default := field.stored_default()))
         is_unwritten = f"{cell} IS ({column.default if column.shows_default else 'NULL'})"
         if field.optional or column.shows_default:  # the same SQL value may also have been written
+            layouts.read_all(tx)  # for `meshnode_has`, which cannot read them itself
             row = f"s.table_no = {self._table.definition.no} AND s.key = {self._table.keys.encoded()}"
             state = f"SELECT s.state FROM main.{STATES_TABLE} AS s WHERE {row}"  # noqa: S608
             is_unwritten += f" AND NOT meshnode_has(({state}), {_literal(tx, column.name)})"
@@ -184,7 +186,7 @@ class TypedView:
 
 
 def define_functions(tx: Tx) -> None:
-    tx.define({COLLATION: _compare_decimals}, {"meshnode_has": _has_column})
+    tx.define({COLLATION: _compare_decimals}, {"meshnode_has": partial(_has_column, layouts.cached(tx))})
 
 
 def _decimals(tx: Tx, table: ReplicatedTable, row_type: RowType[Any]) -> set[str]:
@@ -252,6 +254,6 @@ def _decimal_order(text: str) -> tuple[bool, Any]:
         return True, text
 
 
-def _has_column(state: bytes | None, name: str) -> bool:
+def _has_column(known: Mapping[bytes, bytes], state: bytes | None, name: str) -> bool:
     """Implement the SQL function `meshnode_has`: whether an event wrote this column, or the row has no state."""
-    return state is None or name in unpack_state(state).columns
+    return state is None or name in unpack_state(stored_states.expand_with(known, state)).columns

@@ -6,6 +6,9 @@ Most changes consist of exactly the values of one event. Such an entry holds tha
 values, site and clock. They are copied into the entry before the event leaves the log. Once the event is an old version
 (`large_events.py`), the entry's previous values are stored as a delta against it.
 
+If such an entry only says that a row was written, and the row's key has a short form (`stored_keys.py`), the entry
+consists of that alone.
+
 A new *epoch* starts each time the database is opened for writing, because a restored one reuses sequence numbers. A
 subscriber stores the epoch with its position, and the pair shows whether that is part of this database's history.
 """
@@ -25,7 +28,7 @@ from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import CHANGES_KEPT, KIB, PAYLOAD_COLUMNS
 from meshnode.model.blobs import from_extension, to_extension
 from meshnode.model.event import Event, reparse_event
-from meshnode.store.sqlite import bulk, meta, stored_events
+from meshnode.store.sqlite import bulk, meta, stored_events, stored_keys
 from meshnode.store.sqlite.database import Tx
 
 UPSERT: Final = "upsert"
@@ -87,7 +90,13 @@ _decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=from_extension
 
 def row(seq: int, table_no: int, change: RowEffect, position: int | None = None) -> ChangeRow:
     """Build a `meshnode_changes` row. The event at a log `position` supplies the change's values, site and clock."""
+    if (key := stored_keys.shorten(change.key_bytes)) != change.key_bytes and change == _written(change.key_bytes):
+        return seq, table_no, position, key
     return seq, table_no, position, _encode(change)
+
+
+def _written(key_bytes: bytes) -> RowEffect:
+    return RowEffect(UPSERT, key_bytes, {}, [], b"", 0, 0)
 
 
 def is_effect_of(values: dict[str, Any], event: Event) -> bool:
@@ -109,7 +118,7 @@ def append(tx: Tx, rows: list[ChangeRow]) -> None:
 
 def unpack(data: bytes) -> RowEffect:
     """Deserialize an entry by itself. If it refers to an event, it lacks the values, site and clock."""
-    return _decode(data)
+    return _written(stored_keys.expand(data)) if stored_keys.is_short(data) else _decode(data)
 
 
 def read_after(tx: Tx, seq: int, limit: int) -> Iterator[tuple[int, str, str, RowEffect | None, int]]:
@@ -125,7 +134,7 @@ def read_after(tx: Tx, seq: int, limit: int) -> Iterator[tuple[int, str, str, Ro
     )
     for number, schema, name, data, position, stored, prefix in found:
         if position is None:  # the entry holds its own values
-            yield number, schema, name, _decode(data), len(data)
+            yield number, schema, name, unpack(data), len(data)
         else:
             change = _completed(data, event := stored_events.verified(tx, stored, prefix))
             yield number, schema, name, change, len(data) + len(event or b"")
@@ -158,7 +167,7 @@ def shrink(tx: Tx, position: int, event: bytes) -> None:
     sql = "SELECT seq, change FROM meshnode_changes WHERE position = ? AND length(change) > ?"
     for seq, data in tx.execute(sql, (position, _SHORT_ENTRY_BYTES)).fetchall():
         with suppress(msgspec.DecodeError, TypeError):  # `check` reports a damaged entry
-            change = _decode(data)
+            change = unpack(data)
             shrunk = _encode(replace(change, old={}, old_delta=deltas.encode(_encode(change.old), event)))
             if change.old and len(shrunk) < len(data):
                 # Assigning the rowid lets SQLite merge the pages that this leaves almost empty.
@@ -175,7 +184,7 @@ def _completed(data: bytes, event_bytes: bytes | None) -> RowEffect | None:
     """Return an encoded entry with the values, site and clock of its event, or None if they are unreadable."""
     if event_bytes is None:
         return None
-    change = _decode(data)
+    change = unpack(data)
     if change.old_delta:
         if (old := deltas.decode(change.old_delta, event_bytes, _MOST_OLD_BYTES)) is None:
             return None

@@ -749,6 +749,19 @@ CREATE TRIGGER meshnode_conflicts_removed AFTER DELETE ON meshnode_conflicts BEG
     UPDATE meshnode_conflicts SET joined = NULL WHERE joined = old.id; END;
 """
 
+# From this format on, records of adopted tables have short forms. `migrate` rewrites the existing ones (shortening.py).
+_FORMAT_15 = """
+CREATE TABLE meshnode_layouts (       -- the column names and site ids that short records leave out (layouts.py)
+    no INTEGER PRIMARY KEY,           -- CRC-32 of the layout
+    layout BLOB NOT NULL
+);
+
+CREATE TABLE meshnode_spare_layouts ( -- a second copy, on other pages
+    no INTEGER PRIMARY KEY,
+    layout BLOB NOT NULL
+);
+"""
+
 MIGRATIONS: Final = (
     _FORMAT_1,
     _FORMAT_2,
@@ -764,4 +777,5 @@ MIGRATIONS: Final = (
     _FORMAT_12,
     _FORMAT_13,
     _FORMAT_14,
+    _FORMAT_15,
 )

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import msgspec
 
-from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import Tx, UnreadableText
+from meshnode.store.sqlite import meta, stored_bases
+from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 
 KEY_CLAIMS: Final = b"\x00"
@@ -24,7 +24,7 @@ HOLDER: Final = 0
 
 
 class _BaseRow(msgspec.Struct, array_like=True):
-    """The start of a stored base row, which the adoption feature defines."""
+    """The start of a base row in its full form, which the adoption feature defines."""
 
     values: msgspec.Raw
     claims: msgspec.Raw = msgspec.Raw()
@@ -45,7 +45,7 @@ class _Binding(msgspec.Struct):
 
 
 _decode = msgspec.msgpack.Decoder(_BaseRow).decode
-_decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=lambda _code, data: UnreadableText(data)).decode
+_decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=stored_bases.decode_text).decode
 
 
 def clear_base(tx: Tx, *table_nos: int, keep_queue: bool = False) -> None:
@@ -95,12 +95,14 @@ def last_valid_cell(tx: Tx, table_no: int, key: str, column: str, stored: str) -
 
 def _last_valid(packed: bytes) -> dict[str, Any]:
     """Return a base row's values if the file shows them in place of an invalid version, and otherwise none."""
+    if stored_bases.is_short(packed):
+        return {}
     base = _decode(packed)
     return _decode_values(base.values) | _decode_values(base.kept) if base.problem and not base.hidden else {}
 
 
 def _hidden_rows(tx: Tx, table_no: int) -> str:
-    tx.define({}, {"meshnode_is_hidden": lambda base: bool(_decode(base).hidden)})
+    tx.define({}, {"meshnode_is_hidden": lambda base: not stored_bases.is_short(base) and bool(_decode(base).hidden)})
     return f"{_conflicted_rows(table_no)} AND meshnode_is_hidden(b.row)"
 
 

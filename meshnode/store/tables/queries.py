@@ -32,7 +32,7 @@ from meshnode.store.tables import file_rows, row_states
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.key_sql import KeySql
-from meshnode.store.tables.row_states import unpack_state
+from meshnode.store.tables.row_states import read_state
 from meshnode.store.tables.token_keys import complete_key, is_plain_key, rows_with_key
 from meshnode.store.tables.value_lookup import lookup_values
 from meshnode.store.tables.whole_rows import WholeRows
@@ -152,7 +152,7 @@ class Table:
         for key_bytes, packed, *cells in self._scan([*key_names, *columns], after, backward=backward, hidden=hidden):
             key = dict(zip(key_names, cells, strict=False))
             values = dict(zip(columns, cells[len(key) :], strict=True))
-            yield self.row_of(key, unpack_state(packed), values, key_bytes).as_in_file(versions)
+            yield self.row_of(key, read_state(self._tx, packed), values, key_bytes).as_in_file(versions)
 
     def sql_values(self, key: Mapping[str, KeyValue]) -> dict[str, Any]:
         """Return a live row's columns as SQL shows them, including the defaults of those that were never written."""
@@ -166,13 +166,13 @@ class Table:
         """
         for page in _pages(self._scan(names, b"", backward=False, hidden=False)):
             rows = [each[2:] for each in page]
-            for index in reversed(row_states.irregular([each[1] for each in page], frozenset())):
-                cleared = unpack_state(page[index][1]).cleared(self.destination.columns)
+            for index in reversed(row_states.irregular(self._tx, [each[1] for each in page], frozenset())):
+                cleared = read_state(self._tx, page[index][1]).cleared(self.destination.columns)
                 rows[index] = [None if name in cleared else cell for name, cell in zip(names, rows[index], strict=True)]
             yield rows
 
     def _scan(self, names: Sequence[str], after: bytes, *, backward: bool, hidden: bool) -> Any:
-        """Return a cursor over the encoded key, packed state and named columns of the live rows."""
+        """Return a cursor over the encoded key, stored state and named columns of the live rows."""
         table = self.destination
         selected = ", ".join(f"{table.quoted}.{quote(name)}" for name in names)
         shown = "" if hidden else file_rows.shown_condition(self._tx, table.no, "meshnode_state.key")
@@ -279,7 +279,7 @@ def row_counts(tx: Tx, destination: ReplicatedTable, most: int = ROWS_COUNTED) -
         (destination.no, most),
     )
     # A deleted row can have a reason too, if a trigger keeps it in the table. It is not counted as withheld.
-    return int(shown), sum(unpack_state(state).exists for (state,) in withheld)
+    return int(shown), sum(read_state(tx, state).exists for (state,) in withheld)
 
 
 def held_tables(tx: Tx) -> dict[str, int]:

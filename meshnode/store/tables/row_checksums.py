@@ -15,7 +15,7 @@ import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.merge.rows import AFTER_ONE_RANK, ONE_WRITE, clock_groups
-from meshnode.store.sqlite import meta
+from meshnode.store.sqlite import meta, stored_states
 from meshnode.store.sqlite.database import Tx
 
 _NAME: Final = "row_checksums_{}"  # meta key, per table number
@@ -90,7 +90,7 @@ def measure_error(tx: Tx, table_no: int) -> Checksums:
     states = tx.execute("SELECT state FROM meshnode_rows WHERE table_no = ?", (table_no,))
     try:
         while page := states.fetchmany(_PAGE):
-            error.toggle([state for (state,) in page])
+            error.toggle([stored_states.expand(tx, state) for (state,) in page])
     except (msgspec.DecodeError, TypeError) as cause:
         raise CorruptStateError(
             f"the clocks of rows in the database cannot be read: {cause}; {REPAIR_ADVICE}"

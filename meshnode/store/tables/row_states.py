@@ -10,6 +10,7 @@ import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.merge.rows import AFTER_ONE_RANK, ONE_WRITE, RowState, clock_groups
+from meshnode.store.sqlite import layouts, stored_states
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows, row_checksums
 from meshnode.store.tables.withholding import Cause
@@ -40,18 +41,23 @@ def load_packed(tx: Tx, table_no: int, keys: Sequence[bytes]) -> list[PackedRow]
             f"WHERE table_no = ? AND key IN ({','.join('?' * len(chunk))})",
             (table_no, *chunk),
         )
-    return found
+    return [(key, stored_states.expand(tx, state), reason) for key, state, reason in found]
 
 
 def get(tx: Tx, table_no: int, key: bytes) -> RowState | None:
     found = tx.execute("SELECT state FROM meshnode_rows WHERE table_no = ? AND key = ?", (table_no, key)).fetchone()
-    return None if found is None else unpack_state(found[0])
+    return None if found is None else read_state(tx, found[0])
 
 
-def unpack_state(stored: bytes) -> RowState:
-    """Deserialize a row state. Raises CorruptStateError if it is malformed."""
+def read_state(tx: Tx, stored: bytes) -> RowState:
+    """Deserialize a value of `meshnode_rows.state`. Raises CorruptStateError if it is malformed."""
+    return unpack_state(stored_states.expand(tx, stored))
+
+
+def unpack_state(packed: bytes) -> RowState:
+    """Deserialize a packed row state. Raises CorruptStateError if it is malformed."""
     try:
-        return RowState.unpack(stored)
+        return RowState.unpack(packed)
     except msgspec.DecodeError as error:
         raise _corrupt(error) from error
 
@@ -66,11 +72,11 @@ def count_live(tx: Tx, table_no: int) -> int:
     return int(tx.execute(sql, (table_no,)).fetchone()[0])
 
 
-def irregular(states: Sequence[bytes], columns: frozenset[str]) -> list[int]:
-    """Return the indexes of the packed states that have a tombstone, or lack one of these columns."""
+def irregular(tx: Tx, states: Sequence[bytes], columns: frozenset[str]) -> list[int]:
+    """Return the indexes of the stored states that have a tombstone, or lack one of these columns."""
     # Rows that were written once differ only in that rank, so one of them stands for all with the same columns.
-    shapes = [each[AFTER_ONE_RANK:] if each.startswith(ONE_WRITE) else each for each in states]
-    examples = dict(zip(shapes, states, strict=True))
+    shapes = [each[AFTER_ONE_RANK:] if each.startswith(ONE_WRITE) else stored_states.shape(each) for each in states]
+    examples = {shape: stored_states.expand(tx, each) for shape, each in dict(zip(shapes, states, strict=True)).items()}
     try:
         decoded = zip(examples, clock_groups(list(examples.values())), strict=True)
     except msgspec.DecodeError as error:
@@ -99,6 +105,9 @@ def replace(tx: Tx, table_no: int, before: Iterable[bytes], rows: Sequence[Store
         pending_rows.add(tx, (row[:2] for row in rows))
         # Checksums are XORs, so one pass removes the old states and adds the new ones.
         row_checksums.update(tx, table_no, [*before, *[row[2] for row in rows]])
+        if table_no in tx.adopted:  # a typed table's states are read with every row, which must stay fast
+            references = layouts.References(tx)
+            rows = [(no, key, stored_states.shorten(references, state), reason) for no, key, state, reason in rows]
         tx.executemany("INSERT OR REPLACE INTO meshnode_rows VALUES (?, ?, ?, ?)", rows)
 
 
@@ -108,7 +117,7 @@ def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, R
         "SELECT key, state, reason FROM meshnode_rows WHERE table_no = ? AND key > ? ORDER BY key LIMIT ?",
         (table_no, after, limit),
     ).fetchall()
-    return [(key, unpack_state(state), reason) for key, state, reason in found]
+    return [(key, read_state(tx, state), reason) for key, state, reason in found]
 
 
 def scan(
@@ -126,7 +135,7 @@ def page_of_all(tx: Tx, after: tuple[int, bytes], limit: int) -> list[tuple[int,
         "SELECT table_no, key, state FROM meshnode_rows WHERE (table_no, key) > (?, ?) ORDER BY table_no, key LIMIT ?",
         (*after, limit),
     )
-    return list(found)
+    return [(table_no, key, stored_states.expand(tx, state)) for table_no, key, state in found]
 
 
 def count(tx: Tx) -> int:
@@ -173,7 +182,7 @@ def resurrected(tx: Tx, table_no: int) -> list[tuple[bytes, RowState]]:
     is_indexed = tx.execute(f"PRAGMA main.index_info({_RESURRECTED_INDEX})").fetchall()
     source = f"meshnode_rows INDEXED BY {_RESURRECTED_INDEX}" if is_indexed else "meshnode_rows"
     found = tx.execute(f"SELECT key, state FROM {source} WHERE table_no = ? AND {_RESURRECTED}", (table_no,))  # noqa: S608
-    return [(key, unpack_state(state)) for key, state in found]
+    return [(key, read_state(tx, state)) for key, state in found]
 
 
 def withheld(tx: Tx, table_no: int) -> list[bytes]:

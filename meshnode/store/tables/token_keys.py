@@ -12,7 +12,7 @@ from meshnode.model.tokens import token_column
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import file_rows
 from meshnode.store.tables.definition import ReplicatedTable
-from meshnode.store.tables.row_states import unpack_state
+from meshnode.store.tables.row_states import read_state
 
 _RANDOM_BITS: Final = 20
 _INT_MAX: Final = 2**63 - 1
@@ -49,7 +49,7 @@ def rows_with_key(tx: Tx, table_no: int, key: Mapping[str, KeyValue]) -> list[tu
         (table_no, prefix, prefix + b"\x40"),  # the encodings of integers start below 0x40
     )
     rows: list[tuple[Any, RowState]] = [
-        (cbor.decode_untrusted(each[len(prefix) :]), unpack_state(state)) for each, state in found
+        (cbor.decode_untrusted(each[len(prefix) :]), read_state(tx, state)) for each, state in found
     ]
     return sorted(rows, key=lambda row: (not row[1].exists, row[1].tombstone is not None, row[0]))
 

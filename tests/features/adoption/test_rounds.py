@@ -115,9 +115,8 @@ def test_own_rows_skip_a_checkout_that_would_change_nothing(rows, writes, events
     assert (len(a.signed()), sum(len(each.rows) for each in planned)) == (events, 0)
 
     def bases():
-        found = (
-            base_rows.unpack(row) for (row,) in a.bench.sql("SELECT row FROM meshnode_base ORDER BY table_no, key")
-        )
+        stored = a.bench.sql("SELECT row FROM meshnode_base ORDER BY table_no, key")
+        found = a.bench.read(lambda tx: [base_rows.read(tx, row) for (row,) in stored])
         return [replace(row, parents=sorted(row.parents)) for row in found]
 
     before = bases()

@@ -283,8 +283,8 @@ def test_work_is_linear_in_the_rows(tmp_path, monkeypatch, ids, guid):
         read.clear(), sync(*two)
         return len(read)
 
-    read, unpack = [], base_rows.unpack
-    monkeypatch.setattr(base_rows, "unpack", lambda data: read.append(None) or unpack(data))
+    read, decode = [], base_rows.read
+    monkeypatch.setattr(base_rows, "read", lambda tx, stored: read.append(None) or decode(tx, stored))
     assert rows_read(80) < 4.5 * rows_read(20)
 
 

@@ -5,7 +5,7 @@ from contextlib import closing
 from unittest.mock import patch
 
 import pytest
-from support.older_formats import BACK_TO_FORMAT_13
+from support.older_formats import BACK_TO_FORMAT_13, lengthen
 from support.working_copies import agreed, listed, migrate, sync, with_profile
 
 from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
@@ -100,6 +100,7 @@ def test_format_13_keeps_ids_statuses_and_sequence_numbers(tmp_path):
     dismissed = a.conflicts()[0]
     a.transact(lambda _, tx: conflict_store.set_status(tx, dismissed.id, Status.ACKNOWLEDGED))
     before, cursor = stored(a), a.bench.read(conflict_store.last_change)
+    lengthen(a.bench.path)
     with closing(sqlite3.connect(a.bench.path)) as db:
         db.executescript(";".join([*BACK_TO_FORMAT_13, "UPDATE meshnode_meta SET value = 13 WHERE name = 'format'"]))
     a.restart()

@@ -7,14 +7,22 @@ import pytest
 from support.adopted_homes import add_peer, adopted_home, conflicts, labels, select, sign, sync
 from support.damage import execute, overwrite, pages_of
 from support.nodes import loopback
-from support.older_formats import BACK_TO_FORMAT_13
+from support.older_formats import BACK_TO_FORMAT_13, lengthen
 from support.verbs import call, done
 
 from meshnode import Node
+from meshnode.store.sqlite import layouts
+from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.tables import row_states
 
 
 def differences(home):
     return [each["what"] for each in call(home, "check", "--output", "json").json["differences"]]
+
+
+def row_clocks(store):
+    with closing(sqlite3.connect(store)) as db:
+        return row_states.page_of_all(Tx(db, no_fault), (0, b""), 9)
 
 
 def bypass_capture(app, script):
@@ -129,7 +137,33 @@ def test_a_damaged_store_of_format_13_keeps_the_values_that_only_its_file_had(tm
     bypass_capture(app, "UPDATE items SET label = 'only in a conflict'")
     done(home, "check", "--repair")
     (before,) = conflicts(home)
+    lengthen(store)
     execute(store, ";".join([*BACK_TO_FORMAT_13, "UPDATE meshnode_meta SET value = 13 WHERE name = 'format'"]))
     overwrite(store, pages_of(store, "meshnode_base", "leaf")[0])
     assert "rebuilt" in done(home, "check", "--repair").err
     assert (before["id"], before["ours"]) in [(each["id"], each["ours"]) for each in conflicts(home)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tables", [layouts.TABLES[:1], layouts.TABLES[1:], layouts.TABLES])
+def test_a_store_that_has_lost_layouts_is_rebuilt(tmp_path, tables):
+    home, app = adopted_home(tmp_path)
+    store = home / "meshnode.db"
+    (before,) = row_clocks(store)
+    execute(app, "INSERT INTO items (label) VALUES ('unsigned')")
+    for page in [pages_of(store, table, "leaf")[0] for table in tables]:
+        overwrite(store, page)
+    assert "rebuilt" in done(home, "check", "--repair").err
+    assert before in row_clocks(store)
+    assert (labels(app), differences(home), conflicts(home)) == (["first", "unsigned"], [], [])
+
+
+@pytest.mark.slow
+def test_a_lost_event_is_reconstructed_from_a_short_state_and_the_spare_layout(tmp_path):
+    home, _ = adopted_home(tmp_path)
+    store = home / "meshnode.db"
+    before = select(store, "SELECT event FROM meshnode_log")
+    for page in [pages_of(store, table, "leaf")[0] for table in ("meshnode_log", "meshnode_layouts")]:
+        overwrite(store, page)
+    assert "reconstructed 1 more" in done(home, "check", "--repair").err
+    assert select(store, "SELECT event FROM meshnode_log") == before

@@ -12,6 +12,7 @@ from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits
+from meshnode.store.sqlite import stored_states
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.definition import quote
 
@@ -38,9 +39,9 @@ def extend_bases(table: BoundTable, workspace: Workspace) -> None:
     for page in base_rows.pages(tx, table.no, _PAGE_ROWS) if defaults else ():
         for _, base in page:
             base.kept = defaults | base.kept
-        packed = [(base_rows.pack(base), table.no, key) for key, base in page]
-        tx.executemany("UPDATE meshnode_base SET row = ? WHERE table_no = ? AND key = ?", packed)
+        base_rows.replace_all(tx, [((table.no, key), base, base) for key, base in page])  # `kept` is not indexed
     pending_rows.add(tx, file_conflicts.active_rows(tx))
     for name in added:  # a packed state has the name of each written column
-        sql = "SELECT table_no, key FROM meshnode_rows WHERE table_no = ? AND instr(state, ?)"
-        pending_rows.add(tx, tx.execute(sql, (table.no, encode(name))))
+        has_name = stored_states.may_contain(tx, encode(name))
+        sql = f"SELECT table_no, key FROM meshnode_rows WHERE table_no = ? AND {has_name}"  # noqa: S608
+        pending_rows.add(tx, tx.execute(sql, (table.no,)))

@@ -39,7 +39,7 @@ def deferred_rows(tx: Tx, file: AdoptedFile, table_no: int | None = None) -> Ite
     for (row,) in tx.execute(f"{sql} AND queue = ?", (number, Queue.DEFERRED.value)):
         if is_ahead is None:
             is_ahead = Order.OLDER in version_differences(tx, file).values()
-        if (base := base_rows.unpack(row)).unsigned is not None:
+        if (base := base_rows.read(tx, row)).unsigned is not None:
             yield base, _is_edit(base.unsigned, is_ahead=is_ahead)
 
 
