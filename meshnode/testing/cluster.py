@@ -10,16 +10,19 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import permutations
 from pathlib import Path
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from meshnode.api.views.common import Status
 from meshnode.errors import BehindError, ClosedError, NotFoundError, UsageError
 from meshnode.home.config import Config, with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
+from meshnode.model.site import site_text
 from meshnode.net.host.addresses import Address
 from meshnode.node.node import Node
 from meshnode.node.open_options import OpenOptions
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
 
 N = TypeVar("N")
 T = TypeVar("T")
@@ -48,6 +51,11 @@ class _Device(Generic[N]):
     port: int
     side: int  # devices reach only those on the same side of the partitions
     node: N
+
+
+class _Identity(NamedTuple):
+    mesh_id: bytes
+    site: str
 
 
 class Cluster(Generic[N]):
@@ -128,10 +136,11 @@ class Cluster(Generic[N]):
         """Wait for each pair of nodes that are in the same mesh and on the same side of any partition."""
         self._open_folder()  # raises if the mesh is closed
         deadline = asyncio.get_running_loop().time() + timeout_s
-        statuses = [(device, await self._status(device)) for device in self._devices]
-        for (device, status), (peer, peer_status) in permutations(statuses, 2):
-            if device.side == peer.side and status.mesh_tag == peer_status.mesh_tag:
-                await self._runner.call(device.node, partial(_wait_for_peer, peer=peer_status, deadline=deadline))
+        identities = [(device, await self._identity(device)) for device in self._devices]
+        for (device, own), (peer, other) in permutations(identities, 2):
+            if device.side == peer.side and own.mesh_id == other.mesh_id:
+                wait = partial(_wait_for_peer, site=other.site, name=peer.name, deadline=deadline)
+                await self._runner.call(device.node, wait)
 
     async def _start(self, name: str, home: Path, invite: str = "") -> N:
         options = OpenOptions(invite=invite, may_dial=partial(self._may_dial, name))
@@ -161,8 +170,12 @@ class Cluster(Generic[N]):
 
     async def _addresses_in_mesh_of(self, device: _Device[N]) -> list[str]:
         """Return the addresses of the nodes in this device's mesh. A node that was added unpaired has its own mesh."""
-        mesh_tag = (await self._status(device)).mesh_tag
-        return [_address(each) for each in self._devices if (await self._status(each)).mesh_tag == mesh_tag]
+        mesh_id = (await self._identity(device)).mesh_id
+        return [_address(each) for each in self._devices if (await self._identity(each)).mesh_id == mesh_id]
+
+    async def _identity(self, device: _Device[N]) -> _Identity:
+        """Read a node's identity, which a join can change. Its whole status would take many times as long."""
+        return await self._runner.call(device.node, lambda node: node.storage.read(_read_identity))
 
     async def _status(self, device: _Device[N]) -> Status:
         return await self._runner.call(device.node, Node.status)
@@ -180,15 +193,19 @@ class Cluster(Generic[N]):
         return self._folder.name
 
 
-async def _wait_for_peer(node: Node, *, peer: Status, deadline: float) -> None:
-    """Wait until `node` is in sync with `peer`. Raises BehindError at `deadline`, a time of the event loop."""
+def _read_identity(tx: Tx) -> _Identity:
+    return _Identity(meta.read_bytes(tx, meta.MESH_ID), site_text(meta.read_bytes(tx, meta.SITE)))
+
+
+async def _wait_for_peer(node: Node, *, site: str, name: str, deadline: float) -> None:
+    """Wait until `node` is in sync with a peer. Raises BehindError at `deadline`, a time of the event loop."""
     clock = asyncio.get_running_loop().time
     while True:
         try:
-            await node.wait_synced(peer.site, timeout_s=round(max(0.0, deadline - clock()), 1))
+            await node.wait_synced(site, timeout_s=round(max(0.0, deadline - clock()), 1))
         except NotFoundError:  # the peer's membership record has not reached this node yet
             if clock() >= deadline:
-                raise BehindError(f"sync is incomplete: not every node has heard of {peer.name!r}") from None
+                raise BehindError(f"sync is incomplete: not every node has heard of {name!r}") from None
             await asyncio.sleep(_POLL_S)
         else:
             return
