@@ -16,7 +16,7 @@ from unittest.mock import patch
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 from support.mesh_context import START_MS
-from support.schema_template import migrate_from_template
+from support.schema_template import create_from_template, migrate_from_template
 
 from meshnode.engine.core.environment import Environment
 from meshnode.features.app_files.access import Timing
@@ -117,6 +117,7 @@ class Sandbox:
                 lease_s=0
             ),  # a lease waits in real time
             "meshnode.store.sqlite.migrations.migrate": migrate_from_template,
+            "meshnode.runtime.engine.Engine.create": create_from_template,
         }
 
     def _environment(self, file: DatabaseFile) -> Environment:
