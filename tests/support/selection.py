@@ -16,8 +16,18 @@ FULL_REASONS = ("platforms", "releases", "applications", "variants")
 SLOW_FILE = re.compile(rb"^pytestmark = \[?pytest\.mark\.(slow|full|needs)\b", re.MULTILINE)
 WORKERS_PER_CORE = 2  # many tests wait for timers, sockets and other processes
 MAX_WORKERS = 8  # every worker imports the whole suite
-# Tests that run for a minute or so start first, so that the other workers do not wait for them at the end.
-LONGEST = ("tests/sim/test_sim.py", "tests/sim/apps/test_random_runs.py", "tests/sim/", "tests/node/test_frozen.py")
+# The first worker gets these, in this order, and idle workers take tests from the end of its queue. So a run ends with
+# the simulators' short scenarios, and not with one long test that the other workers wait for.
+LONGEST = (
+    "tests/sim/test_sim.py",
+    "tests/sim/apps/test_random_runs.py",
+    "tests/sim/turns/",
+    "tests/sim/test_accidents.py",
+    "tests/sim/rules/test_rule_runs.py",
+    "tests/bench/",
+    "tests/node/test_frozen.py",
+    "tests/sim/",
+)
 
 
 def has_paths(config: pytest.Config) -> bool:
