@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
-from support.mesh_context import Device, TestTime
+from support.mesh_context import NodeStore, TestTime
 from support.record_sets import SITES, record_sets
 from support.records import FOUNDER, MESH_ID, founding, parsed, role, site_key, vouch
 
@@ -26,8 +26,8 @@ LATE = Hlc(20, 0)  # above all that `record_sets` issues
 
 
 @pytest.fixture
-def device(tmp_path: Path) -> Iterator[Device]:
-    device = Device(tmp_path / "a.db", FIRST, TestTime())
+def device(tmp_path: Path) -> Iterator[NodeStore]:
+    device = NodeStore(tmp_path / "a.db", FIRST, TestTime())
     device.add(*founding(FIRST))
     yield device
     device.context.db.close()
@@ -77,7 +77,7 @@ def test_a_record_is_refused_exactly_when_it_would_have_no_effect(
         assert by_them.record_id in evaluate_membership([*records, by_them], FOUNDER.public_key).counted
 
 
-def test_a_refusal_names_the_eligible_signers(device: Device) -> None:
+def test_a_refusal_names_the_eligible_signers(device: NodeStore) -> None:
     context = device.context
     device.add(vouch(FIRST, SECOND, 2, "second"), role(FIRST, SECOND, 2), vouch(FIRST, THIRD, 2, "third"))
     for attempt, says in (
@@ -98,7 +98,7 @@ def test_a_refusal_names_the_eligible_signers(device: Device) -> None:
             device.run(lambda tx, signer=signer: issue_retirement(context, tx, THIRD.site, signer=signer))  # type: ignore[misc]
 
 
-def test_a_retirement_honours_earlier_records_up_to_the_size_limit(device: Device) -> None:
+def test_a_retirement_honours_earlier_records_up_to_the_size_limit(device: NodeStore) -> None:
     context = device.context
     now = device.time.now_ms
     device.add(vouch(FIRST, SECOND, now - 100), role(FIRST, SECOND, now - 100))
@@ -109,7 +109,7 @@ def test_a_retirement_honours_earlier_records_up_to_the_size_limit(device: Devic
     assert FOURTH.site not in context.membership.by_site
 
 
-def test_a_retirement_fits_even_if_the_site_flooded_records(device: Device) -> None:
+def test_a_retirement_fits_even_if_the_site_flooded_records(device: NodeStore) -> None:
     context = device.context
     device.add(vouch(FIRST, SECOND, 2), role(FIRST, SECOND, 2))
     first = vouch(SECOND, THIRD, 3)

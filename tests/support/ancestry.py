@@ -13,7 +13,7 @@ from support.engines import Bench
 KEY = {"id": 1}
 
 
-class Device(Bench):
+class AncestryBench(Bench):
     def run(self, job, *arguments, **named):
         return self.engine.context.transact(lambda tx: job(self.engine.context, tx, *arguments, **named))
 

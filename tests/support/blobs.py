@@ -1,6 +1,5 @@
 """Content for tests of large values and attachments, and ways to hold it back."""
 
-import asyncio
 import random
 from dataclasses import dataclass
 
@@ -10,6 +9,7 @@ from meshnode.limits import MIB
 from meshnode.model.blobs import LargeValue
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.blobs import content, large_values
+from support.waiting import eventually
 
 LARGE = MIB + MIB // 4
 
@@ -43,17 +43,8 @@ async def chunks(node):
     return (await sql(node, "SELECT count(data) FROM meshnode_blob_chunks"))[0][0]
 
 
-async def eventually(condition):
-    async with asyncio.timeout(30):
-        while not await condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-
-
 async def later_than(receipt):
-    async def later():
-        return wall_ms() > receipt.hlc[0]
-
-    await eventually(later)
+    await eventually(lambda: wall_ms() > receipt.hlc[0])
 
 
 async def rows_wait(node, count=1):

@@ -1,10 +1,10 @@
 """A small application, and the concurrent writes that give it a conflict of each kind."""
 
-import asyncio
 import sqlite3
 from contextlib import asynccontextmanager, closing
 
 from meshnode.testing import LocalMesh
+from support.waiting import moment
 
 SCHEMA = """
 CREATE TABLE folders (id INTEGER PRIMARY KEY, name TEXT, parent_id INTEGER REFERENCES folders);
@@ -70,7 +70,7 @@ class Kitchen:
         for node, path, *statements in list(zip(self.mesh, self.paths, *clashes, strict=True))[::order]:
             for statement in filter(None, statements):
                 execute(path, statement)
-                await asyncio.sleep(0.003)  # for a later millisecond
+                await moment()
                 await node.wait(timeout_s=0)  # captures the file
         await self.mesh.heal()
         await self.sync()

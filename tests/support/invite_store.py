@@ -11,7 +11,7 @@ from meshnode.features.pairing.invite_validation import InviterReply, PendingApp
 from meshnode.features.pairing.proofs import Proof
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import ChangeNotifier
-from support.mesh_context import Device
+from support.mesh_context import NodeStore
 
 
 class SyncInviteStore:
@@ -20,7 +20,7 @@ class SyncInviteStore:
     `asked` is set once a candidate awaits approval. `decide` stands in for the user's decision.
     """
 
-    def __init__(self, device: Device) -> None:
+    def __init__(self, device: NodeStore) -> None:
         self.device = device
         self.asked = asyncio.Event()
         self._changed = ChangeNotifier()

@@ -40,7 +40,7 @@ class TestTime:
         return derive_key("meshnode tests", self.drawn.to_bytes(8, "big"), length)
 
 
-class Device:
+class NodeStore:
     """One node's database and context."""
 
     def __init__(self, path: Path, key: SiteKey, time: TestTime) -> None:
@@ -58,7 +58,7 @@ class Device:
         self.context = self.engine.context
 
     @classmethod
-    def founded(cls, path: Path, key: SiteKey, time: TestTime) -> Device:
+    def founded(cls, path: Path, key: SiteKey, time: TestTime) -> NodeStore:
         """Create the first device of the mesh."""
         device = cls(path, key, time)
         device.run(lambda tx: issue_initial_records(device.context, tx, FOUNDER, "first"))
@@ -78,7 +78,7 @@ class Device:
         sql = "SELECT kind, sum(count) FROM meshnode_notices GROUP BY kind"
         return self.run(lambda tx: dict(tx.execute(sql).fetchall()))
 
-    def reopened(self) -> Device:
+    def reopened(self) -> NodeStore:
         """Restart the node and return the new device."""
         self.context.db.close()
-        return Device(self.path, self.key, self.time)
+        return NodeStore(self.path, self.key, self.time)

@@ -19,8 +19,8 @@ from meshnode.home.directory import Home
 from meshnode.util.tasks import ChangeNotifier
 from support.forks import DEVNULL, PIPE, Running, fork
 from support.ports import free_port
+from support.waiting import PATIENCE_S
 
-PATIENCE_S = 60.0  # timeout for every wait
 LOOK_S = 1.0  # polling interval when no change is signalled
 TABLE = "notes"
 KEY, COLUMNS = {"id": "TEXT"}, {"title": "TEXT", "done": "INTEGER"}

@@ -38,7 +38,7 @@ async def start_python(arguments, file, environment, **streams):
     return await fork([*map(str, arguments)], environment, code=RUN_AS_PYTHON, preload=ORM_MODULES, **streams)
 
 
-class Device:
+class OrmInstallation:
     """A node and an application. `await device.app("add_author", ...)` calls a function of the application."""
 
     def __init__(self, name, node, file, process):
@@ -78,7 +78,9 @@ async def orm_mesh(folder, module, environments=None):
                 await join(folder / name, (await devices[0].node.invite()).invite, name=name)
             config = loopback(*(other for other in ports.values() if other != port), port=port, name=name)
             devices.append(
-                Device(name, await stack.enter_async_context(Node(folder / name, config=config)), file, process)
+                OrmInstallation(
+                    name, await stack.enter_async_context(Node(folder / name, config=config)), file, process
+                )
             )
         await asyncio.gather(*(device.app("create_schema") for device in devices))
         yield devices

@@ -3,53 +3,64 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
 
-from meshnode import MismatchView, Node, join
+from meshnode import Config, MismatchView, Node, join
 from support.nodes import PATIENCE_S, TABLE, loopback, until
-from support.ports import free_port
 
 
 class Devices:
-    """Starts devices one at a time. Each joins through the first and dials all earlier ones."""
+    """Starts and stops devices by name. Each joins through the first, and dials all earlier ones."""
 
-    def __init__(self, folder: Path, stack: AsyncExitStack) -> None:
-        self.nodes: list[Node] = []
-        self._folder = folder
-        self._stack = stack
-        self._ports: list[int] = []
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.nodes: dict[str, Node] = {}  # those that are started
+        self._configs: dict[str, Config] = {}
 
-    async def start(self, name: str, *, automatic: bool = True, online: bool = True) -> Node:
-        """Start a device. `automatic` is its setting `auto_create_tables`."""
-        home, port = self._folder / name, free_port()
-        if self.nodes:
-            await join(home, (await self.nodes[0].invite()).invite, name=name)
-        config = replace(loopback(*self._ports, port=port, name=name), auto_create_tables=automatic)
-        node = await self._stack.enter_async_context(Node(home, config=config))
-        self._ports.append(port)
-        self.nodes.append(node)
+    async def pair(self, name: str, *, automatic: bool = True, dials: Sequence[str] | None = None) -> None:
+        """Add a device without starting it. `automatic` is its setting `auto_create_tables`."""
+        if self._configs:
+            first = self.nodes[next(iter(self._configs))]
+            await join(self.folder / name, (await first.invite()).invite, name=name)
+        ports = [config.port for other, config in self._configs.items() if dials is None or other in dials]
+        self._configs[name] = replace(loopback(*ports, name=name), auto_create_tables=automatic)
+
+    async def start(self, name: str, *, online: bool = True, **pairing: Any) -> Node:
+        """Start a device, after pairing it if it is new."""
+        if name not in self._configs:
+            await self.pair(name, **pairing)
+        node = self.nodes[name] = await Node(self.folder / name, config=self._configs[name]).__aenter__()
         if not online:
             await node.set_online(False)
         return node
 
+    async def stop(self, *names: str) -> None:
+        """Stop these devices, or all."""
+        async with AsyncExitStack() as stack:
+            for name in names or list(self.nodes):
+                stack.push_async_exit(self.nodes.pop(name))
+
     async def sync(self) -> None:
         """Bring all devices online and wait until they have exchanged everything."""
-        for node in self.nodes:
+        for node in self.nodes.values():
             await node.set_online(True)
-        for node in self.nodes * 2:  # a device publishes again after it has followed another's definition
+        for node in [*self.nodes.values()] * 2:  # a device publishes again after it has followed another's definition
             await node.wait_synced(timeout_s=PATIENCE_S)
 
 
 @asynccontextmanager
 async def devices(folder: Path) -> AsyncIterator[Devices]:
     """Stop all devices when the block ends."""
-    async with AsyncExitStack() as stack:
-        yield Devices(folder, stack)
+    made = Devices(folder)
+    try:
+        yield made
+    finally:
+        await made.stop()
 
 
 async def shows(node: Node, rows: dict[str, dict[str, Any]]) -> None:

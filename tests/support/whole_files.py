@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import sqlite3
 import subprocess
@@ -10,6 +9,7 @@ import sys
 from contextlib import closing
 
 from support.nodes import PATIENCE_S
+from support.waiting import eventually
 
 SCHEMA = "CREATE TABLE note(body); CREATE TABLE setting(value); INSERT INTO setting VALUES ('default')"
 BALLAST = """CREATE TABLE photo(data);
@@ -40,16 +40,6 @@ def crash(path, script):
     """Run a script in a process that ends without closing the file."""
     code = "import os, sqlite3, sys; db = sqlite3.connect(sys.argv[1]); db.executescript(sys.argv[2]); os._exit(0)"
     subprocess.run([sys.executable, "-IS", "-c", code, path, script], check=True)
-
-
-async def eventually(holds):
-    """Wait until a function, or the coroutine that it returns, gives a true value. Return that value."""
-    async with asyncio.timeout(PATIENCE_S):
-        while True:
-            result = holds()
-            if result := await result if asyncio.iscoroutine(result) else result:
-                return result
-            await asyncio.sleep(0.03)
 
 
 class Device:

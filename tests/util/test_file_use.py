@@ -5,12 +5,12 @@ from __future__ import annotations
 import sqlite3
 import subprocess
 import sys
-import time
 from contextlib import closing, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from support.waiting import wait_until
 
 from meshnode.features.app_files import app_file
 from meshnode.features.app_files.access import InUseError, open_if_closed
@@ -81,8 +81,7 @@ if sys.platform == "linux":
         with open_if_closed(path, 60) as db:
             db.executescript("BEGIN EXCLUSIVE; INSERT INTO t VALUES (7)")
             other = program(path, "print(db.execute('SELECT * FROM t').fetchall())")
-            while other.poll() is None and "BREAKING" not in leases(path):
-                time.sleep(0.01)
+            wait_until(lambda: other.poll() is not None or "BREAKING" in leases(path))
             db.execute("COMMIT")
         assert other.communicate() == ("[(7,)]\n", "")
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from support.command import meshnode
 from support.memory_node import MemoryNode
+from support.waiting import eventually
 
 from meshnode.control.address import login_page_path
 from meshnode.control.server import ControlServer, DashboardPort
@@ -111,9 +112,7 @@ async def test_login_file_is_removed_when_it_expires(home: Home, monkeypatch: py
     login_page_path(home.path).write_text("left by a verb")
     port = DashboardPort(MemoryNode(), 0, login_page_path(home.path), home.dashboard_port_path)
     await port.open()
-    async with asyncio.timeout(60):
-        while login_page_path(home.path).exists():  # noqa: ASYNC110 - a file rings no bell
-            await asyncio.sleep(0.01)
+    await eventually(lambda: not login_page_path(home.path).exists())
     await port.close()
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from support.command import Result, meshnode
 from support.memory_node import MemoryNode
+from support.waiting import eventually
 
 from meshnode.api.views.pairing import CandidateView, InvitedView, OpenInviteView
 from meshnode.home.directory import Home
@@ -64,9 +65,8 @@ async def test_confirm_prompts_for_approval(home: Home, node: MemoryNode, word: 
 async def test_another_command_can_approve_without_a_terminal(home: Home, node: MemoryNode) -> None:
     node.becomes = [ASKS]
     asking = asyncio.create_task(meshnode("invite", "--confirm", home=home.path))
-    while ("00" * 8, "asks") not in node.asked_of:
-        assert not asking.done()
-        await asyncio.sleep(0.01)
+    await eventually(lambda: asking.done() or ("00" * 8, "asks") in node.asked_of)
+    assert ("00" * 8, "asks") in node.asked_of
     said = await meshnode("invite", "approve", LAP.short, home=home.path)
     assert (said.code, said.out) == (0, f"{SHOWN} is now a member.\n")
     asked = await asking

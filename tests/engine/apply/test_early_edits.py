@@ -1,7 +1,7 @@
 """An edit that arrives before its row waits for it, but not for ever."""
 
 import pytest
-from support.ancestry import Device
+from support.ancestry import AncestryBench
 
 from meshnode.engine.apply.changesets import GIVE_UP_MS, end_up_to
 from meshnode.engine.apply.local_changes import LocalChange
@@ -16,7 +16,7 @@ NEW, TICK = {"title": "beans", "done": 0}, {"done": 1}
 
 @pytest.fixture
 def devices(tmp_path):
-    devices = [Device(tmp_path, own=own, name=f"{own}.db") for own in (1, 2, 3)]
+    devices = [AncestryBench(tmp_path, own=own, name=f"{own}.db") for own in (1, 2, 3)]
     for device in devices:
         device.engine.register_table(TASKS)
         device.run(announce_from_the_start)

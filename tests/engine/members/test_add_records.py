@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pycose.keys.cosekey import CoseKey
-from support.mesh_context import START_MS, Device, TestTime
+from support.mesh_context import START_MS, NodeStore, TestTime
 from support.record_sets import record_sets
 from support.records import FOUNDER, MESH_ID, founding, parsed, retirement, role, sealed, site_key, vouch
 
@@ -45,11 +45,11 @@ def time() -> TestTime:
 
 
 @pytest.fixture
-def make(tmp_path: Path, time: TestTime) -> Iterator[Callable[[], Device]]:
-    made: list[Device] = []
+def make(tmp_path: Path, time: TestTime) -> Iterator[Callable[[], NodeStore]]:
+    made: list[NodeStore] = []
 
-    def one() -> Device:
-        made.append(Device(tmp_path / f"{len(made)}.db", site_key(100 + len(made)), time))
+    def one() -> NodeStore:
+        made.append(NodeStore(tmp_path / f"{len(made)}.db", site_key(100 + len(made)), time))
         return made[-1]
 
     yield one
@@ -57,7 +57,7 @@ def make(tmp_path: Path, time: TestTime) -> Iterator[Callable[[], Device]]:
         device.context.db.close()
 
 
-def stored(device: Device, what: str = "record_id") -> list[object]:
+def stored(device: NodeStore, what: str = "record_id") -> list[object]:
     return [
         row[0]
         for row in device.run(
@@ -67,7 +67,7 @@ def stored(device: Device, what: str = "record_id") -> list[object]:
 
 
 def test_creating_a_mesh_makes_the_device_an_authority(tmp_path: Path, time: TestTime) -> None:
-    device = Device.founded(tmp_path / "a.db", FIRST, time)
+    device = NodeStore.founded(tmp_path / "a.db", FIRST, time)
     member = device.context.membership.by_site[FIRST.site]
     assert (member.name, member.vouched_by, member.role) == ("first", FOUNDER.site, "authority")
     assert device.context.membership.may_sign(FIRST.site, Hlc(time.now_ms, 2))
@@ -77,7 +77,7 @@ def test_creating_a_mesh_makes_the_device_an_authority(tmp_path: Path, time: Tes
     again.context.db.close()
 
 
-def test_every_order_gives_the_same_membership(make: Callable[[], Device]) -> None:
+def test_every_order_gives_the_same_membership(make: Callable[[], NodeStore]) -> None:
     records = [
         *founding(FIRST, 1),
         vouch(FIRST, SECOND, 2),
@@ -122,7 +122,7 @@ def test_every_order_gives_the_same_membership(make: Callable[[], Device]) -> No
 def test_incremental_batches_match_a_full_evaluation(
     tmp_path_factory: pytest.TempPathFactory, records: list[Record], shuffler: random.Random
 ) -> None:
-    device = Device(tmp_path_factory.mktemp("walk") / "node.db", site_key(100), TestTime())
+    device = NodeStore(tmp_path_factory.mktemp("walk") / "node.db", site_key(100), TestTime())
     shuffler.shuffle(records)
     pending = [each.data for each in records]
     while pending:
@@ -135,7 +135,7 @@ def test_incremental_batches_match_a_full_evaluation(
     device.context.db.close()
 
 
-def test_a_record_at_the_size_limit_is_accepted(make: Callable[[], Device]) -> None:
+def test_a_record_at_the_size_limit_is_accepted(make: Callable[[], NodeStore]) -> None:
     device = make()
     device.add(*founding(FIRST))
 
@@ -148,7 +148,7 @@ def test_a_record_at_the_size_limit_is_accepted(make: Callable[[], Device]) -> N
     assert device.add(full, full + b"\0") == RecordsOutcome(added=1, dropped=1, changed=True)
 
 
-def test_a_repeat_adds_nothing(make: Callable[[], Device]) -> None:
+def test_a_repeat_adds_nothing(make: Callable[[], NodeStore]) -> None:
     device = make()
     assert device.add(*founding(FIRST)) == RecordsOutcome(added=2, changed=True)
     generation = device.context.generation
@@ -156,7 +156,7 @@ def test_a_repeat_adds_nothing(make: Callable[[], Device]) -> None:
     assert device.context.generation == generation
 
 
-def test_malformed_and_forged_are_dropped(make: Callable[[], Device]) -> None:
+def test_malformed_and_forged_are_dropped(make: Callable[[], NodeStore]) -> None:
     device = make()
     device.add(*founding(FIRST))
     good = vouch(FIRST, SECOND, 5)
@@ -169,7 +169,7 @@ def test_malformed_and_forged_are_dropped(make: Callable[[], Device]) -> None:
     assert len(stored(device)) == 2
 
 
-def test_unknown_signers_wait_and_are_verified_when_the_key_appears(make: Callable[[], Device]) -> None:
+def test_unknown_signers_wait_and_are_verified_when_the_key_appears(make: Callable[[], NodeStore]) -> None:
     device = make()
     good = vouch(SECOND, THIRD, 5)
     forged = good[:-1] + bytes([good[-1] ^ 1])
@@ -183,7 +183,7 @@ def test_unknown_signers_wait_and_are_verified_when_the_key_appears(make: Callab
     assert device.notices() == {"bad-signature": 1}
 
 
-def test_a_forged_record_in_the_batch_that_brings_the_key_is_dropped(make: Callable[[], Device]) -> None:
+def test_a_forged_record_in_the_batch_that_brings_the_key_is_dropped(make: Callable[[], NodeStore]) -> None:
     device = make()
     good = vouch(SECOND, THIRD, 5)
     forged = good[:-1] + bytes([good[-1] ^ 1])
@@ -192,7 +192,7 @@ def test_a_forged_record_in_the_batch_that_brings_the_key_is_dropped(make: Calla
 
 
 def test_the_bound_of_unknown_signers_is_inclusive_and_rejects(
-    make: Callable[[], Device], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[], NodeStore], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "UNVERIFIED_RECORDS", 3)
     device = make()
@@ -205,7 +205,7 @@ def test_the_bound_of_unknown_signers_is_inclusive_and_rejects(
 
 
 def test_ineffective_records_are_limited_per_signer(
-    make: Callable[[], Device], monkeypatch: pytest.MonkeyPatch
+    make: Callable[[], NodeStore], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "PENDING_RECORDS_PER_SIGNER", 2)
     device = make()
@@ -222,7 +222,7 @@ def test_ineffective_records_are_limited_per_signer(
     assert device.add(role(FIRST, SECOND, 3), noise[2]) == RecordsOutcome(added=2, changed=True)
 
 
-def test_repeated_self_retirements_are_limited(make: Callable[[], Device], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_self_retirements_are_limited(make: Callable[[], NodeStore], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PENDING_RECORDS_PER_SIGNER", 3)
     device = make()
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2), vouch(FIRST, THIRD, 2))
@@ -237,7 +237,7 @@ def test_repeated_self_retirements_are_limited(make: Callable[[], Device], monke
     assert device.run(lambda tx: load_membership(tx, FOUNDER.public_key)) == device.context.membership
 
 
-def test_skew_is_rejected_but_not_for_own_records(make: Callable[[], Device], time: TestTime) -> None:
+def test_skew_is_rejected_but_not_for_own_records(make: Callable[[], NodeStore], time: TestTime) -> None:
     device = make()
     device.add(*founding(FIRST))
     edge = vouch(FIRST, SECOND, START_MS + limits.SKEW_MS)
@@ -250,7 +250,7 @@ def test_skew_is_rejected_but_not_for_own_records(make: Callable[[], Device], ti
 
 
 def test_own_records_survive_a_clock_that_stepped_back(tmp_path: Path, time: TestTime) -> None:
-    device = Device.founded(tmp_path / "a.db", FIRST, time)
+    device = NodeStore.founded(tmp_path / "a.db", FIRST, time)
     time.now_ms -= 3_600_000
     record = device.run(lambda tx: issue_vouch(device.context, tx, SECOND.public_key, "phone"))
     assert parsed(record).issued > Hlc(START_MS, 0)
@@ -258,7 +258,7 @@ def test_own_records_survive_a_clock_that_stepped_back(tmp_path: Path, time: Tes
 
 
 def test_a_record_is_dated_after_those_about_its_issuer_and_subject(tmp_path: Path, time: TestTime) -> None:
-    device = Device.founded(tmp_path / "a.db", FIRST, time)
+    device = NodeStore.founded(tmp_path / "a.db", FIRST, time)
     ahead = START_MS + limits.SKEW_MS
     device.add(vouch(FOUNDER, SECOND, ahead), role(FOUNDER, FIRST, ahead))
     record = device.run(lambda tx: issue_role(device.context, tx, SECOND.site, "reader"))
@@ -268,7 +268,7 @@ def test_a_record_is_dated_after_those_about_its_issuer_and_subject(tmp_path: Pa
 
 
 def test_a_record_that_would_not_count_is_not_written(tmp_path: Path, time: TestTime) -> None:
-    device = Device(tmp_path / "b.db", SECOND, time)
+    device = NodeStore(tmp_path / "b.db", SECOND, time)
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2))
     for attempt in (
         lambda tx: issue_vouch(device.context, tx, THIRD.public_key, "x"),
@@ -283,7 +283,7 @@ def test_a_record_that_would_not_count_is_not_written(tmp_path: Path, time: Test
 
 
 def test_retirement_honours_effective_records(tmp_path: Path, time: TestTime) -> None:
-    device = Device.founded(tmp_path / "a.db", FIRST, time)
+    device = NodeStore.founded(tmp_path / "a.db", FIRST, time)
     context = device.context
     device.run(lambda tx: issue_vouch(context, tx, SECOND.public_key, "phone"))
     device.run(lambda tx: issue_role(context, tx, SECOND.site, "authority"))
@@ -298,7 +298,7 @@ def test_retirement_honours_effective_records(tmp_path: Path, time: TestTime) ->
     assert FOURTH.site not in context.membership.by_site
 
 
-def test_the_keyring_rows_follow_the_membership(make: Callable[[], Device]) -> None:
+def test_the_keyring_rows_follow_the_membership(make: Callable[[], NodeStore]) -> None:
     device = make()
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2, "old name"))
     device.add(vouch(FIRST, SECOND, 3, "new name"))
@@ -315,11 +315,11 @@ def test_the_keyring_rows_follow_the_membership(make: Callable[[], Device]) -> N
     assert keyring() == {FIRST.site: (FIRST.public_key, "first")}
 
 
-def requests_of(device: Device) -> list[tuple[int, bytes]]:
+def requests_of(device: NodeStore) -> list[tuple[int, bytes]]:
     return device.run(lambda tx: tx.execute("SELECT site_no, body FROM meshnode_requests").fetchall())
 
 
-def receiving_from(device: Device, *sites: bytes) -> list[int]:
+def receiving_from(device: NodeStore, *sites: bytes) -> list[int]:
     def add(tx: Tx) -> list[int]:
         numbers = [device.context.sites.number(tx, site) for site in sites]
         for number in numbers:
@@ -331,7 +331,7 @@ def receiving_from(device: Device, *sites: bytes) -> list[int]:
     return device.run(add)
 
 
-def test_a_newly_accepted_sites_history_is_requested_from_every_peer(make: Callable[[], Device]) -> None:
+def test_a_newly_accepted_sites_history_is_requested_from_every_peer(make: Callable[[], NodeStore]) -> None:
     device = make()
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2))
     assert requests_of(device) == []
@@ -349,7 +349,7 @@ def test_a_newly_accepted_sites_history_is_requested_from_every_peer(make: Calla
     assert len(requests_of(device)) == 4
 
 
-def test_many_sites_at_once_are_one_request(make: Callable[[], Device]) -> None:
+def test_many_sites_at_once_are_one_request(make: Callable[[], NodeStore]) -> None:
     device = make()
     device.add(*founding(FIRST))
     receiving_from(device, FIRST.site)
@@ -358,7 +358,7 @@ def test_many_sites_at_once_are_one_request(make: Callable[[], Device]) -> None:
     assert b"table" in body
 
 
-def test_revoked_events_are_purged_and_their_count_reported(make: Callable[[], Device]) -> None:
+def test_revoked_events_are_purged_and_their_count_reported(make: Callable[[], NodeStore]) -> None:
     device = make()
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2))
 
@@ -382,7 +382,7 @@ def test_revoked_events_are_purged_and_their_count_reported(make: Callable[[], D
     assert device.notices() == {"taken-back": 1}
 
 
-def test_a_failed_transaction_leaves_the_old_membership(make: Callable[[], Device]) -> None:
+def test_a_failed_transaction_leaves_the_old_membership(make: Callable[[], NodeStore]) -> None:
     device = make()
     device.add(*founding(FIRST))
     before = device.context.membership
@@ -399,7 +399,7 @@ def test_a_failed_transaction_leaves_the_old_membership(make: Callable[[], Devic
     assert len(stored(device)) == 2
 
 
-def test_positions_are_never_reused(make: Callable[[], Device]) -> None:
+def test_positions_are_never_reused(make: Callable[[], NodeStore]) -> None:
     device = make()
     good = vouch(SECOND, THIRD, 5)
     device.add(good[:-1] + bytes([good[-1] ^ 1]))
@@ -408,7 +408,7 @@ def test_positions_are_never_reused(make: Callable[[], Device]) -> None:
     assert stored(device, "position") == [2, 3, 4]
 
 
-def test_unreadable_rows_are_an_error_and_not_an_empty_keyring(make: Callable[[], Device]) -> None:
+def test_unreadable_rows_are_an_error_and_not_an_empty_keyring(make: Callable[[], NodeStore]) -> None:
     device = make()
     device.add(*founding(FIRST))
     device.run(lambda tx: tx.execute("UPDATE meshnode_records SET record = x'00' WHERE position = 2"))
@@ -419,11 +419,11 @@ def test_unreadable_rows_are_an_error_and_not_an_empty_keyring(make: Callable[[]
 
 
 def test_an_introduction_is_kept_only_if_it_admits(tmp_path: Path, time: TestTime) -> None:
-    first = Device.founded(tmp_path / "a.db", FIRST, time)
+    first = NodeStore.founded(tmp_path / "a.db", FIRST, time)
     context = first.context
     first.run(lambda tx: issue_vouch(context, tx, SECOND.public_key, "phone"))
     first.run(lambda tx: issue_role(context, tx, SECOND.site, "authority"))
-    second = Device(tmp_path / "b.db", SECOND, time)
+    second = NodeStore(tmp_path / "b.db", SECOND, time)
     second.add(*first.run(all_records))
     time.now_ms += 1
     second.run(lambda tx: issue_vouch(second.context, tx, THIRD.public_key, "laptop"))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
-from support.mesh_context import Device, TestTime
+from support.mesh_context import NodeStore, TestTime
 from support.record_sets import record_sets
 from support.records import FOUNDER, MESH_ID, founding, retirement, role, sealed, site_key, vouch
 
@@ -39,9 +39,9 @@ def test_a_retired_site_gets_proof_of_its_retirement(records: list[Record]) -> N
 
 
 def test_a_device_accepts_its_retirement_only_with_proof(tmp_path: Path) -> None:
-    device = Device(tmp_path / "a.db", FIRST, TestTime())
+    device = NodeStore(tmp_path / "a.db", FIRST, TestTime())
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2), role(FIRST, SECOND, 2), vouch(FIRST, THIRD, 2))
-    theirs = Device(tmp_path / "b.db", SECOND, device.time)
+    theirs = NodeStore(tmp_path / "b.db", SECOND, device.time)
     theirs.add(*founding(FIRST), vouch(FIRST, SECOND, 2))
     by_nobody = [
         retirement(THIRD, SECOND, 5, cutoff=4),

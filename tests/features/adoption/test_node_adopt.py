@@ -15,6 +15,7 @@ import pytest
 from sqlcipher3 import dbapi2 as sqlcipher
 from support.nodes import PATIENCE_S, Process, free_port, linked, loopback, until
 from support.verbs import call, done
+from support.waiting import eventually
 
 from meshnode import Home, Node, join
 from meshnode.errors import RegistrationError, StoreError
@@ -132,9 +133,7 @@ def count(app: Path) -> int:
 
 
 async def until_count(app: Path, number: int) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while count(app) < number:  # noqa: ASYNC110  # other processes fill it
-            await asyncio.sleep(0.01)
+    await eventually(lambda: count(app) >= number)
 
 
 async def test_killing_nodes_during_writes_loses_nothing(tmp_path: Path) -> None:

@@ -38,7 +38,7 @@ async def has_chunks(node, count):
 
 
 async def has_items(items, count):
-    await eventually(lambda: asyncio.sleep(0, len(items) >= count))
+    await eventually(lambda: len(items) >= count)
 
 
 def hold_parts(monkeypatch, first=0):

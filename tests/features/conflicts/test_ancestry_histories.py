@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 from itertools import count
 
 import pytest
-from support.ancestry import KEY, Device
+from support.ancestry import KEY, AncestryBench
 from support.engines import PLAIN, members
 from support.mesh_context import TestTime
 from support.records import site_key
@@ -24,7 +24,7 @@ from meshnode.model.hlc import Hlc
 @pytest.fixture
 def devices(tmp_path):
     time, membership = TestTime(), members(site_key(number).public_key for number in (1, 2, 3, 4))
-    made = [Device(tmp_path, own=no, name=f"{no}.db", time=time, membership=membership) for no in (1, 2, 3, 4)]
+    made = [AncestryBench(tmp_path, own=no, name=f"{no}.db", time=time, membership=membership) for no in (1, 2, 3, 4)]
     with ExitStack() as stack:
         for each in made:
             stack.enter_context(closing(each.engine))

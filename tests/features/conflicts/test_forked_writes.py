@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 from itertools import count
 
 import pytest
-from support.ancestry import Device
+from support.ancestry import AncestryBench
 from support.engines import PLAIN, members
 from support.mesh_context import TestTime
 from support.older_formats import BACK_TO_FORMAT_11
@@ -31,7 +31,7 @@ def fork(tmp_path):
     with ExitStack() as stack:
 
         def open_device(name, number):
-            device = Device(tmp_path, own=number, name=name, time=time, membership=membership)
+            device = AncestryBench(tmp_path, own=number, name=name, time=time, membership=membership)
             stack.enter_context(closing(device.engine))
             device.engine.register_table(PLAIN)
             return device

@@ -38,7 +38,7 @@ def renamed(name: str, *former: str) -> TableDefinition:
     return replace(table(), columns=(ColumnDefinition(name, "TEXT", former),))
 
 
-class Device(Bench):
+class DefinitionBench(Bench):
     shared_file = False
 
     def define(self, *bodies: TableDefinition, site: int = 2) -> None:
@@ -64,22 +64,22 @@ class Device(Bench):
 
 
 @pytest.fixture
-def device(tmp_path: Path) -> Iterator[Device]:
+def device(tmp_path: Path) -> Iterator[DefinitionBench]:
     keys = [site_key(number).public_key for number in range(1, 6)]
     membership = members(keys, {site_key(READER).site: "reader"}, {site_key(RETIRED).site: Hlc(2**50, 0)})
-    made = Device(tmp_path, membership=membership)
+    made = DefinitionBench(tmp_path, membership=membership)
     yield made
     made.engine.close()
 
 
-def test_a_table_is_created_with_its_held_rows_and_published(device: Device) -> None:
+def test_a_table_is_created_with_its_held_rows_and_published(device: DefinitionBench) -> None:
     assert device.deliver([device.event(2, 1, {"id": "1"}, {"a": "007"})]) == ["held"]
     device.define(table(a="TEXT"))
     assert device.sql("SELECT * FROM t") == [("1", "007")]
     assert device.published()["t"].columns == table(a="TEXT").columns
 
 
-def test_concurrent_additions_merge_and_nothing_is_dropped(device: Device) -> None:
+def test_concurrent_additions_merge_and_nothing_is_dropped(device: DefinitionBench) -> None:
     device.define(table(a="TEXT", b="INTEGER"))
     device.deliver([device.event(3, 1, {"id": "1"}, {"c": 1.5})])
     device.define(table(a="VARCHAR(9)", c="REAL"), site=3)
@@ -99,14 +99,14 @@ INCOMPATIBLE = [
 
 
 @pytest.mark.parametrize("other", INCOMPATIBLE)
-def test_an_incompatible_definition_changes_nothing(device: Device, other: TableDefinition) -> None:
+def test_an_incompatible_definition_changes_nothing(device: DefinitionBench, other: TableDefinition) -> None:
     device.define(table(a="TEXT"))
     device.define(other, site=3)
     assert device.columns() == {"id": "TEXT", "a": "TEXT"}
     assert device.published().keys() == {"t"}
 
 
-def test_no_table_is_created_while_its_definitions_disagree(device: Device) -> None:
+def test_no_table_is_created_while_its_definitions_disagree(device: DefinitionBench) -> None:
     context = device.engine.context
     apply_policy(context, Policy(Scope(("main.other",))))
     device.define(table(a="TEXT"))
@@ -118,20 +118,20 @@ def test_no_table_is_created_while_its_definitions_disagree(device: Device) -> N
     assert device.columns() == {"id": "TEXT", "a": "TEXT"}
 
 
-def test_a_local_table_of_that_name_is_left_alone(device: Device) -> None:
+def test_a_local_table_of_that_name_is_left_alone(device: DefinitionBench) -> None:
     device.sql("CREATE TABLE t (id TEXT PRIMARY KEY, secret)")
     device.define(table(a="TEXT"))
     assert (device.columns(), device.published()) == ({"id": "TEXT", "secret": ""}, {})
 
 
 @pytest.mark.parametrize("site", [READER, RETIRED])
-def test_readers_and_retired_devices_create_nothing(device: Device, site: int) -> None:
+def test_readers_and_retired_devices_create_nothing(device: DefinitionBench, site: int) -> None:
     device.define(table("mine"))
     device.define(table(), table("mine", a="TEXT"), site=site)
     assert (device.columns(), device.columns("mine")) == ({}, {"id": "TEXT"})
 
 
-def test_a_raw_table_needs_the_opt_in_and_stays_raw(device: Device) -> None:
+def test_a_raw_table_needs_the_opt_in_and_stays_raw(device: DefinitionBench) -> None:
     device.define(replace(table(), raw=True))
     assert device.columns() == {}
     apply_policy(device.engine.context, Policy(replicate_raw_ingress=True))
@@ -140,13 +140,13 @@ def test_a_raw_table_needs_the_opt_in_and_stays_raw(device: Device) -> None:
     assert device.published()["t"].raw
 
 
-def test_a_private_table_is_not_altered(device: Device) -> None:
+def test_a_private_table_is_not_altered(device: DefinitionBench) -> None:
     device.engine.register_table(TableSpec("main", "t", {"id": "TEXT"}, table_class=TableClass.PRIVATE))
     device.define(table(a="TEXT"))
     assert device.columns() == {"id": "TEXT"}
 
 
-def test_a_removed_table_is_not_created_again(device: Device) -> None:
+def test_a_removed_table_is_not_created_again(device: DefinitionBench) -> None:
     context = device.engine.context
     context.transact(lambda tx: publish(context, tx, replace(table(), removed=True)))
     device.define(table(a="TEXT"))
@@ -156,7 +156,7 @@ def test_a_removed_table_is_not_created_again(device: Device) -> None:
     assert not device.published()["t"].removed
 
 
-def test_a_dropped_column_or_table_does_not_come_back(device: Device) -> None:
+def test_a_dropped_column_or_table_does_not_come_back(device: DefinitionBench) -> None:
     device.define(table(a="TEXT", b="TEXT"), table("u"))
     device.sql("ALTER TABLE t DROP COLUMN a")
     device.sql("DROP TABLE u")
@@ -165,7 +165,7 @@ def test_a_dropped_column_or_table_does_not_come_back(device: Device) -> None:
     assert (list(device.columns()), device.columns("u")) == (["id", "b", "c"], {})
 
 
-def test_a_rename_is_followed_and_the_old_name_is_not_added_again(device: Device) -> None:
+def test_a_rename_is_followed_and_the_old_name_is_not_added_again(device: DefinitionBench) -> None:
     device.define(table(a="TEXT"))
     device.deliver([device.event(2, 1, {"id": "1"}, {"a": "kept"})])
     device.define(renamed("b", "a"), site=3)
@@ -175,7 +175,7 @@ def test_a_rename_is_followed_and_the_old_name_is_not_added_again(device: Device
 
 
 @pytest.mark.parametrize("other", [renamed("c", "a"), renamed("a", "b")], ids=["concurrent", "opposite"])
-def test_rival_renames_come_to_rest(device: Device, other: TableDefinition) -> None:
+def test_rival_renames_come_to_rest(device: DefinitionBench, other: TableDefinition) -> None:
     device.define(renamed("b", "a"))
     device.define(other, site=3)
     before = device.sql("PRAGMA schema_version")
@@ -185,13 +185,13 @@ def test_rival_renames_come_to_rest(device: Device, other: TableDefinition) -> N
 
 
 @pytest.mark.parametrize("file", [None, FileTable(1, "t")])
-def test_a_late_device_reads_events_under_a_former_name(device: Device, file: FileTable | None) -> None:
+def test_a_late_device_reads_events_under_a_former_name(device: DefinitionBench, file: FileTable | None) -> None:
     device.deliver([device.event(2, 1, {"id": "1"}, {"a": "kept"})])
     device.define(replace(renamed("b", "a"), file=file))
     assert device.sql("SELECT b FROM t") == [("kept",)]
 
 
-def test_an_adopted_table_becomes_a_plain_table_that_is_not_published(device: Device) -> None:
+def test_an_adopted_table_becomes_a_plain_table_that_is_not_published(device: DefinitionBench) -> None:
     key = (ColumnDefinition("id", "INTEGER"), ColumnDefinition("id:meshnode-token", "INTEGER"))
     columns = (ColumnDefinition("a", "TEXT", not_null=True, default="x"),)
     file = FileTable(1, "t", uniques=(("a",),))
@@ -202,7 +202,7 @@ def test_an_adopted_table_becomes_a_plain_table_that_is_not_published(device: De
 
 
 @pytest.mark.parametrize("made", [{"by_sql": True}, {"file": FileTable(1, "t")}])
-def test_in_an_applications_database_its_own_sql_keeps_working(device: Device, made: dict[str, Any]) -> None:
+def test_in_an_applications_database_its_own_sql_keeps_working(device: DefinitionBench, made: dict[str, Any]) -> None:
     device.shared_file = True
     device.define(replace(table(a="TEXT"), **made), table("plain"))
     device.sql("CREATE TABLE t (id TEXT PRIMARY KEY)")
@@ -212,7 +212,7 @@ def test_in_an_applications_database_its_own_sql_keeps_working(device: Device, m
     assert {name: each.by_sql for name, each in device.published().items()} == {"plain": False, "t": True}
 
 
-def test_a_peers_text_stays_text(device: Device) -> None:
+def test_a_peers_text_stays_text(device: DefinitionBench) -> None:
     name = 'x"); DROP TABLE meshnode_log; --'
     device.define(table(name, **{name: "SELECT", "b": "INT AUTOINCREMENT"}))
     device.define(table(name, c="TEXT FROM x"), site=3)
@@ -220,13 +220,13 @@ def test_a_peers_text_stays_text(device: Device) -> None:
     assert device.deliver([device.event(2, 1, {"id": "1"}, {name: 1}, table=name)]) == ["applied"]
 
 
-def test_unusable_definitions_do_not_block_the_others(device: Device) -> None:
+def test_unusable_definitions_do_not_block_the_others(device: DefinitionBench) -> None:
     tokens = [table(name) for name in ("a:meshnode-token", ":meshnode-token")]
     device.define(*tokens, table("b", É="", é=""), table("z"))
     assert device.sql("SELECT name FROM meshnode_tables WHERE registered") == [("z",)]
 
 
-def test_creation_is_bounded(device: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_creation_is_bounded(device: DefinitionBench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "AUTOMATIC_TABLES", 3)
     monkeypatch.setattr(follow, "AUTOMATIC_CHANGES", 2)
     device.define(*(table(f"t{number}") for number in range(5)))
@@ -239,13 +239,13 @@ def test_creation_is_bounded(device: Device, monkeypatch: pytest.MonkeyPatch) ->
     assert len(device.columns("t0")) == 4
 
 
-def test_a_table_does_not_grow_past_the_column_limit(device: Device) -> None:
+def test_a_table_does_not_grow_past_the_column_limit(device: DefinitionBench) -> None:
     device.define(table(**{f"a{number}": "" for number in range(255)}))
     device.define(table(x="", y=""), site=3)
     assert list(device.columns())[-2:] == ["a254", "x"]
 
 
-def test_the_first_table_add_may_differ_from_the_table_that_arrived(device: Device) -> None:
+def test_the_first_table_add_may_differ_from_the_table_that_arrived(device: DefinitionBench) -> None:
     device.define(table(a="INTEGER", b="TEXT"))
     device.deliver([device.event(2, 1, {"id": "1"}, {"a": "007", "b": "kept", "c": 3})])
     device.sql("CREATE INDEX by_b ON t (b)")

@@ -27,7 +27,7 @@ def clock(monkeypatch):
     return clock
 
 
-class Devices:
+class BundleMesh:
     def __init__(self, folder, stack):
         self._folder, self._stack, self._bundles = folder, stack, count()
 
@@ -50,4 +50,4 @@ class Devices:
 @pytest.fixture
 async def devices(tmp_path, clock):
     async with AsyncExitStack() as stack:
-        yield Devices(tmp_path, stack)
+        yield BundleMesh(tmp_path, stack)

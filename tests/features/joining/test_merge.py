@@ -10,6 +10,7 @@ import pytest
 from support.attached import attached
 from support.nodes import PATIENCE_S, TABLE, changes_until, until
 from support.separate import invite, separate, synced, titles, write
+from support.waiting import moment
 
 import meshnode
 from meshnode import BlockingNode, Node
@@ -31,16 +32,11 @@ class Note:
     body: str | None = None
 
 
-async def later() -> None:
-    """Let the wall clock advance, so that the next write is newer on any device."""
-    await asyncio.sleep(0.003)
-
-
 async def test_rows_of_both_sides_survive_and_the_newer_cell_wins(tmp_path: Path) -> None:
     async with separate(tmp_path / "a") as a, separate(tmp_path / "b") as b:
         await write(a, only_a="a", b_wins="a", deleted="a")
         await write(b, only_b="draft", a_wins="b", deleted="b")
-        await later()
+        await moment()
         await write(a, a_wins="a")
         await write(b, only_b="b", b_wins="b")
         await b.remove(TABLE, {"id": "deleted"})
@@ -73,7 +69,7 @@ async def test_only_winning_cells_are_signed_at_their_times_in_order(tmp_path: P
     async with separate(tmp_path / "a") as a, separate(tmp_path / "b") as b:
         await write(b, gone="secret", edited="secret")
         await b.put(TABLE, {"id": "edited"}, {"title": "secret", "body": "kept"})
-        await later()
+        await moment()
         await write(b, edited="new")
         await b.remove(TABLE, {"id": "gone"})
         sql = "SELECT physical, logical, event FROM meshnode_log ORDER BY position"
@@ -149,7 +145,7 @@ async def test_evicted_private_raw_and_renamed_tables_of_an_encrypted_home(tmp_p
             await b.add_table(table, {"id": "TEXT"}, {"name": "TEXT"}, table_class=table.replace("renamed", "shared"))
             await b.put(table, {"id": "1"}, {"name": table})
         await b.alter_table("renamed", rename_columns={"name": "title"})
-        await later()
+        await moment()
         await b.evict(TABLE, before_ms=wall_ms(), everything=True)
 
         joined = await b.join(await invite(a))
@@ -178,7 +174,7 @@ async def test_other_members_need_confirmation_and_their_writes_come_along(tmp_p
         await c.put("held", {"id": "1"}, {"title": "c"})
         await c.alter_table(TABLE, add_columns={"ignored": "TEXT"})
         await c.put(TABLE, {"id": "wide"}, {"title": "c", "ignored": "c"})
-        await later()
+        await moment()
         await write(b, contested="b")
         await b.set_online(True)
         await until(b, lambda: has_row(b, "wide"))

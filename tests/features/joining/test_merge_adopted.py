@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 from support.adopted_homes import select
 from support.separate import invite, separate, synced
+from support.waiting import moment
 
 from meshnode.errors import UsageError
 from meshnode.store.log import schema_records
@@ -43,7 +43,7 @@ async def test_rows_with_the_same_id_stay_apart(tmp_path: Path) -> None:
         for node, file in zip((a, b), files, strict=True):
             run(file, SCHEMA + album(f"{file.stem}1"))
             await node.adopt_file(file)
-            await asyncio.sleep(0.003)
+            await moment()
             run(file, album(f"{file.stem}2") + f"INSERT INTO settings VALUES ('theme', '{file.stem}')")
             await node.wait(timeout_s=60)
         feed = await b.storage.read(lambda tx: changes_since(tx, 0, 100, 2**20))
@@ -70,7 +70,7 @@ async def test_a_row_deleted_from_one_copy_of_a_file_stays_deleted(tmp_path: Pat
         for node, file in zip((a, b), files, strict=True):
             run(file, SCHEMA + "INSERT INTO albums (title) VALUES ('kept'), ('deleted')")
             await node.adopt_file(file)
-        await asyncio.sleep(0.003)
+        await moment()
         run(files[1], "DELETE FROM albums WHERE title = 'deleted'")
 
         await b.join(await invite(a))

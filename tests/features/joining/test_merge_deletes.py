@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from support.nodes import PATIENCE_S, TABLE
 from support.separate import invite, separate, synced
+from support.waiting import moment
 
 from meshnode import Node
 from meshnode.errors import UsageError
@@ -35,13 +36,13 @@ async def delete_against_edit(editor: Node, deleter: Node, *, evicted: bool = Fa
     await synced(editor, deleter)
     await editor.set_online(False)
     if evicted:
-        await asyncio.sleep(0.003)
+        await moment()
         for node in (editor, deleter):  # otherwise the editor would fetch them
             await node.evict(TABLE, before_ms=wall_ms(), everything=True)
     await table.patch("deleted_last", title="Oat milk")
-    await asyncio.sleep(0.003)
+    await moment()
     await deleter.table(TABLE, Note).delete_where({})
-    await asyncio.sleep(0.003)
+    await moment()
     await table.patch("edited_last", title="Oat milk")
     await editor.set_online(True)
     await synced(editor, deleter)

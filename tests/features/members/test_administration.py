@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, until
 from support.records import site_key
+from support.waiting import moment
 
 from meshnode import Node, join
 from meshnode.api.views.events import EventQuery
@@ -276,7 +276,7 @@ async def test_a_device_added_after_the_cutoff_needs_a_new_vouch(tmp_path: Path)
         recovery = str(tmp_path / "recovery")
         await a.set_role("b", "authority")
         await agree(a, b, c)
-        await asyncio.sleep(0.002)  # a second record in the same millisecond would fall after the cutoff
+        await moment()  # a second record in the same millisecond would fall after the cutoff
         theft = wall_ms()
         await join(tmp_path / "d", (await b.invite()).invite, name="d")
         await agree(a, b, c)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.mesh_context import Device, TestTime
+from support.mesh_context import NodeStore, TestTime
 from support.records import site_key
 
 
@@ -16,7 +16,7 @@ def time() -> TestTime:
 
 
 @pytest.fixture
-def inviter(tmp_path: Path, time: TestTime) -> Iterator[Device]:
-    device = Device.founded(tmp_path / "inviter.db", site_key(1), time)
+def inviter(tmp_path: Path, time: TestTime) -> Iterator[NodeStore]:
+    device = NodeStore.founded(tmp_path / "inviter.db", site_key(1), time)
     yield device
     device.context.db.close()

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from support.invite_store import SyncInviteStore
 from support.memory_link import MemoryLink, inviter_ends, joiner_ends, memory_links
-from support.mesh_context import Device, TestTime
+from support.mesh_context import NodeStore, TestTime
 from support.records import FOUNDER, MESH_ID, site_key
 
 from meshnode import limits
@@ -26,7 +26,7 @@ from meshnode.model.site import SiteKey, short_text, site_text
 FIRST, PHONE, LAPTOP = site_key(1), site_key(2), site_key(3)
 
 
-def make_invite(device: Device) -> Invite:
+def make_invite(device: NodeStore) -> Invite:
     return device.run(lambda tx: invite_validation.create_invite(device.context, tx, addrs=[], confirm=True))
 
 
@@ -71,11 +71,11 @@ async def asked(desk: SyncInviteStore, invite: Invite, key: SiteKey, **how: Any)
     return ceremony
 
 
-def waiting(device: Device) -> list[CandidateView]:
+def waiting(device: NodeStore) -> list[CandidateView]:
     return device.run(lambda tx: approval.candidates(tx, device.time.now_ms))
 
 
-async def test_a_candidate_is_not_a_member_until_approved(inviter: Device, time: TestTime) -> None:
+async def test_a_candidate_is_not_a_member_until_approved(inviter: NodeStore, time: TestTime) -> None:
     desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     (candidate,) = waiting(inviter)
@@ -91,7 +91,7 @@ async def test_a_candidate_is_not_a_member_until_approved(inviter: Device, time:
     assert inviter.notices() == {"joined": 1}
 
 
-async def test_denial_invalidates_the_invite(inviter: Device) -> None:
+async def test_denial_invalidates_the_invite(inviter: NodeStore) -> None:
     desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     desk.decide("phone", approve=False)
@@ -107,7 +107,9 @@ async def test_denial_invalidates_the_invite(inviter: Device) -> None:
         desk.decide("phone", approve=True)
 
 
-async def test_a_candidate_can_reconnect_after_the_hold_time(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_candidate_can_reconnect_after_the_hold_time(
+    inviter: NodeStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.01)
     desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     for _ in range(2):
@@ -124,7 +126,7 @@ async def test_a_candidate_can_reconnect_after_the_hold_time(inviter: Device, mo
     assert inviter.notices() == {"joined": 1}
 
 
-async def test_only_the_first_proven_joiner_becomes_the_candidate(inviter: Device) -> None:
+async def test_only_the_first_proven_joiner_becomes_the_candidate(inviter: NodeStore) -> None:
     desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     _, second = await Ceremony(desk, invite, LAPTOP).both
@@ -134,7 +136,7 @@ async def test_only_the_first_proven_joiner_becomes_the_candidate(inviter: Devic
     assert isinstance((await paired.both)[1], Joined)
 
 
-async def test_a_joiner_without_the_secret_is_not_a_candidate(inviter: Device) -> None:
+async def test_a_joiner_without_the_secret_is_not_a_candidate(inviter: NodeStore) -> None:
     desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     for _ in range(limits.INVITE_TRIES + 1):
         await Ceremony(desk, replace(invite, secret=bytes(16)), LAPTOP).both
@@ -147,7 +149,7 @@ async def test_a_joiner_without_the_secret_is_not_a_candidate(inviter: Device) -
     assert isinstance((await paired.both)[1], Joined)
 
 
-async def test_candidates_and_decisions_survive_a_restart(inviter: Device) -> None:
+async def test_candidates_and_decisions_survive_a_restart(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     paired = await asked(SyncInviteStore(inviter), invite, PHONE)
     paired.link.lose()
@@ -164,7 +166,7 @@ async def test_candidates_and_decisions_survive_a_restart(inviter: Device) -> No
     again.context.db.close()
 
 
-async def test_a_frame_sent_while_awaiting_approval_closes_the_connection(inviter: Device) -> None:
+async def test_a_frame_sent_while_awaiting_approval_closes_the_connection(inviter: NodeStore) -> None:
     desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     paired.link.send_control(b"\0\0\0\1\xa0")
@@ -175,7 +177,7 @@ async def test_a_frame_sent_while_awaiting_approval_closes_the_connection(invite
     assert [each.site for each in waiting(inviter)] == [site_text(PHONE.site)]
 
 
-async def test_a_joiner_that_gives_up_frees_the_link_at_once(inviter: Device) -> None:
+async def test_a_joiner_that_gives_up_frees_the_link_at_once(inviter: NodeStore) -> None:
     desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     paired.link.close(CloseCode.DONE, "given up")
@@ -184,7 +186,7 @@ async def test_a_joiner_that_gives_up_frees_the_link_at_once(inviter: Device) ->
     assert admitted is None
 
 
-async def test_approval_expires_with_the_invite(inviter: Device, time: TestTime) -> None:
+async def test_approval_expires_with_the_invite(inviter: NodeStore, time: TestTime) -> None:
     desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     time.now_ms = invite.expires_ms + 1
@@ -196,7 +198,7 @@ async def test_approval_expires_with_the_invite(inviter: Device, time: TestTime)
     assert PHONE.site not in inviter.context.membership.by_site
 
 
-async def test_a_name_cannot_shadow_another_candidates_id(inviter: Device) -> None:
+async def test_a_name_cannot_shadow_another_candidates_id(inviter: NodeStore) -> None:
     desk, one, two = SyncInviteStore(inviter), make_invite(inviter), make_invite(inviter)
     honest = await asked(desk, one, PHONE)
     posing = await asked(desk, two, LAPTOP, name=short_text(PHONE.site))
@@ -207,7 +209,7 @@ async def test_a_name_cannot_shadow_another_candidates_id(inviter: Device) -> No
     await posing.both
 
 
-async def test_candidates_with_the_same_name_need_an_id(inviter: Device) -> None:
+async def test_candidates_with_the_same_name_need_an_id(inviter: NodeStore) -> None:
     desk, one, two = SyncInviteStore(inviter), make_invite(inviter), make_invite(inviter)
     both = [await asked(desk, one, PHONE), await asked(desk, two, LAPTOP)]
     with pytest.raises(UsageError, match="several"):
@@ -219,19 +221,19 @@ async def test_candidates_with_the_same_name_need_an_id(inviter: Device) -> None
     await both[0].both
 
 
-def retire(device: Device) -> None:
+def retire(device: NodeStore) -> None:
     context = device.context
     device.run(lambda tx: issue_vouch(context, tx, PHONE.public_key, "phone"))
     device.run(lambda tx: issue_retirement(context, tx, PHONE.site))
 
 
-def demote(device: Device) -> None:
+def demote(device: NodeStore) -> None:
     device.run(lambda tx: issue_role(device.context, tx, FIRST.site, "member", signer=FOUNDER))
 
 
 @pytest.mark.parametrize(("meanwhile", "why"), [(retire, "retired"), (demote, "not allowed to add")])
 async def test_an_invalid_approval_changes_nothing(
-    inviter: Device, meanwhile: Callable[[Device], None], why: str
+    inviter: NodeStore, meanwhile: Callable[[NodeStore], None], why: str
 ) -> None:
     desk, invite = SyncInviteStore(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
@@ -245,7 +247,7 @@ async def test_an_invalid_approval_changes_nothing(
     await paired.both
 
 
-async def test_the_same_device_can_retry_with_another_invite(inviter: Device) -> None:
+async def test_the_same_device_can_retry_with_another_invite(inviter: NodeStore) -> None:
     """The reply was lost and the first invite is gone, but the device's key is already a member."""
     desk = SyncInviteStore(inviter)
     for _ in range(2):

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from support.invite_store import SyncInviteStore
 from support.memory_link import MemoryLink, inviter_ends, joiner_ends, memory_links
-from support.mesh_context import Device, TestTime
+from support.mesh_context import NodeStore, TestTime
 from support.records import FOUNDER, MESH_ID, site_key, vouch
 
 from meshnode import limits
@@ -39,7 +39,7 @@ REFUSAL = CloseInfo(CloseCode.NOT_AUTHENTICATED, "pairing refused", local=False)
 Hostile = Callable[["RawJoiner"], Coroutine[Any, Any, None]]
 
 
-def make_invite(device: Device, ttl_ms: int = limits.INVITE_TTL_MS) -> Invite:
+def make_invite(device: NodeStore, ttl_ms: int = limits.INVITE_TTL_MS) -> Invite:
     return device.run(
         lambda tx: invite_validation.create_invite(device.context, tx, addrs=["192.0.2.1:4747"], ttl_ms=ttl_ms)
     )
@@ -49,13 +49,15 @@ def ends_for(joiner: SiteKey) -> PairingParties:
     return PairingParties(MESH_ID, FIRST.site, SPKI_I, joiner.public_key, SPKI_J)
 
 
-def tries(device: Device, invite: Invite) -> int:
+def tries(device: NodeStore, invite: Invite) -> int:
     stored = device.run(lambda tx: invite_store.get(tx, invite.invite_id))
     assert stored is not None
     return stored.tries
 
 
-def serve(device: Device, link: MemoryLink, unknown: UnknownInvites | None = None) -> Coroutine[Any, Any, bytes | None]:
+def serve(
+    device: NodeStore, link: MemoryLink, unknown: UnknownInvites | None = None
+) -> Coroutine[Any, Any, bytes | None]:
     time = device.time
     return run_inviter(
         link,
@@ -67,7 +69,7 @@ def serve(device: Device, link: MemoryLink, unknown: UnknownInvites | None = Non
     )
 
 
-def joining(device: Device, link: MemoryLink, invite: Invite, key: SiteKey) -> Coroutine[Any, Any, Joined]:
+def joining(device: NodeStore, link: MemoryLink, invite: Invite, key: SiteKey) -> Coroutine[Any, Any, Joined]:
     time = device.time
     return run_joiner(
         link,
@@ -80,13 +82,15 @@ def joining(device: Device, link: MemoryLink, invite: Invite, key: SiteKey) -> C
     )
 
 
-async def pair(device: Device, invite: Invite, key: SiteKey) -> tuple[Any, Any, MemoryLink]:
+async def pair(device: NodeStore, invite: Invite, key: SiteKey) -> tuple[Any, Any, MemoryLink]:
     """Run an honest handshake. Return the inviter's result, the joiner's result and the joiner's connection."""
     theirs, ours = memory_links(FIRST, key)
     return *await both(device, theirs, ours, invite, key), ours
 
 
-async def both(device: Device, theirs: MemoryLink, ours: MemoryLink, invite: Invite, key: SiteKey) -> tuple[Any, Any]:
+async def both(
+    device: NodeStore, theirs: MemoryLink, ours: MemoryLink, invite: Invite, key: SiteKey
+) -> tuple[Any, Any]:
     """Return the results of both sides, including exceptions."""
     admitted, joined = await asyncio.gather(
         serve(device, theirs), joining(device, ours, invite, key), return_exceptions=True
@@ -112,7 +116,7 @@ class RawJoiner:
         return None if cbor is None else decode_pairing_untrusted(cbor)
 
 
-async def attack(device: Device, joiner: SiteKey, hostile: Hostile) -> MemoryLink:
+async def attack(device: NodeStore, joiner: SiteKey, hostile: Hostile) -> MemoryLink:
     """Run a hostile joiner against the inviter and return its end of the closed connection."""
     theirs, ours = memory_links(FIRST, joiner)
     raw = RawJoiner(ours)
@@ -122,7 +126,7 @@ async def attack(device: Device, joiner: SiteKey, hostile: Hostile) -> MemoryLin
     return ours
 
 
-async def test_an_invite_makes_a_member(inviter: Device) -> None:
+async def test_an_invite_makes_a_member(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     admitted, joined, link = await pair(inviter, invite, PHONE)
     assert admitted == PHONE.public_key
@@ -134,16 +138,16 @@ async def test_an_invite_makes_a_member(inviter: Device) -> None:
 
 
 async def test_the_joiner_can_initialize_a_store_from_the_reply(
-    inviter: Device, tmp_path: Path, time: TestTime
+    inviter: NodeStore, tmp_path: Path, time: TestTime
 ) -> None:
     _, joined, _ = await pair(inviter, make_invite(inviter), PHONE)
-    device = Device(tmp_path / "joiner.db", PHONE, time)
+    device = NodeStore(tmp_path / "joiner.db", PHONE, time)
     device.add(*joined.records, peer=FIRST.site)
     assert device.context.membership == inviter.context.membership
     device.context.db.close()
 
 
-async def test_the_same_key_gets_the_answer_again_until_it_expires(inviter: Device, time: TestTime) -> None:
+async def test_the_same_key_gets_the_answer_again_until_it_expires(inviter: NodeStore, time: TestTime) -> None:
     invite = make_invite(inviter)
     _, first, _ = await pair(inviter, invite, PHONE)
     time.now_ms = invite.expires_ms
@@ -155,7 +159,7 @@ async def test_the_same_key_gets_the_answer_again_until_it_expires(inviter: Devi
     assert link.ending == REFUSAL
 
 
-async def test_another_key_cannot_reuse_an_invite(inviter: Device) -> None:
+async def test_another_key_cannot_reuse_an_invite(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     await pair(inviter, invite, PHONE)
     admitted, refused, link = await pair(inviter, invite, LAPTOP)
@@ -165,7 +169,7 @@ async def test_another_key_cannot_reuse_an_invite(inviter: Device) -> None:
     assert LAPTOP.site not in inviter.context.membership.by_site
 
 
-async def test_one_of_two_concurrent_joiners_is_admitted(inviter: Device) -> None:
+async def test_one_of_two_concurrent_joiners_is_admitted(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     results = await asyncio.gather(pair(inviter, invite, PHONE), pair(inviter, invite, LAPTOP))
     admitted = [each[0] for each in results if each[0] is not None]
@@ -174,7 +178,7 @@ async def test_one_of_two_concurrent_joiners_is_admitted(inviter: Device) -> Non
     assert tries(inviter, invite) == 0  # a valid but late proof is not a failed attempt
 
 
-async def test_a_lost_reply_is_repeated(inviter: Device) -> None:
+async def test_a_lost_reply_is_repeated(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
     deliver = ours._receive
@@ -194,7 +198,7 @@ async def test_a_lost_reply_is_repeated(inviter: Device) -> None:
     assert len(joined.records) == 3
 
 
-async def test_all_unusable_invites_get_the_same_refusal(inviter: Device, time: TestTime) -> None:
+async def test_all_unusable_invites_get_the_same_refusal(inviter: NodeStore, time: TestTime) -> None:
     expired = make_invite(inviter, 1)
     used, burnt, withdrawn = make_invite(inviter), make_invite(inviter), make_invite(inviter)
     unknown = replace(used, secret=bytes(16))
@@ -212,7 +216,7 @@ async def test_all_unusable_invites_get_the_same_refusal(inviter: Device, time: 
     assert seen[0][1:] == (REFUSAL, [])
 
 
-async def test_wrong_proofs_burn_the_invite(inviter: Device) -> None:
+async def test_wrong_proofs_burn_the_invite(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     guess = replace(invite, secret=bytes(16))
 
@@ -236,7 +240,7 @@ async def test_wrong_proofs_burn_the_invite(inviter: Device) -> None:
     assert isinstance(refused, PairingError)
 
 
-async def test_four_wrong_proofs_leave_one_attempt(inviter: Device) -> None:
+async def test_four_wrong_proofs_leave_one_attempt(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     for _ in range(limits.INVITE_TRIES - 1):
         inviter.run(lambda tx: invite_store.record_failed_attempt(tx, invite.invite_id))
@@ -275,7 +279,7 @@ def bad_pair(
     ids=["swapped nonces", "inviter spki", "joiner spki", "inviter", "joiner key", "mesh", "old nonce"],
 )
 async def test_a_proof_from_another_connection_is_rejected(
-    inviter: Device, change: Callable[[PairingParties, bytes, bytes], tuple[PairingParties, bytes, bytes]]
+    inviter: NodeStore, change: Callable[[PairingParties, bytes, bytes], tuple[PairingParties, bytes, bytes]]
 ) -> None:
     invite = make_invite(inviter)
     link = await attack(inviter, LAPTOP, bad_pair(invite, change))
@@ -283,7 +287,7 @@ async def test_a_proof_from_another_connection_is_rejected(
     assert tries(inviter, invite) == 1
 
 
-async def test_a_replayed_pair_frame_is_rejected(inviter: Device) -> None:
+async def test_a_replayed_pair_frame_is_rejected(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
     await both(inviter, theirs, ours, invite, PHONE)
@@ -307,7 +311,7 @@ async def test_a_replayed_pair_frame_is_rejected(inviter: Device) -> None:
     await attack(inviter, LAPTOP, replay_all)
 
 
-async def test_a_key_that_differs_from_the_binding_is_rejected(inviter: Device) -> None:
+async def test_a_key_that_differs_from_the_binding_is_rejected(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
 
     async def hostile(raw: RawJoiner) -> None:
@@ -324,7 +328,7 @@ async def test_a_key_that_differs_from_the_binding_is_rejected(inviter: Device) 
     assert PHONE.site not in inviter.context.membership.by_site
 
 
-async def test_a_false_inviter_is_rejected(inviter: Device) -> None:
+async def test_a_false_inviter_is_rejected(inviter: NodeStore) -> None:
     """A man in the middle with a separate connection to each side cannot relay the frames."""
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
@@ -334,7 +338,7 @@ async def test_a_false_inviter_is_rejected(inviter: Device) -> None:
     assert isinstance(refused, PairingError)
 
 
-async def test_nothing_is_sent_to_a_site_other_than_the_inviter(inviter: Device) -> None:
+async def test_nothing_is_sent_to_a_site_other_than_the_inviter(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     _, ours = memory_links(LAPTOP, PHONE)
     with pytest.raises(PairingError, match="other than the inviter"):
@@ -342,7 +346,7 @@ async def test_nothing_is_sent_to_a_site_other_than_the_inviter(inviter: Device)
     assert ours.sent == []
 
 
-async def test_an_already_closed_connection_is_detected(inviter: Device) -> None:
+async def test_an_already_closed_connection_is_detected(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
     ours.lose()
@@ -351,7 +355,7 @@ async def test_an_already_closed_connection_is_detected(inviter: Device) -> None
     assert isinstance(lost, PairingError)
 
 
-async def test_paired_without_the_secret_is_rejected(inviter: Device) -> None:
+async def test_paired_without_the_secret_is_rejected(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     forger = replace(invite, secret=bytes(16))
     theirs, ours = memory_links(FIRST, PHONE)
@@ -372,7 +376,7 @@ async def test_paired_without_the_secret_is_rejected(inviter: Device) -> None:
 
 
 @pytest.mark.parametrize("frames", [[b"\xff"], [encode_frame(PairOpen(nonce=bytes(16)))], [b"\xa0"] * 9], ids=len)
-async def test_out_of_order_frames_are_protocol_errors(inviter: Device, frames: list[bytes]) -> None:
+async def test_out_of_order_frames_are_protocol_errors(inviter: NodeStore, frames: list[bytes]) -> None:
     make_invite(inviter)
 
     async def hostile(raw: RawJoiner) -> None:
@@ -385,7 +389,7 @@ async def test_out_of_order_frames_are_protocol_errors(inviter: Device, frames: 
     assert link.ending.code == CloseCode.PROTOCOL_ERROR
 
 
-async def test_a_frame_that_is_too_large_is_refused_by_its_length(inviter: Device) -> None:
+async def test_a_frame_that_is_too_large_is_refused_by_its_length(inviter: NodeStore) -> None:
     make_invite(inviter)
 
     async def hostile(raw: RawJoiner) -> None:
@@ -397,7 +401,7 @@ async def test_a_frame_that_is_too_large_is_refused_by_its_length(inviter: Devic
     assert link.ending.code == CloseCode.LIMIT
 
 
-async def test_a_silent_joiner_times_out(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_joiner_times_out(inviter: NodeStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(invite_handshake, "HANDSHAKE_S", 0.01)
     make_invite(inviter)
 
@@ -408,7 +412,7 @@ async def test_a_silent_joiner_times_out(inviter: Device, monkeypatch: pytest.Mo
     assert link.ending == REFUSAL
 
 
-async def test_a_silent_inviter_times_out(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_inviter_times_out(inviter: NodeStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(invite_handshake, "PAIRING_S", 0.01)
     _, ours = memory_links(FIRST, PHONE)
     with pytest.raises(PairingError, match="in time"):
@@ -416,7 +420,7 @@ async def test_a_silent_inviter_times_out(inviter: Device, monkeypatch: pytest.M
     assert ours.ending is not None
 
 
-async def test_replies_to_unknown_invites_are_rate_limited(inviter: Device, time: TestTime) -> None:
+async def test_replies_to_unknown_invites_are_rate_limited(inviter: NodeStore, time: TestTime) -> None:
     unknown = UnknownInvites(time.wall_ms, per_minute=2)
     invite = make_invite(inviter)
     guess = replace(invite, secret=bytes(16))
@@ -452,7 +456,7 @@ def test_refusals_in_a_minute_are_counted_inclusively(time: TestTime) -> None:
     assert unknown.may_answer()
 
 
-async def test_a_retired_site_is_refused_before_anything_is_consumed(inviter: Device) -> None:
+async def test_a_retired_site_is_refused_before_anything_is_consumed(inviter: NodeStore) -> None:
     context = inviter.context
     inviter.run(lambda tx: issue_vouch(context, tx, PHONE.public_key, "phone"))
     inviter.run(lambda tx: issue_retirement(context, tx, PHONE.site))
@@ -466,7 +470,7 @@ async def test_a_retired_site_is_refused_before_anything_is_consumed(inviter: De
     assert admitted == LAPTOP.public_key
 
 
-async def test_neither_the_inviters_own_key_nor_the_recovery_key_joins(inviter: Device) -> None:
+async def test_neither_the_inviters_own_key_nor_the_recovery_key_joins(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     for key in (FIRST, FOUNDER):
         admitted, refused, _ = await pair(inviter, invite, key)
@@ -475,7 +479,7 @@ async def test_neither_the_inviters_own_key_nor_the_recovery_key_joins(inviter: 
     assert tries(inviter, invite) == 0
 
 
-async def test_an_inviter_that_lost_its_authority_refuses(inviter: Device) -> None:
+async def test_an_inviter_that_lost_its_authority_refuses(inviter: NodeStore) -> None:
     context = inviter.context
     invite = make_invite(inviter)
     inviter.run(lambda tx: issue_role(context, tx, FIRST.site, "member", signer=FOUNDER))
@@ -487,7 +491,7 @@ async def test_an_inviter_that_lost_its_authority_refuses(inviter: Device) -> No
         make_invite(inviter)
 
 
-async def test_a_joiner_with_a_slow_clock_gets_an_error(inviter: Device, time: TestTime) -> None:
+async def test_a_joiner_with_a_slow_clock_gets_an_error(inviter: NodeStore, time: TestTime) -> None:
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
     slow = run_joiner(
@@ -507,7 +511,7 @@ async def test_a_joiner_with_a_slow_clock_gets_an_error(inviter: Device, time: T
     assert isinstance(joined, Joined)
 
 
-async def test_consuming_and_vouching_are_one_transaction(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_consuming_and_vouching_are_one_transaction(inviter: NodeStore, monkeypatch: pytest.MonkeyPatch) -> None:
     invite = make_invite(inviter)
 
     def fail(*_: object, **_options: object) -> None:
@@ -524,7 +528,7 @@ async def test_consuming_and_vouching_are_one_transaction(inviter: Device, monke
     assert admitted == LAPTOP.public_key
 
 
-def test_open_invites_are_bounded_and_expire(inviter: Device, time: TestTime) -> None:
+def test_open_invites_are_bounded_and_expire(inviter: NodeStore, time: TestTime) -> None:
     assert inviter.run(answered_until) is None
     made = [make_invite(inviter) for _ in range(limits.OPEN_INVITES)]
     assert len({each.secret for each in made}) == limits.OPEN_INVITES
@@ -541,7 +545,7 @@ def test_open_invites_are_bounded_and_expire(inviter: Device, time: TestTime) ->
     assert inviter.run(answered_until) == time.now_ms + limits.INVITE_TTL_MS
 
 
-async def test_withdrawing_a_closed_invite_reports_why_it_failed(inviter: Device, time: TestTime) -> None:
+async def test_withdrawing_a_closed_invite_reports_why_it_failed(inviter: NodeStore, time: TestTime) -> None:
     used, withdrawn, expired = (make_invite(inviter) for _ in range(3))
     await pair(inviter, used, LAPTOP)
 
@@ -562,7 +566,7 @@ async def test_withdrawing_a_closed_invite_reports_why_it_failed(inviter: Device
             withdraw(gone)
 
 
-def test_withdrawn_and_denied_invites_do_not_count_as_expired(inviter: Device, time: TestTime) -> None:
+def test_withdrawn_and_denied_invites_do_not_count_as_expired(inviter: NodeStore, time: TestTime) -> None:
     withdrawn, denied, unused = (make_invite(inviter) for _ in range(3))
     inviter.run(lambda tx: invite_validation.withdraw(inviter.context, tx, withdrawn.invite_id))
     inviter.run(lambda tx: invite_store.request_approval(tx, denied.invite_id, PHONE.public_key, "phone", time.now_ms))
@@ -570,7 +574,7 @@ def test_withdrawn_and_denied_invites_do_not_count_as_expired(inviter: Device, t
     assert inviter.run(lambda tx: invite_store.expired_count(tx, unused.expires_ms + 1)) == 1
 
 
-def test_an_invite_survives_a_restart(inviter: Device) -> None:
+def test_an_invite_survives_a_restart(inviter: NodeStore) -> None:
     invite = make_invite(inviter)
     again = inviter.reopened()
     refusal = again.run(
@@ -580,7 +584,9 @@ def test_an_invite_survives_a_restart(inviter: Device) -> None:
     again.context.db.close()
 
 
-def test_paired_is_truncated_with_the_joiners_records_first(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paired_is_truncated_with_the_joiners_records_first(
+    inviter: NodeStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     context = inviter.context
     invite = make_invite(inviter)
     t = transcript(ends_for(PHONE), bytes(16), bytes(16))

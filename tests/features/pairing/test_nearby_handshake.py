@@ -11,7 +11,7 @@ import pytest
 from blake3 import blake3
 from msgspec.structs import replace
 from support.memory_link import MemoryLink, memory_links
-from support.mesh_context import Device
+from support.mesh_context import NodeStore
 from support.records import FOUNDER, MESH_ID, site_key
 
 from meshnode.codec.framing import FrameReader, frame
@@ -39,14 +39,14 @@ PORT = 4747
 
 
 @pytest.fixture
-def host(inviter: Device) -> Device:
+def host(inviter: NodeStore) -> NodeStore:
     return inviter
 
 
 class HostDesk:
     """Direct access to the host's store."""
 
-    def __init__(self, device: Device) -> None:
+    def __init__(self, device: NodeStore) -> None:
         self.device = device
 
     async def nearby_rejection_reason(self, public_key: bytes) -> CloseCode | None:
@@ -94,18 +94,18 @@ def guest_ends(link: MemoryLink, key: SiteKey = PHONE) -> NearbyParties:
     return NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
 
 
-def hosting(device: Device, link: MemoryLink, person: Person) -> Any:
+def hosting(device: NodeStore, link: MemoryLink, person: Person) -> Any:
     settings = HostContext(MESH_ID, FOUNDER.public_key, "nas", device.time.random_bytes(NONCE_BYTES), PORT)
     return run_host(link, host_ends(link), HostDesk(device), settings, person)
 
 
-def visiting(device: Device, link: MemoryLink, person: Person, key: SiteKey = PHONE) -> Any:
+def visiting(device: NodeStore, link: MemoryLink, person: Person, key: SiteKey = PHONE) -> Any:
     nonce = device.time.random_bytes(NONCE_BYTES)
     return run_guest(link, guest_ends(link, key), person, name="phone", nonce=nonce, now_ms=device.time.wall_ms)
 
 
 async def both(
-    device: Device, links: tuple[MemoryLink, MemoryLink], at_host: Person, at_guest: Person
+    device: NodeStore, links: tuple[MemoryLink, MemoryLink], at_host: Person, at_guest: Person
 ) -> tuple[Any, Any]:
     """Return the results of both sides, including exceptions."""
     theirs, ours = links
@@ -116,11 +116,11 @@ async def both(
     return visit, came
 
 
-def members(device: Device) -> set[bytes]:
+def members(device: NodeStore) -> set[bytes]:
     return set(device.context.membership.by_site)
 
 
-async def test_two_confirmations_make_a_member(host: Device) -> None:
+async def test_two_confirmations_make_a_member(host: NodeStore) -> None:
     at_host, at_guest = Person(), Person()
     visit, (welcome, name) = await both(host, memory_links(FIRST, PHONE), at_host, at_guest)
     assert visit == HostResult("phone", True, joined=True)
@@ -137,7 +137,7 @@ async def test_two_confirmations_make_a_member(host: Device) -> None:
 
 
 @pytest.mark.parametrize("first", ["host", "guest"])
-async def test_the_mesh_is_not_disclosed_before_both_confirm(host: Device, first: str) -> None:
+async def test_the_mesh_is_not_disclosed_before_both_confirm(host: NodeStore, first: str) -> None:
     at_host, at_guest = Person(None), Person(None)
     theirs, ours = memory_links(FIRST, PHONE)
     running = asyncio.gather(hosting(host, theirs, at_host), visiting(host, ours, at_guest))
@@ -154,7 +154,7 @@ async def test_the_mesh_is_not_disclosed_before_both_confirm(host: Device, first
     assert visit.joined
 
 
-async def test_the_host_declines(host: Device) -> None:
+async def test_the_host_declines(host: NodeStore) -> None:
     at_guest = Person(None)
     visit, refused = await both(host, memory_links(FIRST, PHONE), Person(False), at_guest)
     assert visit == HostResult("phone", True, reason="declined here", outcome="refused")
@@ -164,7 +164,7 @@ async def test_the_host_declines(host: Device) -> None:
     assert members(host) == {FIRST.site}
 
 
-async def test_the_guest_declines(host: Device) -> None:
+async def test_the_guest_declines(host: NodeStore) -> None:
     at_host = Person(None)
     visit, refused = await both(host, memory_links(FIRST, PHONE), at_host, Person(False))
     assert visit == HostResult("phone", True, reason="declined at the other device", outcome="refused")
@@ -173,7 +173,7 @@ async def test_the_guest_declines(host: Device) -> None:
     assert members(host) == {FIRST.site}
 
 
-async def test_one_side_declines_after_the_other_confirms(host: Device) -> None:
+async def test_one_side_declines_after_the_other_confirms(host: NodeStore) -> None:
     """The host's confirmation has no effect without the guest's."""
     at_host, at_guest = Person(True), Person(None)
     running = asyncio.ensure_future(both(host, memory_links(FIRST, PHONE), at_host, at_guest))
@@ -184,7 +184,7 @@ async def test_one_side_declines_after_the_other_confirms(host: Device) -> None:
     assert members(host) == {FIRST.site}
 
 
-async def test_confirmation_times_out(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_confirmation_times_out(host: NodeStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nearby_handshake, "NEARBY_CONFIRM_S", 0.05)
     visit, late = await both(host, memory_links(FIRST, PHONE), Person(None), Person(True))
     assert visit == HostResult("phone", True, reason="the digits were not confirmed in time", outcome="timed out")
@@ -194,7 +194,7 @@ async def test_confirmation_times_out(host: Device, monkeypatch: pytest.MonkeyPa
 
 
 async def test_a_silent_guest_times_out_without_using_the_comparison(
-    host: Device, monkeypatch: pytest.MonkeyPatch
+    host: NodeStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(nearby_handshake, "HANDSHAKE_S", 0.01)
     theirs, _ = memory_links(FIRST, PHONE)
@@ -203,7 +203,7 @@ async def test_a_silent_guest_times_out_without_using_the_comparison(
     assert theirs.ending is not None
 
 
-async def test_a_guest_can_retry_after_a_lost_welcome(host: Device) -> None:
+async def test_a_guest_can_retry_after_a_lost_welcome(host: NodeStore) -> None:
     links = memory_links(FIRST, PHONE)
     deliver = links[1]._receive
 
@@ -223,7 +223,7 @@ async def test_a_guest_can_retry_after_a_lost_welcome(host: Device) -> None:
 
 
 @pytest.mark.parametrize("said", range(6))
-async def test_both_sides_can_retry_after_a_disconnect_at_any_step(host: Device, said: int) -> None:
+async def test_both_sides_can_retry_after_a_disconnect_at_any_step(host: NodeStore, said: int) -> None:
     """The network fails after `said` frames. Both sides finish, and the next handshake succeeds."""
     links = memory_links(FIRST, PHONE)
     arrived = 0
@@ -246,7 +246,7 @@ async def test_both_sides_can_retry_after_a_disconnect_at_any_step(host: Device,
     assert again.joined
 
 
-async def test_a_host_whose_disk_fails_admits_no_device(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_host_whose_disk_fails_admits_no_device(host: NodeStore, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object, **_options: object) -> None:
         raise StoreError("the disk is full")
 
@@ -259,19 +259,19 @@ async def test_a_host_whose_disk_fails_admits_no_device(host: Device, monkeypatc
     assert (await both(host, memory_links(FIRST, PHONE), Person(), Person()))[0].joined
 
 
-def retire(device: Device) -> None:
+def retire(device: NodeStore) -> None:
     context = device.context
     device.run(lambda tx: issue_vouch(context, tx, PHONE.public_key, "phone"))
     device.run(lambda tx: issue_retirement(context, tx, PHONE.site))
 
 
-def demote(device: Device) -> None:
+def demote(device: NodeStore) -> None:
     device.run(lambda tx: issue_role(device.context, tx, FIRST.site, "member", signer=FOUNDER))
 
 
 @pytest.mark.parametrize(("before", "code", "says"), [(retire, 4, "was retired"), (demote, 2, "not allowed to add")])
 async def test_an_inadmissible_guest_is_refused_before_any_prompt(
-    host: Device, before: Callable[[Device], None], code: int, says: str
+    host: NodeStore, before: Callable[[NodeStore], None], code: int, says: str
 ) -> None:
     before(host)
     at_host, at_guest = Person(), Person()
@@ -302,7 +302,7 @@ def between() -> tuple[MemoryLink, MemoryLink, MemoryLink, MemoryLink]:
     return at_host, near_host, near_guest, at_guest
 
 
-async def test_a_relayed_handshake_shows_no_code(host: Device) -> None:
+async def test_a_relayed_handshake_shows_no_code(host: NodeStore) -> None:
     """Commitments are bound to the TLS-authenticated endpoints, which differ on the two connections."""
     at_host, near_host, near_guest, at_guest = between()
     forwards(near_host, near_guest)
@@ -315,7 +315,7 @@ async def test_a_relayed_handshake_shows_no_code(host: Device) -> None:
     assert members(host) == {FIRST.site}
 
 
-async def test_a_man_in_the_middle_cannot_make_the_codes_match(host: Device) -> None:
+async def test_a_man_in_the_middle_cannot_make_the_codes_match(host: NodeStore) -> None:
     """Two separate valid handshakes give the same code with a probability of one in a million."""
     at_host, near_host, near_guest, at_guest = between()
     host_person, guest_person = Person(None), Person(None)
@@ -383,7 +383,7 @@ HOSTILE_GUESTS: dict[str, Callable[[MemoryLink], list[Any]]] = {
 
 @pytest.mark.parametrize("said", HOSTILE_GUESTS.values(), ids=HOSTILE_GUESTS)
 async def test_a_guest_that_breaks_the_protocol_gets_nothing(
-    host: Device, said: Callable[[MemoryLink], list[Any]]
+    host: NodeStore, said: Callable[[MemoryLink], list[Any]]
 ) -> None:
     theirs, ours = memory_links(FIRST, PHONE)
     person, raw = Person(None), Raw(ours)
@@ -398,7 +398,7 @@ async def test_a_guest_that_breaks_the_protocol_gets_nothing(
 
 
 @pytest.mark.parametrize("case", ["other nonce", "reflected", "welcome before yes", "welcome instead of digits"])
-async def test_a_host_that_breaks_the_protocol_is_rejected(host: Device, case: str) -> None:
+async def test_a_host_that_breaks_the_protocol_is_rejected(host: NodeStore, case: str) -> None:
     theirs, ours = memory_links(FIRST, PHONE)
     person, raw, nonce = Person(None), Raw(theirs), b"h" * 32
     running = asyncio.ensure_future(visiting(host, ours, person))
@@ -433,7 +433,7 @@ async def test_a_host_that_breaks_the_protocol_is_rejected(host: Device, case: s
         ({}, "do not make it a member of its mesh"),
     ],
 )
-async def test_a_welcome_with_invalid_records_is_rejected(host: Device, change: dict[str, Any], says: str) -> None:
+async def test_a_welcome_with_invalid_records_is_rejected(host: NodeStore, change: dict[str, Any], says: str) -> None:
     """In the last case, a non-member forwards the records of a mesh that vouched for the guest."""
     near_guest, at_guest = memory_links(MALLORY, PHONE)
     raw, nonce = Raw(near_guest), b"h" * 32

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from support.invite_store import SyncInviteStore
 from support.memory_link import inviter_ends, joiner_ends, memory_links
-from support.mesh_context import Device, TestTime
+from support.mesh_context import NodeStore, TestTime
 from support.records import FOUNDER, MESH_ID, site_key
 
 from meshnode.errors import CloseCode, PairingError
@@ -42,7 +42,7 @@ class StoppedError(Exception):
     """A simulated crash."""
 
 
-def make_invite(device: Device, *, confirm: bool = False) -> Invite:
+def make_invite(device: NodeStore, *, confirm: bool = False) -> Invite:
     return device.run(lambda tx: invite_validation.create_invite(device.context, tx, addrs=[], confirm=confirm))
 
 
@@ -54,21 +54,21 @@ def proof(invite: Invite, key: SiteKey = PHONE) -> Proof:
 
 # --- the inviter's store
 
-Step = Callable[[Device, Invite], Any]
+Step = Callable[[NodeStore, Invite], Any]
 
 
-def settle(device: Device, invite: Invite) -> Any:
+def settle(device: NodeStore, invite: Invite) -> Any:
     context = device.context
     return device.run(lambda tx: invite_validation.redeem_invite(context, tx, invite.invite_id, proof(invite), "phone"))
 
 
-def say_yes(device: Device, _invite: Invite) -> Any:
+def say_yes(device: NodeStore, _invite: Invite) -> Any:
     context = device.context
     if device.run(lambda tx: approval.candidates(tx, device.time.now_ms)):
         device.run(lambda tx: approval.decide(context, tx, "phone", approve=True))
 
 
-def let_in(device: Device, _invite: Invite) -> Any:
+def let_in(device: NodeStore, _invite: Invite) -> Any:
     context = device.context
 
     def vouch(tx: Any) -> tuple[bytes, ...]:
@@ -91,7 +91,7 @@ def rows(path: Path) -> list[Any]:
         return [connection.execute(sql).fetchall() for sql in (invite, vouched)]
 
 
-def assert_one_vouch(device: Device) -> None:
+def assert_one_vouch(device: NodeStore) -> None:
     assert device.context.membership.is_peer(PHONE.site, PHONE.public_key)
     own = "SELECT count(*) FROM meshnode_records WHERE signer = ?"
     assert device.run(lambda tx: tx.execute(own, (FIRST.site,)).fetchone()) == (1,)
@@ -99,7 +99,7 @@ def assert_one_vouch(device: Device) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("steps", [PLAIN, CONFIRMED, NEARBY], ids=["plain", "confirmed", "nearby"])
-def test_an_inviter_failure_at_any_statement_changes_nothing(inviter: Device, steps: list[Step]) -> None:
+def test_an_inviter_failure_at_any_statement_changes_nothing(inviter: NodeStore, steps: list[Step]) -> None:
     """The process survives, and retries each step until no statement fails."""
     invite, stops, answer = make_invite(inviter, confirm=steps is CONFIRMED), 0, None
     for step in steps:
@@ -131,7 +131,7 @@ def test_an_inviter_failure_at_any_statement_changes_nothing(inviter: Device, st
 
 @pytest.mark.parametrize("steps", [PLAIN, CONFIRMED, NEARBY], ids=["plain", "confirmed", "nearby"])
 def test_pairing_resumes_after_a_power_cut_at_the_inviter(
-    inviter: Device, tmp_path: Path, time: TestTime, steps: list[Step]
+    inviter: NodeStore, tmp_path: Path, time: TestTime, steps: list[Step]
 ) -> None:
     """Copy the database and WAL before each statement, and repeat the same join against each copy."""
     invite = make_invite(inviter, confirm=steps is CONFIRMED)
@@ -154,7 +154,7 @@ def test_pairing_resumes_after_a_power_cut_at_the_inviter(
         if states[-1:] == states[-2:-1]:
             continue  # same as the previous image
         time.created.add(image)
-        device = Device(image, FIRST, time)
+        device = NodeStore(image, FIRST, time)
         for step in steps:
             answer = step(device, invite)
         if steps is not NEARBY:
@@ -169,7 +169,7 @@ def test_pairing_resumes_after_a_power_cut_at_the_inviter(
 
 @pytest.mark.parametrize("said", range(4))
 async def test_the_invite_stays_valid_after_a_disconnect_at_any_step(
-    inviter: Device, time: TestTime, said: int
+    inviter: NodeStore, time: TestTime, said: int
 ) -> None:
     """The network fails after `said` frames. The device then joins with the same invite."""
     invite = make_invite(inviter)
@@ -268,7 +268,7 @@ def _digest(folder: Path) -> str:
 class Answers:
     """A fake inviter. Like a real one, it accepts only the same key again once it has vouched."""
 
-    def __init__(self, device: Device, watching: Watching) -> None:
+    def __init__(self, device: NodeStore, watching: Watching) -> None:
         self._device = device
         self._watching = watching
         self.key: SiteKey | None = None
@@ -292,7 +292,7 @@ class Answers:
 @pytest.mark.slow
 async def test_a_joiner_stopped_at_any_step_can_retry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Copy the home before each step. `join` with the same invite must complete every copy."""
-    inviter = Device.founded(tmp_path / "inviter.db", FIRST, TestTime(wall_ms()))
+    inviter = NodeStore.founded(tmp_path / "inviter.db", FIRST, TestTime(wall_ms()))
     invite, home = make_invite(inviter), tmp_path / "home"
     (tmp_path / "images").mkdir()
     watching = Watching(home, tmp_path / "images")

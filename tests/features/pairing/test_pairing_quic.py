@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.invite_store import SyncInviteStore
 from support.memory_link import inviter_ends, joiner_ends
-from support.mesh_context import Device, TestTime
+from support.mesh_context import NodeStore, TestTime
 from support.records import MESH_ID, site_key
 
 from meshnode.engine.members.authority import issue_retirement
@@ -45,7 +45,7 @@ def by_membership(membership: Callable[[], Membership]) -> Callable[[bytes, byte
 class Inviting:
     """An inviter that listens."""
 
-    def __init__(self, device: Device) -> None:
+    def __init__(self, device: NodeStore) -> None:
         self.device = device
         self.endpoint: Endpoint
         self.ceremonies: list[asyncio.Task[bytes | None]] = []
@@ -87,7 +87,7 @@ async def listening(
 
 @pytest.fixture
 async def inviting(tmp_path: Path) -> AsyncIterator[Inviting]:
-    device = Device.founded(tmp_path / "inviter.db", FIRST, TestTime())
+    device = NodeStore.founded(tmp_path / "inviter.db", FIRST, TestTime())
     inviter = Inviting(device)
     async with listening(FIRST, by_membership(lambda: device.context.membership), inviter.take) as endpoint:
         inviter.endpoint = endpoint

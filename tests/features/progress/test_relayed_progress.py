@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 from itertools import pairwise
 
 import pytest
-from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, add_notes, linked, loopback, note, until
+from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, add_notes, linked, note, until
+from support.table_mesh import Devices
 
-from meshnode import Node, join
 from meshnode.cli.commands.members import print_acknowledgements
 from meshnode.cli.commands.status import peer_lines
 from meshnode.features.progress import log_checksums, report_jobs, report_store
@@ -22,36 +22,22 @@ from meshnode.wire.frames import FEATURE_PROGRESS, FEATURES
 pytestmark = pytest.mark.slow
 
 
-class Devices:
-    """Nodes that are offline except while two of them meet."""
-
-    def __init__(self, folder):
-        self.folder, self.nodes, self._configs = folder, {}, {}
-
-    async def create(self, names):
-        for name in names:  # each dials those before it
-            self._configs[name] = loopback(*(config.port for config in self._configs.values()), name=name)
-        first = await self.open(names[0])
-        await first.set_online(True)
-        for name in names[1:]:
-            await join(self.folder / name, (await first.invite()).invite, name=name)
-        await first.set_online(False)
-        nodes = [first, *[await self.open(name) for name in names[1:]]]
-        await add_notes(*nodes)
-        return nodes
-
-    async def open(self, name):
-        node = self.nodes[name] = await Node(self.folder / name, config=self._configs[name]).__aenter__()
-        await node.set_online(False)
-        return node
-
-
 @pytest.fixture
 async def devices(tmp_path):
     devices = Devices(tmp_path)
     yield devices
-    for node in devices.nodes.values():
-        await node.close()
+    await devices.stop()
+
+
+async def apart(devices, names):
+    """Return paired nodes that are offline, and have never been connected."""
+    first = await devices.start(names[0])
+    for name in names[1:]:
+        await devices.pair(name)
+    await first.set_online(False)
+    nodes = [first, *[await devices.start(name, online=False) for name in names[1:]]]
+    await add_notes(*nodes)
+    return nodes
 
 
 def site(node):
@@ -103,12 +89,12 @@ async def deliver(node, about, data):
 
 
 async def test_wait_completes_over_three_hops_and_a_restarted_relay(devices):
-    a, b, c, d = await devices.create("abcd")
+    a, b, c, d = await apart(devices, "abcd")
     await write(a, 1, 2)
     await carry(a, b, c, d)
     assert not (await a.wait(timeout_s=0)).complete
     await c.close()
-    await carry(await devices.open("c"), b, a)
+    await carry(await devices.start("c", online=False), b, a)
 
     assert (await a.wait(timeout_s=0)).complete
     view = await peer(a, "d")
@@ -126,7 +112,7 @@ async def test_wait_completes_over_three_hops_and_a_restarted_relay(devices):
 
 
 async def test_a_member_that_stops_right_after_syncing_leaves_a_report(devices):
-    a, b, c = await devices.create("abc")
+    a, b, c = await apart(devices, "abc")
     await write(a, 1)
     await carry(a, b)
     async with together(b, c):
@@ -136,11 +122,11 @@ async def test_a_member_that_stops_right_after_syncing_leaves_a_report(devices):
 
 
 async def test_a_restore_overrides_earlier_acks_and_replayed_reports(devices, tmp_path):
-    a, b, c = await devices.create("abc")
+    a, b, c = await apart(devices, "abc")
     await carry(a, b)
     await c.close()
     shutil.copytree(tmp_path / "c", tmp_path / "backup")
-    c = await devices.open("c")
+    c = await devices.start("c", online=False)
     await write(a, 1, 2)
     await carry(a, c)
     context, last = c.storage.engine.context, (await stored(c))[site(c)]
@@ -152,7 +138,7 @@ async def test_a_restore_overrides_earlier_acks_and_replayed_reports(devices, tm
     await c.close()
     shutil.rmtree(tmp_path / "c")
     (tmp_path / "backup").rename(tmp_path / "c")
-    c = await devices.open("c")
+    c = await devices.start("c", online=False)
     await carry(b, c)
     await carry(b, a)
     await deliver(a, site(c), year_ahead.data)
@@ -163,7 +149,7 @@ async def test_a_restore_overrides_earlier_acks_and_replayed_reports(devices, tm
 
 
 async def test_a_relay_cannot_sign_for_another_member(devices):
-    a, b, c = await devices.create("abc")
+    a, b, c = await apart(devices, "abc")
     await carry(a, b)
     await deliver(a, site(c), (await stored(b))[site(b)].data.replace(site(b), site(c), 1))
     assert site(c) not in await stored(a)
@@ -171,7 +157,7 @@ async def test_a_relay_cannot_sign_for_another_member(devices):
 
 
 async def test_tables_that_a_member_declines_or_lacks_are_not_waited_for(devices):
-    a, b, c = await devices.create("abc")
+    a, b, c = await apart(devices, "abc")
     for table in ("unwanted", "diary", "only_on_a"):
         await a.add_table(table, KEY, COLUMNS)
         await write(a, 1, table=table)
@@ -191,7 +177,7 @@ async def test_tables_that_a_member_declines_or_lacks_are_not_waited_for(devices
 
 
 async def test_events_that_the_relay_does_not_carry_are_waited_for(devices):
-    a, b, c = await devices.create("abc")
+    a, b, c = await apart(devices, "abc")
     await b.set_policy("scope", ["main.other"])
     await write(a, 1, 2, 3)
     await write(c, 4)
@@ -200,7 +186,7 @@ async def test_events_that_the_relay_does_not_carry_are_waited_for(devices):
 
 
 async def test_history_compacted_on_the_relay_is_not_waited_for(devices):
-    a, b, c = await devices.create("abc")
+    a, b, c = await apart(devices, "abc")
     for title in ("first", "second"):
         await a.import_rows(TABLE, [note(1, title)])
     await carry(a, b)
@@ -211,7 +197,7 @@ async def test_history_compacted_on_the_relay_is_not_waited_for(devices):
 
 
 async def test_cached_sums_follow_removals_from_the_log(devices):
-    (a,) = await devices.create("a")
+    (a,) = await apart(devices, "a")
 
     def skip_to_next_chunk(engine):
         with engine.context.transaction():
@@ -234,7 +220,7 @@ async def test_cached_sums_follow_removals_from_the_log(devices):
 
 
 async def test_a_retirement_is_acknowledged_directly_and_through_reports(devices, capsys):
-    a, b, c, _ = await devices.create("abcd")
+    a, b, c, _ = await apart(devices, "abcd")
     async with together(a, b):
         record = await a.retire("d")
     assert (record.acknowledged, record.unacknowledged) == (("b",), ("c",))
@@ -248,7 +234,7 @@ async def test_a_retirement_is_acknowledged_directly_and_through_reports(devices
 
 async def test_acks_count_without_reports_unless_the_record_was_rejected(devices, monkeypatch):
     monkeypatch.setattr(network, "FEATURES", tuple(each for each in FEATURES if each != FEATURE_PROGRESS))
-    a, b, _, _ = await devices.create("abcd")
+    a, b, _, _ = await apart(devices, "abcd")
     await a.retire("d")
     async with together(a, b):
         assert (await member(a, "d")).acknowledged == ("b",)
@@ -263,14 +249,14 @@ async def test_acks_count_without_reports_unless_the_record_was_rejected(devices
 
 
 async def test_leave_names_the_member_that_will_relay_it(devices):
-    a, b, _ = await devices.create("abc")
+    a, b, _ = await apart(devices, "abc")
     async with together(a, b):
         left = await b.leave()
     assert (left.told, left.untold) == (("a",), ("c",))
 
 
 async def test_a_backlog_longer_than_the_scan_limit_is_counted_in_full(devices, monkeypatch):
-    (a,) = await devices.create("a")
+    (a,) = await apart(devices, "a")
     await write(a, *range(7))
     monkeypatch.setattr(log_checksums, "CHUNK_BITS", 2)
     assert await a.storage.read(lambda tx: log_checksums.count_after(tx, site(a), ("main", TABLE), ZERO)) == 7

@@ -10,12 +10,12 @@ import pytest
 from support.adopted_homes import add_peer, adopted_home, select
 from support.damage import execute
 from support.nodes import PATIENCE_S, TABLE, free_port, loopback, note, pair_of_homes, until
+from support.waiting import moment
 
 from meshnode import Node
 from meshnode.engine.delivery import catch_up, staging
 from meshnode.engine.delivery.staging import FrameStager
 from meshnode.features.status.summary import progress_lines
-from meshnode.runtime.storage import wall_ms
 from meshnode.sync.send_window import SendWindow
 
 pytestmark = pytest.mark.slow
@@ -61,9 +61,7 @@ async def reach(node, phase, done=0):
 async def write_versions(node):
     """Write three versions of each row, and return a time at which the second was current."""
     for version in range(3):
-        await asyncio.sleep(0.002)
-        between = wall_ms()
-        await asyncio.sleep(0.002)
+        between = await moment()
         await node.import_rows(TABLE, [note(number, f"version {version}") for number in range(ROWS)])
     return between
 

@@ -2,15 +2,14 @@
 
 import asyncio
 import json
-from contextlib import AsyncExitStack
 
 import pytest
-from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, until
+from support.nodes import PATIENCE_S, TABLE, add_notes, linked, until
+from support.table_mesh import Devices
 from support.verbs import call, done
+from support.waiting import moment
 
-from meshnode import Node, join
 from meshnode.engine.members import purge
-from meshnode.runtime.storage import wall_ms
 from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.slow
@@ -18,31 +17,15 @@ pytestmark = pytest.mark.slow
 KEY = {"id": "r"}
 
 
-class Devices:
-    """Nodes on loopback that dial the authority, `a`."""
-
-    def __init__(self, folder):
-        self.folder = folder
-        self.nodes = {}
-        self._port = free_port()
-        self._stacks = {}
+class Star(Devices):
+    """Devices with the test table that dial only the authority, `a`."""
 
     async def start(self, name):
-        home = self.folder / name
-        if name != "a" and not home.exists():
-            await join(home, (await self.nodes["a"].invite()).invite, name=name)
-        config = loopback(port=self._port, name=name) if name == "a" else loopback(self._port, name=name)
-        stack = self._stacks[name] = AsyncExitStack()
-        node = self.nodes[name] = await stack.enter_async_context(Node(home, config=config))
+        node = await super().start(name, dials=["a"])
         await add_notes(node)
         if name != "a":
             await linked(self.nodes["a"], node)
         return node
-
-    async def stop(self, *names):
-        for name in names or list(self.nodes):
-            del self.nodes[name]
-            await self._stacks.pop(name).aclose()
 
     async def write(self, name, title):
         await self.nodes[name].put(TABLE, KEY, {"title": title})
@@ -73,17 +56,9 @@ class Devices:
 
 @pytest.fixture
 async def devices(tmp_path):
-    devices = Devices(tmp_path)
+    devices = Star(tmp_path)
     yield devices
     await devices.stop()
-
-
-async def moment():
-    """Return a time after all earlier writes and before all later ones."""
-    await asyncio.sleep(0.005)
-    now = wall_ms()
-    await asyncio.sleep(0.005)
-    return now
 
 
 async def notices(node, kind="history-incomplete"):

@@ -1,11 +1,11 @@
 """A write that names the row it started from keeps what other devices have written since."""
 
-import asyncio
 import sqlite3
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 
 import pytest
+from support.waiting import moment
 
 from meshnode.errors import NotFoundError, RowError, UsageError
 from meshnode.testing import BlockingLocalMesh, LocalMesh
@@ -128,7 +128,7 @@ async def test_an_evicted_write_of_this_device_is_kept_if_it_was_unseen():
         notes = await node.table("notes", Note).create(key="id")
         seen, unseen = Note("seen", "Trip", "old"), Note("unseen", "Trip", "old")
         receipt = await notes.upsert(seen, replace(unseen, body="theirs"))
-        await asyncio.sleep(0.002)  # the horizon must be in the past
+        await moment()  # the horizon must be in the past
         await node.evict("notes", before_ms=receipt.hlc[0] + 1, everything=True)
         async with node.transaction() as rows:
             rows.upsert(notes, first := replace(seen, body="1"), base=seen)

@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing, nullcontext
 from subprocess import PIPE
 
 import pytest
+from support.waiting import wait_until
 from support.whole_files import BALLAST, SCHEMA, crash, execute, notes, query
 
 from meshnode.errors import BusyError, CodecError
@@ -184,8 +185,7 @@ def test_an_application_that_starts_just_before_the_lock_keeps_its_file(path, st
     def start_application_first(handle):
         if not started:
             started.append(subprocess.Popen([sys.executable, "-IS", "-c", script, path, ADD.format("mine")]))
-            while not file_use.is_awaited(path):
-                time.sleep(0.005)
+            wait_until(lambda: file_use.is_awaited(path))
         lock(handle)
 
     monkeypatch.setattr(replacement, "_lock_exclusively", start_application_first)

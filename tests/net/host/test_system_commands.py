@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from support.waiting import eventually
 
 from meshnode.errors import TransportError
 from meshnode.net.host.system_commands import run_tool
@@ -40,9 +41,7 @@ def alive(stub: Path) -> list[str]:
 
 
 async def nothing_left(stub: Path) -> None:
-    async with asyncio.timeout(60):
-        while alive(stub):  # noqa: ASYNC110 - a killed process ends when it is its turn
-            await asyncio.sleep(0.01)
+    await eventually(lambda: not alive(stub))
 
 
 @pytest.mark.needs("cat")

@@ -16,6 +16,7 @@ from typing import cast
 import pytest
 from support.announcer import MESH_ID, service_of, site_key
 from support.spoofer import forged_announcements
+from support.waiting import eventually
 from zeroconf import DNSIncoming, NonUniqueNameException
 from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
@@ -387,8 +388,7 @@ async def test_zeroconf_retains_no_records_from_a_flood() -> None:
     discovery.start()
     try:
         async with asyncio.timeout(LIMIT_S):
-            while not discovery.state.working:  # noqa: ASYNC110 - it has no event of its own
-                await asyncio.sleep(0.001)
+            await eventually(lambda: discovery.state.working)
             library = made[0]._zeroconf.zeroconf
             await library.async_wait_for_start()
         before = len(library.cache.names())

@@ -8,6 +8,7 @@ import random
 import pytest
 from support.quic import ALICE, PATIENCE_S, station
 from support.transport import TRANSPORT
+from support.waiting import eventually
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.limits import MIB, PEER_STREAMS
@@ -25,12 +26,6 @@ async def ends(request):
         for seen in pair:
             seen.link.allow_streams(True)
         yield pair if request.param == "dialer" else pair[::-1]
-
-
-async def until(condition):
-    async with asyncio.timeout(PATIENCE_S):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
 
 
 async def read_all(stream):
@@ -65,7 +60,7 @@ async def test_an_unread_stream_blocks_its_writer_but_not_the_sync_streams(ends)
     ends[0].link.send_events(bytes(3 * MIB))
     for seen in ends:
         seen.link.send_control(b"ack")
-    await until(lambda: len(ends[1].events) == 3 * MIB and ends[1].control == b"ack")
+    await eventually(lambda: len(ends[1].events) == 3 * MIB and ends[1].control == b"ack")
     assert not writing.done()
     reading = asyncio.create_task(read_all(theirs))
     await writing
@@ -102,7 +97,7 @@ async def test_slots_are_limited_and_reused(ends):
             stream.close()
 
     opening = asyncio.create_task(open_all())
-    await until(lambda: len(opened) >= SLOTS - 1)
+    await eventually(lambda: len(opened) >= SLOTS - 1)
     assert await ends[0].link.ping(PATIENCE_S)
     assert len(opened) <= SLOTS
     received = []
@@ -128,5 +123,5 @@ async def test_a_closed_link_fails_pending_calls(ends):
 async def test_a_stream_that_was_not_negotiated_closes_the_link(ends):
     ends[1].link.allow_streams(False)
     await (await ends[0].link.open_stream()).write(b"?")
-    await until(lambda: ends[0].closed)
+    await eventually(lambda: ends[0].closed)
     assert ends[0].closed[0] is CloseCode.PROTOCOL_ERROR
