@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import closing
 from itertools import permutations
 from pathlib import Path
@@ -75,13 +74,6 @@ def installations(tmp_path):
     yield start
     for board in started:
         board.node.close()
-
-
-def wait_until(condition) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def sync(one: Board, other: Board) -> None:

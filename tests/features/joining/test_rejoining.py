@@ -7,8 +7,9 @@ from contextlib import closing
 from unittest.mock import patch
 
 import pytest
-from support.board import installations, sync, wait_until
+from support.board import installations, sync
 from support.quic import BOB
+from support.waiting import wait_until
 
 from meshnode import BlockingNode, Home
 from meshnode.errors import MembershipError

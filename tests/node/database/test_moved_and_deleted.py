@@ -5,7 +5,8 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from support.board import installations, sync, wait_until
+from support.board import installations, sync
+from support.waiting import wait_until
 
 from meshnode import BlockingNode
 
