@@ -1,6 +1,7 @@
 """Waiting commits share a transaction of the store, and each stays a changeset of its own, whatever fails."""
 
 import itertools
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -10,8 +11,10 @@ import pytest
 from support.own_database import held_back, signed, sql, until
 
 from meshnode import BlockingNode, StoreError
+from meshnode.features.adoption.authoring import signing
 from meshnode.features.adoption.rounds import commit_groups
 from meshnode.features.adoption.rounds.follower import LoopHost
+from meshnode.features.app_files import app_file
 
 pytestmark = pytest.mark.slow
 
@@ -96,6 +99,18 @@ def test_a_failure_at_any_statement_of_a_group_loses_and_repeats_nothing(desk, t
         db.undo()
         steps.append(sql(db, "SELECT guest FROM seats ORDER BY id"))
     assert steps == [[("Al",), ("Bo",)], [("Al",), ("Bo",)], [("Ann",), ("Bo",)], []]
+
+
+@pytest.mark.parametrize(("reader", "blamed"), [("noted_rows", "a.db"), ("sign", "meshnode.db")])
+def test_an_error_in_a_group_names_the_database_that_has_it(desk, tmp_path, monkeypatch, reader, blamed):
+    def fail(*_arguments, **_options):
+        raise sqlite3.OperationalError("disk I/O error")
+
+    db = open_seats(desk, tmp_path / "a.db")
+    with held_back(desk, db), monkeypatch.context() as patch:
+        sql(db, *COMMITS[0])
+        patch.setattr(app_file if reader == "noted_rows" else signing, reader, fail)
+        assert blamed in db.connection_class.file.follower.copy.step().problem
 
 
 KILLED = f"""

@@ -47,6 +47,8 @@ def sign_group(session: Session, db: sqlite3.Connection, parts: Sequence[Part]) 
             # The next commit needs a millisecond of its own, which may not be in the future.
             if size > PAGE_BYTES or inside.run(_has_signed_just_now):
                 break
+            if inside.scans or not inside.is_announced:  # the store has asked for long work since the round began
+                break
         return done
 
     return session.in_one_transaction(work) if group else []
