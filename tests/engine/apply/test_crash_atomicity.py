@@ -212,7 +212,7 @@ def test_an_error_before_any_statement_changes_nothing(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     stops = 0
     for step in STEPS:
-        allowed = 0
+        allowed, before = 0, whole(bench.path)
         while True:
             left, committed = allowed, 0
 
@@ -223,7 +223,6 @@ def test_an_error_before_any_statement_changes_nothing(tmp_path: Path) -> None:
                 left -= 1
                 committed += point == "COMMIT"
 
-            before = whole(bench.path)
             bench.fault = fault
             try:
                 step(bench)
@@ -232,7 +231,9 @@ def test_an_error_before_any_statement_changes_nothing(tmp_path: Path) -> None:
                 stops += 1
                 allowed += 1
                 bench.fault = lambda _point: None
-                assert committed or whole(bench.path) == before
+                after = whole(bench.path)
+                assert committed or after == before
+                before = after
             finally:
                 bench.fault = lambda _point: None
         assert_sound(bench)
