@@ -11,7 +11,7 @@ from meshnode.node.open_options import OpenOptions
 LOOPBACK = {"listen": "127.0.0.1", "mdns_enabled": False}
 
 
-class Device:
+class FolderMember:
     def __init__(self, home: Path, folder: Path) -> None:
         self.home, self.folder = home, folder
 
@@ -29,9 +29,9 @@ class Device:
             return await notes(node)
 
 
-async def paired(root: Path, *folders: Path) -> list[Device]:
+async def paired(root: Path, *folders: Path) -> list[FolderMember]:
     """Pair a device for each folder. They share the empty table `notes`."""
-    devices = [Device(root / f"device{number}", folder) for number, folder in enumerate(folders)]
+    devices = [FolderMember(root / f"device{number}", folder) for number, folder in enumerate(folders)]
     async with AsyncExitStack() as stack:
         nodes = []
         for device in devices:
@@ -61,7 +61,7 @@ def files(folder: Path, pattern: str = "*") -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in sorted(folder.rglob(pattern)) if path.is_file()}
 
 
-async def settle(*devices: Device) -> None:
+async def settle(*devices: FolderMember) -> None:
     """Run the devices in turn until none of them writes any more."""
     for _ in range(8):
         before = files(devices[0].folder)

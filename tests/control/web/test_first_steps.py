@@ -20,7 +20,7 @@ INGREDIENTS = "SELECT name FROM ingredients"
 JARGON = re.compile(r"\b(sites?|groups?|frontier|horizon|watermark|(with)?held|members|events?|meshnode --home)\b")
 
 
-class Device:
+class DashboardUser:
     """A node in its own process, an application's database, and the user's browser."""
 
     def __init__(self, browser, folder, name):
@@ -74,7 +74,7 @@ class Device:
 
 
 def test_from_first_start_to_undo(browser, tmp_path):
-    with Device(browser, tmp_path, "desk") as desk, Device(browser, tmp_path, "lap") as lap:
+    with DashboardUser(browser, tmp_path, "desk") as desk, DashboardUser(browser, tmp_path, "lap") as lap:
         desk.start()
         lap.start()
         pair(desk, lap)

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 from support.blobs import eventually
-from support.folder import LOOPBACK, Device, files, notes, paired, settle, sync
+from support.folder import LOOPBACK, FolderMember, files, notes, paired, settle, sync
 
 import meshnode
 from meshnode import Node
@@ -139,7 +139,7 @@ async def test_an_adopted_file_waits_for_a_bundle_that_is_still_arriving(two, fo
 
 async def test_members_join_are_relayed_and_retire(two, folder, tmp_path):
     a, b = two
-    c = Device(tmp_path / "new", folder)
+    c = FolderMember(tmp_path / "new", folder)
     async with a.on() as node, Node.open(c.home, name="new", invite=(await node.invite()).invite, **LOOPBACK) as new:
         await new.wait_synced("device0")
         await new.put("notes", {"id": "n1"}, {"body": "relayed"})
