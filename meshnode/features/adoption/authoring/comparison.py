@@ -90,6 +90,9 @@ class Comparison:
             rank = self._stored.state.tombstone or self._stored.newest([])
         elif ours is Source.MIGRATED and theirs is Source.SHOWN and self._was_wrong_input(name, rank):
             outcome = decide(ours, Doubt.WRONG_INPUT, is_newer=False)
+        elif self._is_computed_default(unsigned, name, value, rank):
+            facts = self._migrations(unsigned, name, value, rank)
+            outcome = rules.decide_migrations(Source.MIGRATED, facts._replace(is_their_filler=False))
         elif theirs is Source.MIGRATED and ours in (Source.MIGRATED, Source.GENERATED):
             outcome = rules.decide_migrations(ours, self._migrations(unsigned, name, value, rank))
         else:  # a renamed column's value is as old as the write that it copies
@@ -197,7 +200,7 @@ class Comparison:
     def _was_wrong_input(self, name: str, rank: Rank) -> bool:
         """Return whether the file's migration has converted a value that was converted already, or not far enough."""
         is_converted = self._provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
-        if is_converted and self._own_block:
+        if is_converted and self.own_block:
             # A block need not change the version, so only another migration's update counts as converted.
             is_update = any(each.rank < rank for each in self._history)
             is_converted = is_update and self._provenance.came_with_migration(rank)
@@ -222,10 +225,19 @@ class Comparison:
     # --- Declared migrations
 
     @property
-    def _own_block(self) -> VersionChange | None:
+    def own_block(self) -> VersionChange | None:
         """The declared migration whose writes are being signed, if any."""
         own = self._workspace.mesh.versions.latest(self._site, self._workspace.file_no)
         return own.change if own is not None and own.change.declared else None
+
+    def _is_computed_default(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
+        """Return whether two declared migrations have given a new column different values, one of them a default."""
+        theirs, is_new = self._stored.values.get(name), name in unsigned.unproven and name not in self._base.values
+        if not (self.own_block and is_new and rank[SITE_OF_RANK] != self._site and self._results.migrated_ms(rank)):
+            return False
+        if unsigned.action is not Action.UPDATE or None in (value, theirs) or self._repeats_migration(name, value):
+            return False
+        return any(self._provenance.is_default(name, each) for each in (value, theirs))
 
     def _shows_input(self, rank: Rank) -> bool:
         """Return whether a write is a declared migration's, and the file has shown the row's edits before it."""
@@ -233,7 +245,7 @@ class Comparison:
 
     def _migrations(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> rules.Migrations:
         results, theirs = self._results, self._stored.values[name]
-        dated = [(value, self._workspace.now_ms), (theirs, results.migrated_ms(rank))] if self._own_block else []
+        dated = [(value, self._workspace.now_ms), (theirs, results.migrated_ms(rank))] if self.own_block else []
         return rules.Migrations(
             are_arbitrary=bool(dated) and all(results.is_arbitrary(name, *each) for each in dated),
             seem_generated=bool(dated) and all(results.seems_generated(name, *each) for each in dated),
@@ -248,7 +260,7 @@ class Comparison:
 
     def _was_used_since(self, rank: Rank) -> bool:
         """Return whether this device wrote anything between another's migration and its own."""
-        tx, block = self._workspace.tx, self._own_block
+        tx, block = self._workspace.tx, self.own_block
         site_no = self._workspace.context.sites.number(tx, self._site)
         last = block and event_log.position_up_to(tx, site_no, block.after)
         event = event_log.read_row(tx, last) if last else None
@@ -331,7 +343,7 @@ class Comparison:
         if unsigned.action is Action.UPDATE:
             if not self._workspace.latest_columns(self._table) >= {*unsigned.written}:
                 return Source.EDITED
-            if self._own_block and not self._own_block.moves:
+            if self.own_block and not self.own_block.moves:
                 return Source.GENERATED  # an edit that the migration has converted has a conflict of its own
         filled = (name for name in unsigned.unproven if row.get(name) is not None)
         is_migrated = any(self._our_source(unsigned, name, row[name]) is Source.MIGRATED for name in filled)

@@ -141,6 +141,10 @@ def _is_filler(workspace: Workspace, conflict: Conflict, stored: StoreRow, side:
         workspace.tx, table, stored, side.site
     ):
         return False  # it may be computed from an edit that the rival's migration has missed
+    results = Results(workspace, conflict.row)
+    is_default = conflict.column and side.value is not None and provenance.is_default(conflict.column, side.value)
+    if is_default and all(results.migrated_ms(each.rank) for each in (side, rival)):
+        return False  # a declared migration signs a default only if it may have computed it
     cells: Any = side.value if conflict.column is None else {conflict.column: side.value}
     is_known = side.kept and bool(cells)
     return is_known and all(provenance.is_filler(name, ranks.get(name, side.rank), cells[name]) for name in cells)

@@ -19,8 +19,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from meshnode.features.adoption.migrations import announce, removed, renames
+from meshnode.features.adoption.migrations import announce, removed, renames, sources
 from meshnode.features.adoption.profiles.selection import declare_merge_rules
+from meshnode.features.adoption.row_identity.originals import UsersData
 from meshnode.features.adoption.showing import unconverted
 from meshnode.features.adoption.state import base_rows, bindings
 from meshnode.features.adoption.state.base_rows import Action, Unsigned
@@ -67,6 +68,8 @@ class Migration:
         self._session = session
         self._db = db
         self.removed = removed.Removed()
+        self.users_data = UsersData()
+        self.computed: set[tuple[int, str]] = set()  # rebuilt tables' new columns that have more than their default
         known, version = session.state.version, session.file_version
         self.changes_version = (
             known is not None and version is not None and AppVersion.of(known) != AppVersion.of(version)
@@ -89,6 +92,7 @@ class Migration:
             self._analyze_new_columns(table)
         if session.options.own and (self._record or session.new_tables):
             self.removed = removed.find(session, self._db)
+            self.users_data = sources.find(session, self._db, self.removed.ids_and_times)
 
     def finish(self, workspace: Workspace, state: FileState) -> None:
         """Make the snapshot's version the file's, and publish it before any event is signed at it."""
@@ -161,6 +165,10 @@ class Migration:
             if name not in renamed and name not in binding.renamed
             if (filler := self._filler(table, name, known[name])) is not None
         }
+        for name in binding.added if binding.scan is Scan.REBUILT else ():  # its updates have left no notes
+            sql = f"SELECT 1 FROM {table.app.quoted} WHERE {quote(name)} IS NOT ? COLLATE BINARY LIMIT 1"  # noqa: S608
+            if self._db.execute(sql, (table.checks.defaults.get(name),)).fetchall():
+                self.computed.add((table.no, name))
         after = replace(binding, renamed={**binding.renamed, **renamed}, fillers={**binding.fillers, **fillers})
         session.update(lambda workspace, _state: bindings.save(workspace.tx, table.no, session.file_no, after))
 

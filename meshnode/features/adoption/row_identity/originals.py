@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Final, TypeAlias
 
@@ -29,6 +30,7 @@ _JULIAN_1970: Final = 2_440_587.5
 _RANDOM_INTEGER: Final = 2**52  # more than any count, or time in microseconds
 _UUID_BYTES: Final = 16
 _UUID4: Final = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}", re.IGNORECASE)
+_TIME_ID: Final = re.compile(r"(?i:[0-9a-f]{8}-[0-9a-f]{4}-[167][0-9a-f-]{21})|[0-7][0-9A-Z]{25}")  # a UUID, or a ULID
 _RANDOM_TEXT: Final = re.compile(
     r"(?i:(?=.*[a-f])[0-9a-f]{16,}|[0-9a-f]{8}(-[0-9a-f]{4}){4}[0-9a-f]{8})"  # hexadecimal, or a UUID
     r"|[0-7][0-9A-Z]{25}"  # a ULID
@@ -108,14 +110,29 @@ def plain_forms(value: Any, now_ms: int) -> list[object]:
     return [form for each in map(int, _times(value, now_ms)) for form in (each, each - each % _DAY_S)]
 
 
-def may_come_from(value: Any, removed: Collection[object], now_ms: int) -> bool:
-    """Return whether a random id or recent time may be computed from the `plain_forms` of values that were removed.
+@dataclass
+class UsersData:
+    """What a migration may have computed a value from, although that looks generated. The sets have `plain_forms`."""
 
-    Any of the same kind may be its source, unless it is a version 4 UUID or what the clock shows.
-    """
-    form = plain_forms(value, now_ms)[0]
-    is_now = any(abs(each - now_ms / 1000) < _MIGRATION_S for each in _times(value, now_ms))
-    return form in removed or (not (is_now or is_uuid4(form)) and type(form) in map(type, removed))
+    removed: set[object] = field(default_factory=set)  # the ids and times that it has removed or overwritten
+    held: set[object] = field(default_factory=set)  # those of its new rows that a user's row had before
+    exists: bool = False  # the file had any user's row
+
+    def may_explain(self, value: Any, now_ms: int, *, is_key: bool) -> bool:
+        """Return whether a random id or a recent time may follow from it.
+
+        Any removed value of the same kind may be the source, unless it is a version 4 UUID or what the clock shows.
+        """
+        form = plain_forms(value, now_ms)[0]
+        if form in self.removed or form in self.held or (self.exists and not is_key and _may_be_digest(value, form)):
+            return True
+        is_now = any(abs(each - now_ms / 1000) < _MIGRATION_S for each in _times(value, now_ms))
+        return not (is_now or is_uuid4(form)) and type(form) in map(type, self.removed)
+
+
+def _may_be_digest(value: Any, form: object) -> bool:
+    """Return whether a value looks random, and has none of the forms that an id generator gives it."""
+    return _is_random(value) and not (is_uuid4(form) or (isinstance(value, str) and _TIME_ID.fullmatch(value)))
 
 
 def is_uuid4(value: object) -> bool:

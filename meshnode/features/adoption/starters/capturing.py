@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from meshnode.features.adoption.row_identity.new_rows import content_token, keys_without_base, new_base
 from meshnode.features.adoption.row_identity.originals import (
     Original,
+    UsersData,
     digests_of,
     generated_columns,
-    may_come_from,
     mesh_form,
 )
 from meshnode.features.adoption.row_identity.starter_lists import LISTED_CELLS, StarterRows
@@ -47,7 +47,7 @@ class StarterCapture:
         workspace: Workspace,
         state: FileState,
         new: Collection[int],
-        moved: Collection[object],
+        users_data: UsersData,
         *,
         is_declared: bool,
     ) -> None:
@@ -67,7 +67,7 @@ class StarterCapture:
             if declares and starters.own[no].declared_ms is None:
                 starters.own[no] = replace(starters.own[no], declared_ms=0 if is_new else workspace.now_ms)
         for rows in self.tables.values():
-            rows.moved = moved
+            rows.users_data = users_data
 
     def finish(self, workspace: Workspace) -> None:
         """Decide the rows whose twins are deleted, now that their children are known, and publish the lists."""
@@ -121,7 +121,7 @@ class NewRows:
         self.table, self.origin = table, origin
         self.is_new = is_new  # the file did not have the table before
         self.taken: list[Twin] = []
-        self.moved: Collection[object] = ()  # the `plain_forms` of users' values that only look generated
+        self.users_data = UsersData()
         self._starters = starters
         self._now_ms = workspace.now_ms
         own = starters.own_keys(table)
@@ -141,15 +141,15 @@ class NewRows:
                 continue
             if base_rows.holder(workspace.tx, table.no, table.app.uniques[0].claim(key)) is None:
                 seeming = generated_columns(table, values, self._now_ms)
-                generated = self._generated[key] = tuple(name for name in seeming if not self._is_moved(values[name]))
+                generated = self._generated[key] = tuple(name for name in seeming if not self._is_derived(name, values))
                 others = [values[name] for name in names if name not in generated]
                 alike[repr(others)][key] = repr([values[name] for name in generated])
         for group in alike.values():
             if len(set(group.values())) > 1:
                 self._generated.update(dict.fromkeys(group, ()))
 
-    def _is_moved(self, value: object) -> bool:
-        return may_come_from(value, self.moved, self._now_ms)
+    def _is_derived(self, name: str, values: Values) -> bool:
+        return self.users_data.may_explain(values[name], self._now_ms, is_key=name in self.table.app.key_names)
 
     def inserted_ms(self, values: Values) -> int | None:
         """Return the time for the birth token of a row that is to be listed, and None for any other."""

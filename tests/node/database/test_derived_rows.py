@@ -1,0 +1,97 @@
+"""What a migration derives from users' data is never fused with, or replaced by, another device's different result."""
+
+import hashlib
+import uuid
+
+import pytest
+from support.own_database import sql
+
+pytestmark = pytest.mark.slow
+
+
+def migrate(db, version, *statements):
+    with db.migration(version=version):
+        sql(db, *statements)
+
+
+@pytest.fixture
+def files(mesh, desk):
+    return [node.database(node.home.path / "a.db", local=["drafts"]) for node in (desk, mesh.add("lap"))]
+
+
+def reconnect(mesh, files, query):
+    """Return the rows that both files end with."""
+    mesh.heal()
+    for _ in files:  # folding a row takes another exchange
+        mesh.wait_synced()
+    here, there = (sorted(sql(db, query)) for db in files)
+    assert here == there
+    return here
+
+
+DIGESTS = {
+    "hexadecimal": lambda text: hashlib.sha256(text.encode()).hexdigest(),
+    "name-based UUID": lambda text: str(uuid.uuid5(uuid.NAMESPACE_URL, text)),
+}
+
+
+@pytest.mark.parametrize("digest", DIGESTS.values(), ids=DIGESTS)
+def test_rows_that_differ_only_in_a_digest_of_users_data_both_stay(mesh, files, digest):
+    mesh.partition()
+    for db, title in zip(files, ["Beach", "Hills"], strict=True):
+        migrate(db, 1, "CREATE TABLE pages (id INTEGER PRIMARY KEY, title TEXT)")
+        sql(db, f"INSERT INTO pages (title) VALUES ('{title}')")
+        create = "CREATE TABLE pictures (id INTEGER PRIMARY KEY, checksum TEXT, type TEXT)"
+        migrate(db, 2, create, f"INSERT INTO pictures (checksum, type) VALUES ('{digest(title)}', 'png')")
+    assert reconnect(mesh, files, "SELECT checksum FROM pictures") == sorted([(digest("Beach"),), (digest("Hills"),)])
+
+
+@pytest.mark.parametrize("table", ["users", "drafts"])
+def test_rows_that_differ_only_in_an_id_of_a_users_row_both_stay(mesh, files, table):
+    owners = sorted(str(uuid.UUID(int=each << 90, version=4)) for each in (10, 11))
+    mesh.partition()
+    for db, owner in zip(files, owners, strict=True):
+        migrate(db, 1, *(f"CREATE TABLE {name} (id TEXT PRIMARY KEY NOT NULL)" for name in ("users", "drafts")))
+        sql(db, f"INSERT INTO {table} VALUES ('{owner}')")
+        create = "CREATE TABLE quotas (id INTEGER PRIMARY KEY, owner TEXT, pages INTEGER)"
+        migrate(db, 2, create, f"INSERT INTO quotas (owner, pages) SELECT id, 100 FROM {table}")
+    assert reconnect(mesh, files, "SELECT owner FROM quotas") == [(each,) for each in owners]
+
+
+def test_a_starter_row_with_a_random_uuid_still_exists_once_beside_users_rows(mesh, files):
+    mesh.partition()
+    for number, db in enumerate(files, 10):
+        migrate(db, 1, "CREATE TABLE notes (id INTEGER PRIMARY KEY, text TEXT)")
+        sql(db, f"INSERT INTO notes (text) VALUES ('note {number}')")
+        create = "CREATE TABLE folders (id INTEGER PRIMARY KEY, uid TEXT, name TEXT)"
+        uid = uuid.UUID(int=number << 90, version=4)
+        migrate(db, 2, create, f"INSERT INTO folders (uid, name) VALUES ('{uid}', 'Inbox')")
+    assert reconnect(mesh, files, "SELECT name FROM folders") == [("Inbox",)]
+
+
+ADD_POSITION = {
+    "added": ["ALTER TABLE lists ADD COLUMN position INTEGER NOT NULL DEFAULT 0"],
+    "rebuilt": [
+        "CREATE TABLE new (id TEXT PRIMARY KEY NOT NULL, position INTEGER NOT NULL DEFAULT 0)",
+        "INSERT INTO new (id) SELECT id FROM lists",
+        "DROP TABLE lists",
+        "ALTER TABLE new RENAME TO lists",
+    ],
+}
+
+
+@pytest.mark.parametrize("apart", [False, True])
+@pytest.mark.parametrize("add", ADD_POSITION.values(), ids=ADD_POSITION)
+def test_a_computed_default_conflicts_with_another_devices_result(mesh, files, add, apart):
+    for db in files:
+        migrate(db, 1, "CREATE TABLE lists (id TEXT PRIMARY KEY NOT NULL)")
+    sql(files[0], "INSERT INTO lists VALUES ('home'), ('work')")
+    mesh.wait_synced()
+    if apart:
+        mesh.partition()
+    for db, order in zip(files, [("home", "work"), ("work", "home")], strict=True):
+        migrate(db, 2, *add, *(f"UPDATE lists SET position = {n} WHERE id = '{key}'" for n, key in enumerate(order)))
+        mesh.wait_synced()
+    reconnect(mesh, files, "SELECT * FROM lists")
+    for node in mesh:
+        assert [{each.ours.value, each.theirs.value} for each in node.conflicts()] == [{0, 1}] * 2
