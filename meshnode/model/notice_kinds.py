@@ -46,6 +46,7 @@ _ROWS: Final = {
     "schema-drift",
     "schema-limit",
     "table-unusable",
+    "unconverted",
     "unlinked",
     "unreadable-state",
     "unsigned",

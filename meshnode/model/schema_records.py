@@ -23,6 +23,7 @@ from meshnode.model.site import SITE_BYTES, SiteKey
 
 STEP_BYTES: Final = 6
 MAX_STEPS: Final = 2048
+MAX_INPUTS: Final = 1024
 ORIGIN_BYTES: Final = 8
 MAX_ORIGINS: Final = 256
 MAX_SQL_BYTES: Final = 64 * 1024  # for one run-time table
@@ -171,6 +172,7 @@ class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
     ends: tuple[bytes, Hlc] | None = None  # the signer and `issued` of an announcement whose signer was downgraded
     declared: bool = False  # the application has marked the migration, so no other write is among its events
     moves: bool = False  # that migration may have moved users' values from one row to another
+    input: tuple[tuple[bytes, Hlc], ...] | None = None  # by author, how far the file had all events; None if unknown
 
 
 class AuthorSum(msgspec.Struct, frozen=True, array_like=True):
@@ -424,6 +426,10 @@ def _check_version(change: VersionChange) -> None:
     _check_hlc(change.after)
     _require(0 <= change.until_ms <= U64_MAX, "a time must not be negative")
     _check_names((*change.created, *change.dropped))
+    _require(len(change.input or ()) <= MAX_INPUTS, f"a migration names at most {MAX_INPUTS} authors")
+    for site, hlc in change.input or ():
+        _require(len(site) == SITE_BYTES, f"a site has {SITE_BYTES} bytes")
+        _check_hlc(hlc)
     version = change.version
     if version is None:  # as when the user has turned version checks off
         return

@@ -199,6 +199,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     profile: str = ""  # the name of the application profile in effect
     state: str = ""  # "up to date", "syncing", "in use", "versions differ", "conflict", "incomplete" or "paused"
     versions_elsewhere: list[str] = []  # those of `versions` in which the other device is behind
+    awaits_upgrade: list[str] = []  # the devices whose changes wait here until the application is upgraded there
     needs_upgrade: bool = False  # one of `versions` is known to be newer than this file's
     warnings: list[TableWarning] = []  # what does not sync, or may not
     devices: list[DeviceStateView] = []  # in `status`: its state on each other device

@@ -46,6 +46,7 @@ class MigrationRecord(msgspec.Struct, omit_defaults=True):
 
     version: int | None = None  # as the application has declared it
     dangling: dict[str, dict[str, int]] = {}  # how many rows lacked their parent at the last check, by both tables
+    accepts: int | None = None  # as the release with that version has declared it
     open: OpenBlock | None = None
     phase: Phase = Phase.CURRENT
     converts: bool = False  # the schema, ledger or version has changed, so updates and deletes are a migration's

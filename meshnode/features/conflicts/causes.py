@@ -270,7 +270,7 @@ class Causes:
         row, noun, (first, second) = entry.row, self.noun(entry.row), map(self.device, entry.sides)
         match entry.kind:
             case Kind.CELL if entry.is_unconverted:
-                text = f"A migration converted {entry.column} while {self.phrase(row)} was hidden or deleted"
+                text = f"A migration converted {entry.column}, but missed {self.phrase(row)}"
             case Kind.CELL:
                 text = self._cell_summary(entry)
             case Kind.DELETE if entry.is_suspected_delete:

@@ -67,6 +67,11 @@ class MeshTable:
         """Whether an application created the table, rather than `table add`."""
         return any(each.file is not None for each in self.by_site.values())
 
+    @property
+    def files(self) -> list[tuple[bytes, int]]:
+        """The site and number of each file that has or had the table."""
+        return [(site, each.file.file) for site, each in self.by_site.items() if each.file]
+
     def in_files(self) -> Iterator[tuple[bytes, TableDefinition, FileTable]]:
         """Yield the site, the definition and its `file` for each member whose adopted file has the table now."""
         return ((site, each, each.file) for site, each in self.by_site.items() if each.file and not each.removed)

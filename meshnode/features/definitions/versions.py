@@ -6,7 +6,7 @@ version changes. They divide its events into periods, by their clocks.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from itertools import pairwise
@@ -73,6 +73,16 @@ class Period(NamedTuple):
         return self.change.migrated and hlc.physical <= self.change.until_ms
 
 
+class Upgrade(NamedTuple):
+    """A migration of one file to another version."""
+
+    site: bytes
+    before: AppVersion | None
+    after: AppVersion
+    change: VersionChange
+    end: VersionChange | None  # the file's next version change
+
+
 class Versions:
     """The version history of every member's files."""
 
@@ -104,6 +114,15 @@ class Versions:
 
     def period(self, site: bytes, file: int, hlc: Hlc) -> Period | None:
         return next((each for each in reversed(self._periods.get((site, file), ())) if each.change.after < hlc), None)
+
+    def periods(self, site: bytes, file: int) -> Sequence[Period]:
+        return self._periods.get((site, file), ())
+
+    def upgrades(self, site: bytes, file: int) -> Iterator[Upgrade]:
+        periods = self.periods(site, file)
+        for at, (old, (version, change)) in enumerate(pairwise(periods), 2):
+            if version and change.migrated and old.version != version:
+                yield Upgrade(site, old.version, version, change, periods[at].change if at < len(periods) else None)
 
     def latest(self, site: bytes, file: int) -> Period | None:
         return self._periods.get((site, file), [None])[-1]

@@ -225,7 +225,8 @@ def own_schema(context: Context, tx: Tx) -> list[SchemaBody]:
         if site == context.site or (not body.removed and context.tables.entry(tx, body.schema, body.table).registered)
     }
     # A clock's changeset mark names a commit in the old log, so it is removed here as it is from the events.
-    return [*(replace(each, after=without_mark(each.after)) for each in versions), *definitions.values()]
+    # A migration's input names the authors and clocks of the former mesh.
+    return [*(replace(each, after=without_mark(each.after), input=None) for each in versions), *definitions.values()]
 
 
 def _writable_from(context: Context, hlc: Hlc) -> Hlc:

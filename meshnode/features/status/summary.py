@@ -280,7 +280,10 @@ def _work_in_progress(status: Status) -> Iterator[Problem]:
     for file in status.files:
         name = PurePath(file.database).name
         for line in file.versions_elsewhere:
-            yield Problem("upgrade-elsewhere", f"{name} waits for an upgrade on another device", detail=line)
+            text = f"{name} waits for an upgrade on another device"
+            if devices := " and ".join(file.awaits_upgrade):
+                text = f"{name} gets the changes from {devices} once the application is upgraded there"
+            yield Problem("upgrade-elsewhere", text, detail=line)
         if file.problem and file.state not in (states.PAUSED, states.INCOMPLETE):
             yield Problem("database-behind", name, detail=file.problem)
         elif status.role == "reader" and file.unsigned:

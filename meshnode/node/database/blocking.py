@@ -40,9 +40,9 @@ class BlockingDatabase:
         return self._database.connect()
 
     @contextmanager
-    def migration(self, version: int | None = None) -> Iterator[None]:
+    def migration(self, version: int | None = None, *, accepts: int | None = None) -> Iterator[None]:
         """Declare that the writes in a `with` block are the application's migration. Use it at every start."""
-        block = self._database._migration_block(version)
+        block = self._database._migration_block(version, accepts)
         try:
             self._node.run(lambda _: block.begin())
             with block.running():

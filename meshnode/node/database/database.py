@@ -57,17 +57,20 @@ class Database:
         )
 
     @asynccontextmanager
-    async def migration(self, version: int | None = None) -> AsyncIterator[None]:
+    async def migration(self, version: int | None = None, *, accepts: int | None = None) -> AsyncIterator[None]:
         """Declare that the writes in an `async with` block are the application's migration. Use it at every start.
 
         Inside, the node leaves the file alone, and foreign keys are off. Rows that the block inserts are starter rows.
         If it changes the file and then raises or is killed, the file pauses until a block completes.
 
         `version` is a number that grows with each release that migrates. It tells which device is behind where the
-        migration tool's own records do not. Raises UsageError if a transaction is open at either end of the block, and
-        warns if the block has left rows without their parent.
+        migration tool's own records do not. `accepts` is the oldest version whose changes this release can read as they
+        are. An older version's changes wait until a device has migrated them.
+
+        Raises UsageError if a transaction is open at either end of the block, and warns if the block has left rows
+        without their parent.
         """
-        block = self._migration_block(version)
+        block = self._migration_block(version, accepts)
         try:
             await block.begin()
             with block.running():
@@ -134,8 +137,8 @@ class Database:
         """Repeat the commit that was undone last, unless there has been another since. Raises as `undo` does."""
         return await undo.revert_step(self._file, self._services, redo=True)
 
-    def _migration_block(self, version: int | None) -> MigrationBlock:
-        return MigrationBlock(self._file, version)
+    def _migration_block(self, version: int | None, accepts: int | None) -> MigrationBlock:
+        return MigrationBlock(self._file, version, accepts)
 
     async def _changes_since(self, seen: Counter[str]) -> AsyncIterator[frozenset[str]]:
         while not self._file._ended():

@@ -31,13 +31,15 @@ _CALLER: Final = 4  # the stack level of the application's `with` statement
 class MigrationBlock:
     """The coroutines run on the node's loop, and the rest on the application's thread, which owns the connections."""
 
-    def __init__(self, file: OwnFile, version: int | None) -> None:
+    def __init__(self, file: OwnFile, version: int | None, accepts: int | None) -> None:
         if version is not None and (type(version) is not int or not 0 <= version <= MAX_REVISION):
             raise UsageError(f"`version` must be an integer from 0 to {MAX_REVISION}, got {version!r}")
+        if accepts is not None and (version is None or type(accepts) is not int or not 0 <= accepts <= version):
+            raise UsageError(f"`accepts` needs a `version`, and must be an integer from 0 to that, got {accepts!r}")
         if file.connections_in_transaction():
             raise UsageError("a migration cannot start while a transaction is open: commit it or roll it back first")
         self._file = file
-        self._version = version
+        self._version, self._accepts = version, accepts
         self._begun: MigrationRecord | None = None
         self._completed = False
         self._dangling: list[blocks.Dangling] = []
@@ -91,7 +93,8 @@ class MigrationBlock:
             file.refuse_ended()
             if (follower := file.follower) is None or self._begun is None:
                 return
-            self._dangling = await _in_file(follower, partial(blocks.end, completed=self._completed, begun=self._begun))
+            end = partial(blocks.end, completed=self._completed, begun=self._begun, accepts=self._accepts)
+            self._dangling = await _in_file(follower, end)
         finally:
             file.shared.block = None
         await follower.sign_writes()

@@ -8,6 +8,7 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption.rounds.working_copy import WAIT_TEXTS
 from meshnode.features.adoption.showing.batches import next_batch
 from meshnode.features.adoption.showing.created_tables import TableWaits
+from meshnode.features.adoption.showing.old_changes import OldChanges
 from meshnode.features.adoption.state import store_rows
 from meshnode.store.tables.adopted_files import Existing, Wait
 
@@ -206,9 +207,12 @@ def test_a_chain_of_rows_is_followed_once(tmp_path, monkeypatch, last):
     loaded, load = [], store_rows.load
     monkeypatch.setattr(store_rows, "load", lambda *row: loaded.append(row) or load(*row))
     session = b.copy.session
-    batch = session.run(
-        lambda workspace: next_batch(workspace, TableWaits(workspace, session.options, session.present), b.copy._queue)
-    )
+
+    def plan(workspace):
+        tables = TableWaits(workspace, session.options, session.present)
+        return next_batch(workspace, tables, OldChanges(workspace, session.state), b.copy._queue)
+
+    batch = session.run(plan)
     assert len(batch.rows) == (101 if last == "NULL" else 2)
     assert len(loaded) <= 101
 

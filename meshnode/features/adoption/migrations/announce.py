@@ -15,6 +15,7 @@ from meshnode.features.adoption.state.bindings import Binding, BoundTable, read_
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits
 from meshnode.features.definitions.versions import version_of
+from meshnode.model.hlc import ZERO
 from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import (
     ColumnDefinition,
@@ -24,7 +25,7 @@ from meshnode.model.schema_records import (
     TableDefinition,
     VersionChange,
 )
-from meshnode.store.log import schema_records
+from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import FileOptions
 from meshnode.store.tables.definition import Column
@@ -50,6 +51,9 @@ def end_migration(workspace: Workspace, written_ms: int) -> None:
     clock = workspace.context.clock
     latest = workspace.mesh.versions.latest(workspace.context.site, workspace.file_no)
     if latest is not None and latest.change.migrated and max(clock.physical, written_ms) <= latest.change.until_ms:
+        if latest.change.input is not None:  # name its last event, by which members know that they have them all
+            site_no = workspace.context.sites.number(workspace.tx, workspace.context.site)
+            clock = min(clock, max(event_log.newest(workspace.tx, site_no) or ZERO, latest.change.after))
         change = VersionChange(workspace.file_no, latest.change.version, clock, migrated=False)
         publish(workspace.context, workspace.tx, change)
 

@@ -68,7 +68,12 @@ def begin(db: sqlite3.Connection, options: FileOptions, version: int | None) -> 
 
 
 def end(
-    db: sqlite3.Connection, options: FileOptions, *, completed: bool, begun: MigrationRecord | None = None
+    db: sqlite3.Connection,
+    options: FileOptions,
+    *,
+    completed: bool,
+    begun: MigrationRecord | None = None,
+    accepts: int | None = None,
 ) -> list[Dangling]:
     """Record the end of the open block, if there is one. Return the references that a completed one has broken.
 
@@ -92,6 +97,8 @@ def end(
                 record.phase = Phase.FINISHED
                 dangling = _update_dangling(db, record)
             _declare_version(record, block.version, has_new_ledger=after.ledger != block.before.ledger)
+            if block.version == record.version:
+                record.accepts = accepts
         elif has_changed:
             record.phase, record.has_failed = Phase.UNFINISHED, True
             record.failed_version = max(record.failed_version, block.version or 0)
@@ -113,7 +120,7 @@ def read_for_round(db: sqlite3.Connection, options: FileOptions) -> MigrationRec
 
 def mark_signed(db: sqlite3.Connection, record: MigrationRecord, tables: Iterable[AppTable]) -> MigrationRecord:
     """Record that the node has signed the finished migration, and return the new record."""
-    current = MigrationRecord(record.version, record.dangling)
+    current = MigrationRecord(record.version, record.dangling, record.accepts)
     with app_file.transaction(db, write=True):
         for table in tables:
             starter_images.note_again(db, record, table)

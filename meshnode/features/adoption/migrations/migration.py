@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from meshnode.features.adoption.migrations import announce, removed, renames, sources
+from meshnode.features.adoption.migrations import announce, migration_input, removed, renames, sources
 from meshnode.features.adoption.profiles.selection import declare_merge_rules
 from meshnode.features.adoption.row_identity.originals import UsersData
 from meshnode.features.adoption.showing import unconverted
@@ -121,7 +121,8 @@ class Migration:
         moves = is_declared and any(
             _has_updates(workspace, no) for no in filter(self.removed.may_move_into, workspace.tables)
         )
-        announce.announce_version(workspace, replace(change, declared=is_declared, moves=moves))
+        had = migration_input.find(workspace, state) if is_declared and self.converts else None
+        announce.announce_version(workspace, replace(change, declared=is_declared, moves=moves, input=had))
         declare_merge_rules(workspace, session.options, state)
         announce.announce_tables(workspace, session.options, session.creations)
         if version is not None and self.converts:

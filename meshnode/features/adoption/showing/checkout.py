@@ -26,6 +26,7 @@ from meshnode.features.adoption.showing.batches import next_batch, pages
 from meshnode.features.adoption.showing.created_tables import TableWaits
 from meshnode.features.adoption.showing.edits import EditPages, FileEdits
 from meshnode.features.adoption.showing.incoming import Incoming
+from meshnode.features.adoption.showing.old_changes import OldChanges
 from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.features.adoption.state.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.state.file_conflicts import Detail, Version
@@ -48,7 +49,7 @@ from meshnode.store.tables.pending_rows import OF_FILE, QueueReader, RowId
 
 _UNDONE: Final = b"undone"  # the changeset that keeps the rows of an undone checkout together
 _OUTDATED: Final = "not shown: the edit is from an older version, and appears once its device has been upgraded"
-_UNCONVERTED: Final = "not converted: the row was hidden or deleted during a migration, so check this value"
+_UNCONVERTED: Final = "not converted: a migration has missed this value of an older version, so check it"
 _MERGED: Final = "merged with another row, which gets its values once their authors have synced"
 _TEXTS: Final = {
     Hidden.INCOMPLETE: "hidden: the row was edited on one device and deleted on another",
@@ -76,7 +77,12 @@ class Plan(msgspec.Struct):
 
 
 def plan(
-    workspace: Workspace, rejected: Mapping[RowId, str], tables: TableWaits, gap: CaptureGap | None, queue: QueueReader
+    workspace: Workspace,
+    rejected: Mapping[RowId, str],
+    tables: TableWaits,
+    old: OldChanges,
+    gap: CaptureGap | None,
+    queue: QueueReader,
 ) -> Plan:
     """Move the base to the store's state for the next batch of rows, and return the edits that the file needs."""
     tx = workspace.tx
@@ -84,12 +90,13 @@ def plan(
     if meta.read(tx, meta.VISIBILITY_RULES) != visibility.RULES:
         pending_rows.add(tx, file_conflicts.active_rows(tx))
         meta.write(tx, meta.VISIBILITY_RULES, visibility.RULES)
-    batch = next_batch(workspace, tables, queue)
+    batch = next_batch(workspace, tables, old, queue)
     former_keys.correct_copies(workspace, batch.rows)
-    incoming = Incoming(workspace, rejected)
+    incoming = Incoming(workspace, rejected, old.conversions)
     postponed = [row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables]
     # A row that is hidden over its id can be renumbered once a neighboring id shows that the ids are a counter.
-    rows = list(dict.fromkeys([*batch.rows, *postponed, *id_clashes.hidden_neighbors(workspace, batch.rows)]))
+    others = (row for row in (*postponed, *id_clashes.hidden_neighbors(workspace, batch.rows)) if row not in old.rows)
+    rows = list(dict.fromkeys([*batch.rows, *others]))
     result = Plan(more=batch.more, delayed=batch.delayed, unmigrated=incoming.unmigrated, awaited=tables.awaited)
     remaining = pages(workspace, rows)
     while remaining:

@@ -22,6 +22,16 @@ _VERSION_TEXTS: Final = {
     "other: changes wait until both devices have the same version; only if both versions store the same data in the "
     "same way, run `meshnode adopt` again with `--no-version-check`",
 }
+_AWAITED: Final = (
+    "{device} has version {theirs} and this file has {ours}: changes in both directions wait until the application is "
+    "upgraded there, so a new installation stays empty until then"
+)
+
+
+def awaited_devices(tx: Tx, file: AdoptedFile) -> list[str]:
+    """Return the names of the devices whose changes stay out of the file until they have been migrated."""
+    members = stored_membership(tx).by_site if file.state.awaits_upgrade else {}
+    return sorted((site in members and members[site].name) or short_text(site) for site in file.state.awaits_upgrade)
 
 
 def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
@@ -50,7 +60,8 @@ def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
     for other, order in sorted(orders.items()):
         if other in active and other != site:
             device = active[other] or short_text(other)
-            texts[_VERSION_TEXTS[order].format(device=device, theirs=others[other].label, ours=own.label)] = order
+            text = _AWAITED if order is Order.OLDER and other in file.state.awaits_upgrade else _VERSION_TEXTS[order]
+            texts[text.format(device=device, theirs=others[other].label, ours=own.label)] = order
     # Changes also wait if their author has since been retired or downgraded.
     if file.state.waiting and not any(order.is_ahead for other, order in orders.items() if other in active):
         text = f"some changes were written at a version after {own.label}, and wait until this file has it"

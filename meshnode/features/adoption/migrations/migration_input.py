@@ -1,0 +1,73 @@
+"""Find a declared migration's input: for each author, the clock up to which the file had all writes (protocol §21).
+
+No checkout runs between the start of a block and its capture, even after a kill. The base then still says what the file
+had, and every write that has arrived since is queued.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import Final
+
+from meshnode.engine.apply.local_writes import is_writer
+from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
+from meshnode.features.adoption.state.bindings import BoundTable, Scan
+from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
+from meshnode.model.schema_records import MAX_INPUTS
+from meshnode.store.blobs import waiting_rows
+from meshnode.store.log import watermarks
+from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables.adopted_files import FileState, Queue
+
+_PAGE_ROWS: Final = 1024
+
+
+def find(workspace: Workspace, state: FileState) -> tuple[tuple[bytes, Hlc], ...]:
+    """Call this before the migration is signed. A reader's converts nothing for others, and nor does a new file's."""
+    tx, context = workspace.tx, workspace.context
+    if state.version is None or not is_writer(context):
+        return ()
+    clocks = {context.site: context.clock}
+    groups = [each for each in watermarks.read_all(tx) if each.table_no in workspace.tables]
+    for group in groups:  # an author's events arrive in order, whatever their tables
+        site = context.sites.site_of(tx, group.site_no)
+        clocks[site] = max(clocks.get(site, ZERO), group.applied)
+    for group in (each for each in groups if each.has_rejections or watermarks.is_stalled(tx, each)):
+        site = context.sites.site_of(tx, group.site_no)
+        clocks[site] = min(clocks[site], group.applied)
+    for rank in _unshown_writes(workspace, state):
+        site = rank[SITE_OF_RANK]
+        clocks[site] = min(clocks.get(site, ZERO), _just_before(hlc_of_rank(rank)))
+    own = context.site, clocks.pop(context.site)
+    return (own, *sorted(clocks.items()))[:MAX_INPUTS]
+
+
+def _unshown_writes(workspace: Workspace, state: FileState) -> Iterator[Rank]:
+    """Yield the store's writes that the file lacked. Those of hidden rows are published by `showing.unconverted`."""
+    tx = workspace.tx
+    queued = pending_rows.by_table({*pending_rows.of_file(tx, workspace.file_no), *file_conflicts.active_rows(tx)})
+    unsigned = "SELECT key FROM meshnode_unsigned WHERE table_no = ? AND queue <> ?"  # a checkout leaves these out
+    for no, table in workspace.tables.items():
+        yield from chain.from_iterable(waiting_rows.of_rows(tx, no).values())
+        if no in state.waiting or workspace.bindings[no].scan is Scan.MATCH:
+            after = b""
+            while keys := row_states.keys_after(tx, no, after, _PAGE_ROWS):
+                yield from _unshown_in(workspace, table, keys)
+                after = keys[-1]
+        else:
+            keys = [*queued.get(no, ()), *(key for (key,) in tx.execute(unsigned, (no, Queue.WRITTEN.value)))]
+            for at in range(0, len(keys), _PAGE_ROWS):
+                yield from _unshown_in(workspace, table, keys[at : at + _PAGE_ROWS])
+
+
+def _unshown_in(workspace: Workspace, table: BoundTable, keys: list[bytes]) -> Iterator[Rank]:
+    bases = base_rows.load(workspace.tx, table.no, keys)
+    for key, stored in store_rows.load_all(workspace.tx, table, keys).items():
+        yield from (rank for rank, _ in store_rows.unshown_writes(workspace.tx, table, bases.get(key), stored))
+
+
+def _just_before(hlc: Hlc) -> Hlc:
+    return Hlc(hlc.physical, hlc.logical - 1) if hlc.logical else Hlc(max(hlc.physical - 1, 0), U64_MAX)

@@ -1,0 +1,234 @@
+"""An older version's changes wait until they are converted, or are listed if they never will be."""
+
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+from support.own_database import held_back, sql, sync_status, until
+
+from meshnode import UsageError
+from meshnode.features.adoption.migrations import announce, blocks
+from meshnode.features.app_files import app_file
+from meshnode.store.log import schema_records
+
+pytestmark = pytest.mark.slow
+
+STEPS = [
+    """CREATE TABLE products (id INTEGER PRIMARY KEY, name TEXT, price INTEGER);
+    CREATE TABLE orders (id INTEGER PRIMARY KEY, product INTEGER REFERENCES products ON DELETE SET NULL);
+    CREATE TABLE wishes (id INTEGER PRIMARY KEY, name TEXT)""",
+    "UPDATE products SET price = price * 100 WHERE price > 0",
+    "ALTER TABLE products ADD COLUMN note TEXT",
+]
+EUROS, CENTS = {"Tea": 3, "Water": 0}, {"Tea": 300, "Water": 0}
+
+with_and_without_accepts = pytest.mark.parametrize("accepts", [None, 2])
+
+
+def start(node, version, accepts=None):
+    db = node.database(node.home.path / "shop.db")
+    with db.migration(version=version, accepts=accepts), closing(db.connect()) as connection:
+        (done,) = connection.execute("PRAGMA user_version").fetchone()
+        connection.executescript(";".join(["BEGIN", *STEPS[done:version], f"PRAGMA user_version = {version}; COMMIT"]))
+    return db
+
+
+def add(db, products):
+    sql(db, *(f"INSERT INTO products (name, price) VALUES ('{name}', {price})" for name, price in products.items()))
+
+
+def prices(db):
+    return dict(sql(db, "SELECT name, price FROM products"))
+
+
+def listed(node):
+    return sorted(each.ours.value for each in node.conflicts() if each.detail.startswith("not converted"))
+
+
+@pytest.fixture
+def old(mesh, desk):
+    """The file of `desk`, at version 1."""
+    add(db := start(desk, 1), EUROS)
+    return db
+
+
+def test_a_new_installation_stays_empty_until_the_old_device_has_migrated(mesh, desk, old):
+    new = start(lap := mesh.add("lap"), 2, accepts=2)
+    mesh.wait_synced()
+    assert prices(new) == {}
+    assert "from desk once the application is upgraded there" in sync_status(lap).text
+    lap = mesh.restart(lap)
+    new = start(lap, 3, accepts=2)
+    mesh.wait_synced()
+    assert prices(new) == {}
+    start(desk, 3, accepts=2)
+    mesh.wait_synced()
+    assert prices(new) == prices(old) == CENTS
+    assert (lap.conflicts(), desk.conflicts(), sync_status(lap).text) == ([], [], "Up to date")
+
+
+@with_and_without_accepts
+def test_a_transaction_waits_whole_with_the_rows_that_depend_on_it(mesh, desk, old, accepts):
+    sql(old, "INSERT INTO wishes (name) VALUES ('Honey')")
+    new = start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    start(lap, 2, accepts)
+    sql(old, "DELETE FROM wishes", "INSERT INTO products (name, price) VALUES ('Honey', 7)")
+    sql(old, "INSERT INTO orders (product) SELECT max(id) FROM products", "INSERT INTO wishes (name) VALUES ('Jam')")
+    mesh.wait_synced()
+    assert (prices(new), sql(new, "SELECT name FROM wishes UNION ALL SELECT id FROM orders")) == (CENTS, [("Honey",)])
+    start(desk, 2, accepts)
+    mesh.wait_synced()
+    assert sql(new, "SELECT wishes.name, price FROM wishes, orders JOIN products ON products.id = product") == [
+        ("Jam", 700)
+    ]
+    assert lap.conflicts() == []
+
+
+@pytest.mark.parametrize(("accepts", "shown"), [(None, True), (2, True), (3, False)])
+def test_an_added_column_delays_nothing_unless_the_release_says_so(mesh, desk, accepts, shown):
+    old, new = start(desk, 2), start(lap := mesh.add("lap"), 2)
+    add(old, CENTS)
+    mesh.wait_synced()
+    start(lap, 3, accepts)
+    add(old, {"Jam": 500})
+    mesh.wait_synced()
+    assert ("Jam" in prices(new), lap.conflicts()) == (shown, [])
+
+
+@with_and_without_accepts
+def test_another_devices_migration_releases_only_what_its_file_had(mesh, desk, old, accepts):
+    start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    mesh.partition(desk)
+    add(old, {"Air": 0, "Jam": 5})
+    start(lap, 2, accepts)
+    mesh.heal()
+    new = start(tab := mesh.add("tab"), 2, accepts)
+    mesh.wait_synced()
+    assert prices(new) == CENTS  # although no event says that the water's price is in cents
+    assert (listed(lap), listed(tab)) == ([], [])
+    start(desk, 2, accepts)
+    mesh.wait_synced()
+    assert (prices(new), tab.conflicts()) == (CENTS | {"Air": 0, "Jam": 500}, [])
+
+
+def test_a_change_that_arrives_during_a_killed_block_is_no_input(mesh, desk, old):
+    there = start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    with held_back(lap, there), closing(app_file.connect(there.path)) as file:
+        blocks.begin(file, there.connection_class.file.follower.copy.session.options, 2)
+        file.executescript(f"{STEPS[1]}; PRAGMA user_version = 2")
+    add(old, {"Jam": 5})
+    until(lambda: lap.status().events == desk.status().events == 3)
+    there = start(lap := mesh.restart(lap), 2, accepts=2)
+    new = start(mesh.add("tab"), 2, accepts=2)
+    mesh.wait_synced()
+    assert prices(there) == prices(new) == CENTS
+
+
+def test_a_device_that_skips_a_version_meets_one_that_did_not(mesh, desk, old):
+    there = start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    start(lap, 2, accepts=2)
+    start(desk, 3, accepts=2)
+    add(there, {"Jam": 500})
+    sql(there, "UPDATE products SET price = 350 WHERE name = 'Tea'")
+    mesh.wait_synced()
+    wanted = CENTS | {"Tea": 350, "Jam": 500}
+    assert (prices(old), listed(desk)) == (wanted, [])
+    start(lap, 3, accepts=2)
+    mesh.wait_synced()
+    assert (prices(old), prices(there), listed(desk), listed(lap)) == (wanted, wanted, [], [])
+
+
+def test_a_readers_migration_releases_nothing_and_keeps_its_own_results(mesh, desk, old):
+    reader = mesh.add("reader", paired=False)
+    reader.join(desk.invite(role="reader").invite)
+    read = start(reader, 1)
+    mesh.wait_synced()
+    start(reader, 2, accepts=2)
+    new = start(mesh.add("tab"), 2, accepts=2)
+    until(lambda: "upgraded there" in sync_status(list(mesh)[-1]).text)
+    assert (prices(read), listed(reader), prices(new)) == (CENTS, [], {})
+    start(desk, 2, accepts=2)
+    mesh.wait_synced()
+    assert prices(read) == prices(new) == CENTS
+
+
+def test_only_the_author_releases_a_change_if_migrations_name_no_input(mesh, desk, old, monkeypatch):
+    publish = announce.announce_version
+    monkeypatch.setattr(announce, "announce_version", lambda each, change: publish(each, replace(change, input=None)))
+    there = start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    start(lap, 2, accepts=2)
+    new = start(tab := mesh.add("tab"), 2, accepts=2)
+    mesh.wait_synced()
+    assert (prices(there), listed(lap), prices(new)) == (CENTS, [], {})
+    start(desk, 2, accepts=2)
+    mesh.wait_synced()
+    assert (prices(new), tab.conflicts()) == (CENTS, [])
+
+
+@with_and_without_accepts
+def test_retiring_the_author_shows_its_rows_and_lists_their_values(mesh, desk, accepts):
+    add(start(desk, 1), EUROS)
+    old = start(mesh.add("lap"), 1)
+    mesh.wait_synced()
+    here = start(desk, 2, accepts)
+    add(old, {"Jam": 5})
+    mesh.wait_synced()
+    desk.retire("lap")
+    until(lambda: listed(desk) == [5])
+    assert prices(here) == CENTS | {"Jam": 5}
+    sql(here, "UPDATE products SET price = 500 WHERE name = 'Jam'")
+    until(lambda: not desk.conflicts())
+
+
+def test_retiring_the_author_leaves_a_notice_if_no_column_is_known(mesh, desk):
+    new = start(desk, 2, accepts=2)
+    add(start(mesh.add("lap"), 1), EUROS)
+    mesh.wait_synced()
+    desk.retire("lap")
+    until(lambda: prices(new) == EUROS)
+    assert [each.table for each in desk.notices(kind="unconverted")] == ["products"]
+
+
+def test_a_shown_value_is_listed_once_its_column_is_known_to_be_rewritten(mesh, desk, old):
+    other = start(lap := mesh.add("lap"), 1)
+    new = start(tab := mesh.add("tab"), 2)
+    mesh.wait_synced()
+    mesh.partition(lap)
+    add(old, {"Jam": 5})
+    mesh.wait_synced()
+    assert (prices(new), listed(tab)) == (EUROS | {"Jam": 5}, [])
+    start(lap, 2)
+    mesh.heal()
+    mesh.wait_synced()
+    assert (prices(other), listed(tab)) == (CENTS, [5])
+    start(desk, 2)
+    mesh.wait_synced()
+    assert (prices(new), tab.conflicts()) == (CENTS | {"Jam": 500}, [])
+
+
+def test_joining_another_mesh_drops_the_input(mesh, desk):
+    add(start(lap := mesh.add("lap", paired=False), 1), EUROS)
+    start(lap, 2, accepts=2)
+
+    def inputs():
+        changes = lap.run(lambda node: node.storage.read(schema_records.version_changes))
+        return [body.input for site, body in changes if site.hex() == lap.status().site]
+
+    assert any(inputs())
+    new = start(desk, 2, accepts=2)
+    lap.join(desk.invite().invite)
+    mesh.wait_synced()
+    assert set(inputs()) == {None}
+    assert (prices(new), desk.conflicts()) == (CENTS, [])
+
+
+@pytest.mark.parametrize(("version", "accepts"), [(None, 1), (2, 3), (2, -1), (2, "1"), (2, True)])
+def test_an_invalid_accepts_is_refused(desk, tmp_path, version, accepts):
+    db = desk.database(tmp_path / "a.db")
+    with pytest.raises(UsageError, match="`accepts` needs a `version`"), db.migration(version, accepts=accepts):
+        pass
