@@ -2,7 +2,18 @@
 
 The store may have received events for a row since the file last saw it. The captured change is signed after those, so
 the engine cannot tell that they are concurrent. The base can, because it has the clock of each write that the file
-shows. Every other write is unseen.
+shows. Every other write is *unseen*.
+
+For each changed cell, `Comparison` finds the source of the file's value and of the store's, and `cells` decides.
+Suppose that a note's base has the title "Draft" and the colour grey. `lap` sets the title to "Plan", which reaches
+this store but not yet the file. Later, the application here writes the title "Ideas" and the colour red:
+
+| Cell   | The file's value | The store's value         | Outcome                                                 |
+|--------|------------------|---------------------------|---------------------------------------------------------|
+| colour | Red, edited      | Grey, shown               | Red is signed, and replaces grey                        |
+| title  | "Ideas", edited  | "Plan", edited and unseen | "Ideas" is later, so it is signed. "Plan" is a conflict |
+
+Had `lap` written last, "Ideas" would be the conflict, and the next checkout would write "Plan" to the file.
 
 The row's history is read only to find that a value is generated, or to guess a winner. After compaction there may
 therefore be another conflict or another winner, but no value is lost.

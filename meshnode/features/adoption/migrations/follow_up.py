@@ -1,6 +1,19 @@
 """The work that other members' migrations cause: rows that may stop waiting, and edits that a migration overwrote.
 
-A side's *rival* is the other side of its conflict.
+The engine knows nothing of migrations: of two concurrent writes, it shows the one with the later clock, and lists a
+conflict. `restore_edits` looks at each such conflict in which a migration wrote one side, and corrects that.
+
+Suppose that two devices are apart, and `lap`'s user makes a note red. A migration on `desk` writes the same cell:
+
+| `desk`'s write                           | Is      | Then                                                          |
+|------------------------------------------|---------|---------------------------------------------------------------|
+| Grey, which it gave to every row         | Earlier | Every device ends the conflict, since grey is only a filler   |
+| The same                                 | Later   | `lap` writes red again, and the conflict ends                 |
+| Blue, which it computed from the note    | Earlier | Nothing: red is shown, and blue stays listed                  |
+| The same                                 | Later   | `lap` writes red again, and blue stays listed                 |
+
+Only the author of a losing value writes it again, so that two devices never both do. A side's *rival* is the other side
+of its conflict.
 """
 
 from __future__ import annotations
@@ -79,7 +92,7 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
     stored = store_rows.load(workspace.tx, table, row[1])
     if stored is None or workspace.merge_rules(table).get(column or "") is MergeRule.SUM:
         return []  # two devices with one result may each have added to it
-    # A lost value had lost before it was signed, whatever its rank.
+    # A side without an event is a file's value that `Comparison` did not sign. That decision stands.
     events = whole_rows.history(workspace.tx, *row)
     ranks = [each.rank for each in events]
     if loser.rank not in ranks or winner.rank not in ranks:
