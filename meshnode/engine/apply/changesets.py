@@ -1,10 +1,23 @@
 """Track which changesets lack events, and stop waiting for the events that will not come (protocol §4.6).
 
-They may have been compacted, or be for tables that this device does not get. The wait ends once a peer that must have
-had them has nothing more to send, their author is retired, or `GIVE_UP_MS` has passed.
+An event's clock has a mark: its changeset, its place in it, and whether it is last. `count_arrivals` keeps a *tally*
+for each incomplete changeset, and removes it once the count has reached the last event's place. While a tally exists,
+`merge_gate` or a checkout holds back the changeset's rows.
 
-Compacted events were replaced by later ones, of any author. A changeset that may lack such events therefore also waits
-for the other authors' part of the compacted history, and all of that history appears together.
+Some events never come, because they were compacted or are for tables that this device does not get. So `end_hopeless`
+also removes a tally if its author is retired, if `GIVE_UP_MS` has passed, or if a peer is *drained*: this device has
+everything that the peer reports having of that author, and that reaches past the changeset.
+
+Suppose that `desk` writes the rows A, B and C in one transaction. `lap` then overwrites B, and compacts `desk`'s write
+of it. A new device syncs with `lap`:
+
+| It receives                        | The tally      | A and C                                                        |
+|------------------------------------|----------------|----------------------------------------------------------------|
+| `desk`'s writes of A and C         | 2 of 3         | Wait                                                           |
+| `lap`'s watermark for `desk`       | 2 of 3         | Still wait, or they would show without any version of B        |
+| `lap`'s write of B                 | Is removed     | Appear, together with B                                        |
+
+So a changeset that may lack compacted events also waits for the other authors' events from the compacted period.
 """
 
 from __future__ import annotations

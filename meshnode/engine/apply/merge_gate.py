@@ -11,6 +11,20 @@ An event waits:
 
 Changesets do not delay adopted tables, whose checkout does the waiting. Nor do they delay this device's own events,
 because its next write would claim to have seen them.
+
+The gate lists each row's unmerged events, oldest first, with a count of how many are `ready`. It starts with all,
+and only ever lowers the counts, until no rule above applies to a ready event. The rest are stored as waiting.
+
+Suppose that a transfer is one changeset of two events, T1 for Ann's account and T2 for Bob's. T1 arrives with E, a
+later edit of Ann's account, and F, an edit of Cy's:
+
+| Row | Events | Ready | Why                                              |
+|-----|--------|-------|--------------------------------------------------|
+| Ann | T1, E  | 0     | The changeset lacks T2, and E is behind T1       |
+| Cy  | F      | 1     | Nothing connects it with the transfer            |
+
+The batch with T2 completes the changeset. The gate then adds the waiting events to its list, finds no reason to delay
+any, and yields T1 and E for Ann and T2 for Bob, which are merged in one transaction.
 """
 
 from __future__ import annotations

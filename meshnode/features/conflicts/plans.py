@@ -1,6 +1,21 @@
 """Work out the writes that a decision takes, without signing them, and then carry it out.
 
 The same plan previews a choice for the user and resolves the conflict, so a choice that is offered does what it says.
+Creating a `Plan` only reads, in three steps:
+
+1. Each pick becomes the writes that give its row the chosen side.
+2. A row that comes back from a delete brings its deleted parents, and the children that were deleted with it.
+3. A value of the user's own is checked against the file's constraints.
+
+`carry_out` then closes the conflicts and signs all writes as one changeset. Each event names the conflicts that it
+settles, so that other devices close them too.
+
+Suppose that `desk` deletes a list with its tasks Milk and Tea, while `lap` renames Milk to Oat milk:
+
+| The user picks | The plan writes                                                                          |
+|----------------|------------------------------------------------------------------------------------------|
+| The edit       | Oat milk. Then the list, which is its parent, and Tea, which was deleted with the list   |
+| The delete     | A delete of Oat milk, marked so that it conflicts with an opposite choice elsewhere      |
 """
 
 from __future__ import annotations

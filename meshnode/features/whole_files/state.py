@@ -1,4 +1,23 @@
-"""What a device knows about its files, and the step that follows from it. The follower and `status` both ask here."""
+"""What a device knows about its files, and the step that follows from it. The follower and `status` both ask here.
+
+Three facts decide a step: the *base*, which is the version that the files last had; the *reading*, which is what they
+hold now; and the graph of all versions, whose `current` one is None during a conflict. A round reads the files, lets
+`recognized` move the base if they hold a known version, and does what `next_step` says. Neither function has an effect.
+
+Suppose that `desk` and `lap` both have version 1, with the content A, and take turns. This is `lap`'s side:
+
+| What has happened                  | Base | Reading | Current | Step           |
+|------------------------------------|------|---------|---------|----------------|
+| Nothing                            | 1    | A       | 1       | NOTHING        |
+| `desk` saves B as version 2        | 1    | A       | 2       | AWAIT_CONTENT  |
+| Its content arrives                | 1    | A       | 2       | INSTALL        |
+| The user saves C                   | 2    | C       | 2       | PUBLISH        |
+| `desk` has saved D, based on 2 too | 3    | C       | None    | AWAIT_DECISION |
+| The file is deleted                | 3    | Missing | None    | PAUSE          |
+
+An unpublished save always comes first, so an installation never replaces one. And files that may have lost their data
+are never published without the user: they are *suspect*, and pause.
+"""
 
 from __future__ import annotations
 
