@@ -13,7 +13,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
-from meshnode.features.adoption.row_identity.originals import UsersData, digest, generated_columns, plain_forms
+from meshnode.features.adoption.row_identity.originals import UsersData, digest, generated_columns, held_form
 from meshnode.features.adoption.row_identity.starter_lists import LISTED_CELLS, StarterRows
 from meshnode.features.adoption.state import base_rows
 from meshnode.features.adoption.state.base_rows import Action
@@ -36,7 +36,8 @@ def find(session: Session, db: sqlite3.Connection, removed: set[object]) -> User
     data.exists = bool(local)
     for value in _users_values(session, db, local) if wanted else ():
         data.exists = True
-        data.held.update(wanted.intersection(plain_forms(value, session.now_ms)[:1]))
+        if (form := held_form(value, session.now_ms)) in wanted:
+            data.held.add(form)
     return data
 
 
@@ -45,7 +46,7 @@ def _is_local_data(session: Session, name: str) -> bool:
 
 
 def _forms_in_new_rows(session: Session, db: sqlite3.Connection, table: BoundTable) -> Iterator[object]:
-    """Yield the plain form of each value that looks generated, in at least the rows that can be listed as starters."""
+    """Yield the `held_form` of each value that looks generated, in at least the rows that can be listed as starters."""
     is_scanned = session.bindings[table.no].scan in (Scan.MATCH, Scan.REBUILT)
     after = session.state.captured_to
     rows = app_file.all_rows(db, table.app) if is_scanned else app_file.noted_rows(db, table.app, after)
@@ -54,7 +55,7 @@ def _forms_in_new_rows(session: Session, db: sqlite3.Connection, table: BoundTab
         for _, values, _ in session.run(partial(_without_base, table, page)):
             left -= 1
             for name in generated_columns(table, values or {}, session.now_ms):
-                yield plain_forms((values or {})[name], session.now_ms)[0]
+                yield held_form((values or {})[name], session.now_ms)
 
 
 def _without_base(table: BoundTable, rows: list[FileRow], workspace: Workspace) -> list[FileRow]:

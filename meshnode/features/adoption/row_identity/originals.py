@@ -112,10 +112,10 @@ def plain_forms(value: Any, now_ms: int) -> list[object]:
 
 @dataclass
 class UsersData:
-    """What a migration may have computed a value from, although that looks generated. The sets have `plain_forms`."""
+    """What a migration may have computed a value from, although that looks generated."""
 
-    removed: set[object] = field(default_factory=set)  # the ids and times that it has removed or overwritten
-    held: set[object] = field(default_factory=set)  # those of its new rows that a user's row had before
+    removed: set[object] = field(default_factory=set)  # the `plain_forms` of what it has removed or overwritten
+    held: set[object] = field(default_factory=set)  # the `held_form` of its values that a user's row had
     exists: bool = False  # the file had any user's row
 
     def may_explain(self, value: Any, now_ms: int, *, is_key: bool) -> bool:
@@ -124,10 +124,20 @@ class UsersData:
         Any removed value of the same kind may be the source, unless it is a version 4 UUID or what the clock shows.
         """
         form = plain_forms(value, now_ms)[0]
-        if form in self.removed or form in self.held or (self.exists and not is_key and _may_be_digest(value, form)):
+        if form in self.removed or held_form(value, now_ms) in self.held:
             return True
-        is_now = any(abs(each - now_ms / 1000) < _MIGRATION_S for each in _times(value, now_ms))
-        return not (is_now or is_uuid4(form)) and type(form) in map(type, self.removed)
+        if self.exists and not is_key and _may_be_digest(value, form):
+            return True
+        return not (_is_now(value, now_ms) or is_uuid4(form)) and type(form) in map(type, self.removed)
+
+
+def held_form(value: Any, now_ms: int) -> object:
+    """Return a value's plain form, if any. The present time stays exact, since many rows share its second by chance."""
+    return value if _is_now(value, now_ms) else next(iter(plain_forms(value, now_ms)), None)
+
+
+def _is_now(value: Any, now_ms: int) -> bool:
+    return any(abs(each - now_ms / 1000) < _MIGRATION_S for each in _times(value, now_ms))
 
 
 def _may_be_digest(value: Any, form: object) -> bool:
