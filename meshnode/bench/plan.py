@@ -30,6 +30,10 @@ class BenchPlan:
     idle_peers: int = 20
     starts: int = 1
     read_rows: tuple[int, ...] = (10_000,)  # the table sizes at which reads are measured
+    database_rows: int = 10_000
+    database_commits: int = 400
+    database_changes: int = 20  # live changes per kind of table
+    database_idle_s: float = 12.0
     growth_events: int = 0  # size of a separate catch-up for the growth curve; 0 reuses the normal one
 
 

@@ -32,6 +32,11 @@ _RATIOS: Final = {
     "memory_mb_per_peer": ("memory of each further idle peer, MB", "≤ 0.5"),
     "growth_last_to_first": ("catch-up, largest log to 10,000", "≥ 0.8 at 1 M"),
     "iroh_to_quic": ("catch-up, direct iroh to QUIC", "≥ 0.7"),
+    "commits_to_transaction": ("CPU of single commits to one transaction", "≤ 4"),
+    "idle_open_to_closed": ("idle CPU, connection open to closed", "≤ 1.2"),
+    "live_to_typed": ("CPU of a live change, own database to typed table", "≤ 1.4"),
+    "live_60_to_10_tables": ("CPU of a live change, 60 tables to 10", "≤ 1.1"),
+    "bytes_to_plain": ("bytes on disk, own database to plain file", "≤ 10"),
 }
 """The label and target of each ratio."""
 _READS: Final = {
@@ -100,6 +105,7 @@ def lines(figures: results.Figures) -> Iterator[Line]:
     if (rates := figures.iroh) is not None:
         yield Line("iroh", "catch-up over the QUIC endpoint", number(rates.quic_per_s), "events/s")
         yield Line("iroh", "catch-up over a direct iroh path", number(rates.iroh_per_s), "events/s")
+    yield from _of_database(figures.database) if figures.database else ()
     for name, value in results.ratios(figures).items():
         what, target = _RATIOS[name]
         yield Line("ratio", what, number(value), "", target and f"aim: {target}")
@@ -166,6 +172,18 @@ def _of_idle(found: results.Idle) -> Iterator[Line]:
     yield Line("idle", f"CPU with {found.peers} peers", number(found.all_cpu_percent), "% of a core")
     yield Line("idle", "memory with 1 peer", number(found.one_memory_mb), "MB")
     yield Line("idle", f"memory with {found.peers} peers", number(found.all_memory_mb), "MB")
+
+
+def _of_database(found: results.OwnDatabase) -> Iterator[Line]:
+    rows = f"{found.rows:,} rows"
+    yield Line("database", "CPU of an import, per row", number(found.import_cpu_s * 1e6 / found.rows), "µs", rows)
+    yield Line(
+        "database", "CPU of a first sync, per row", number(found.first_sync_cpu_s * 1e6 / found.rows), "µs", rows
+    )
+    yield Line("database", "file and store, per row", number(found.bytes / found.rows), "bytes", rows)
+    yield Line("database", "CPU of a commit in a loop", number(found.commits_cpu_s * 1e3 / found.commits), "ms")
+    yield Line("database", "CPU of a live change", number(found.live_cpu_ms), "ms")
+    yield Line("database", "idle CPU with the connection open", number(found.open_cpu_percent), "% of a core")
 
 
 def _rounded(value: Any) -> Any:

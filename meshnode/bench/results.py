@@ -171,6 +171,24 @@ class Idle(Figure, frozen=True, kw_only=True):
     all_memory_mb: float
 
 
+class OwnDatabase(Figure, frozen=True, kw_only=True):
+    """The cost of `node.database`. CPU times include both devices, except for the import and while idle."""
+
+    rows: int
+    import_cpu_s: float  # until the rows are signed
+    first_sync_cpu_s: float
+    bytes: int  # the application's file and the store, after the import
+    plain_bytes: int  # the same rows without a node
+    open_cpu_percent: float  # of a core, while the application is idle and has its connection open
+    closed_cpu_percent: float
+    live_cpu_ms: float  # one change, with 10 tables
+    typed_live_cpu_ms: float
+    many_tables_live_cpu_ms: float  # with 60
+    commits: int
+    commits_cpu_s: float  # for that many rows, committed one by one
+    transaction_cpu_s: float  # for as many in one transaction
+
+
 class Figures(Figure, frozen=True, kw_only=True):
     """The results of a run. Skipped scenarios are None."""
 
@@ -190,6 +208,7 @@ class Figures(Figure, frozen=True, kw_only=True):
     fan_out: FanOut | None = None
     idle: Idle | None = None
     iroh: TransportRates | None = None
+    database: OwnDatabase | None = None
     growth: tuple[Window, ...] = ()
     growth_run: CatchUpResult | None = None  # the separate catch-up behind `growth`, if any
 
@@ -220,7 +239,17 @@ def ratios(figures: Figures) -> dict[str, float]:
     steady_windows = [window for window in figures.growth if window.events >= GROWTH_FROM]
     if len(steady_windows) > 1:
         by_name["growth_last_to_first"] = safe_ratio(steady_windows[-1].per_s, steady_windows[0].per_s)
-    return by_name
+    return by_name | (database_ratios(figures.database) if figures.database else {})
+
+
+def database_ratios(found: OwnDatabase) -> dict[str, float]:
+    return {
+        "commits_to_transaction": safe_ratio(found.commits_cpu_s, found.transaction_cpu_s),
+        "idle_open_to_closed": safe_ratio(found.open_cpu_percent, found.closed_cpu_percent),
+        "live_to_typed": safe_ratio(found.live_cpu_ms, found.typed_live_cpu_ms),
+        "live_60_to_10_tables": safe_ratio(found.many_tables_live_cpu_ms, found.live_cpu_ms),
+        "bytes_to_plain": safe_ratio(found.bytes, found.plain_bytes),
+    }
 
 
 def safe_ratio(part: float, whole: float) -> float:

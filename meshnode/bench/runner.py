@@ -22,6 +22,7 @@ from meshnode.bench.ceilings import SHARE, Baseline, Signatures, measure_ceiling
 from meshnode.bench.embedded import live_embedded
 from meshnode.bench.goodput import goodput
 from meshnode.bench.many_peers import fan_out, idle
+from meshnode.bench.own_database import own_database
 from meshnode.bench.plan import BenchPlan
 from meshnode.bench.rates import apply, author
 from meshnode.bench.reads import reads
@@ -47,8 +48,10 @@ SCENARIOS: Final = (
     "idle",
     "growth",
     "iroh",
+    "database",
 )
-_ONLY_IF_NAMED: Final = frozenset({"iroh"})  # needs an extra, and may ask the router to map a port
+# `iroh` needs an extra, and may ask the router to map a port. `database` takes longer than all the others together.
+_ONLY_IF_NAMED: Final = frozenset({"iroh", "database"})
 _PAIR_SCENARIOS: Final = frozenset({"start", "catch-up", "live", "growth"})
 
 ProgressCallback = Callable[[str], None]
@@ -107,6 +110,7 @@ class _Run:
             "attachment": lambda folder: attachment_transfer(folder, plan.attachment_bytes, plan.stream_s),
             "fan-out": lambda folder: fan_out(folder, plan.fan_out_peers, plan.fan_out_events),
             "iroh": lambda folder: compare_transports(folder, plan),
+            "database": lambda folder: own_database(folder, plan),
             "idle": lambda folder: idle(folder, plan.idle_peers, plan.idle_s),
         }
         for name in SCENARIOS:

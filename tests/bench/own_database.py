@@ -22,6 +22,7 @@ from pathlib import Path
 from statistics import median
 
 from meshnode import BlockingNode
+from meshnode.bench.database_workload import children, fill, schema
 from meshnode.bench.nodes import free_port
 from meshnode.bench.process import memory_mb
 from meshnode.node.database.blocking import BlockingDatabase
@@ -29,12 +30,8 @@ from meshnode.node.database.blocking import BlockingDatabase
 PARTS = ["commit", "query", "column", "sync"]
 NETWORK = {"listen": "127.0.0.1", "mdns_enabled": False}
 TIMEOUT_S = 3600
-PARENTS = 50
 LIVE_WRITES = 50
-SCHEMA = "CREATE TABLE tiny (id INTEGER PRIMARY KEY, name TEXT UNIQUE);" + "".join(
-    f"CREATE TABLE t{n} (id INTEGER PRIMARY KEY, parent INTEGER REFERENCES tiny, code TEXT UNIQUE, title TEXT);"
-    for n in range(9)
-)
+SCHEMA = schema()
 BY_KEY = "SELECT * FROM t0 WHERE id = ?"
 
 
@@ -43,15 +40,6 @@ def create(node: BlockingNode, path: Path) -> BlockingDatabase:
     with db.migration(), closing(db.connect()) as sql:
         sql.executescript(SCHEMA)
     return db
-
-
-def fill(sql: sqlite3.Connection, rows: int) -> None:
-    """Import all rows in one transaction."""
-    with sql:
-        sql.executemany("INSERT INTO tiny (name) VALUES (?)", ([n] for n in range(PARENTS)))
-        for table, count in enumerate([rows // 2] + [rows // 16] * 8):
-            values = ((n % PARENTS + 1, n, os.urandom(24).hex()) for n in range(count))
-            sql.executemany(f"INSERT INTO t{table} (parent, code, title) VALUES (?, ?, ?)", values)
 
 
 def save(sql: sqlite3.Connection) -> None:
@@ -117,8 +105,8 @@ def measure(folder: Path, rows: int, parts: list[str]) -> None:
         db = create(node, folder / "desk.db")
         with closing(db.connect()) as sql, closing(sqlite3.connect(folder / "plain.db")) as plain:
             plain.executescript(f"PRAGMA journal_mode = WAL; PRAGMA foreign_keys = ON; PRAGMA fullfsync = ON; {SCHEMA}")
-            fill(plain, rows)
-            fill(sql, rows)
+            fill(plain, children(rows))
+            fill(sql, children(rows))
             for name in "commit after an import", "commit":
                 if "commit" in parts:
                     compare(name, partial(save, sql), partial(save, plain), 200)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     "--only",
     "NAME",
     "scenario to run (repeatable): ceilings, goodput, author, apply, reads, start, catch-up, live, "
-    "attachment, fan-out, idle, growth or iroh",
+    "attachment, fan-out, idle, growth, iroh or database",
 )
 @argument("--dir", metavar="DIR", help="working folder, on the disk to measure (default: a temporary folder)")
 @argument("--svg", metavar="FILE", help="write a plot of catch-up rate against log size to this file")
@@ -35,7 +35,7 @@ def run_bench(options: argparse.Namespace) -> None:
     Other load on the machine affects the results.
 
     The scenario `iroh` runs only if named. It needs the extra `iroh` and uses no relay, but iroh may ask your router to
-    map a port.
+    map a port. The scenario `database`, which measures `node.database` for about two minutes, also runs only if named.
     """
     from meshnode.bench.plan import FULL, QUICK
     from meshnode.bench.runner import measure, select_scenarios
