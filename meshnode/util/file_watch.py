@@ -25,7 +25,7 @@ LOOK_S = 2.0  # polling interval
 class DatabaseWatch:
     """Watches a database and its WAL without opening them. Use on one event loop.
 
-    `on_activity` is called soon after a write in their folder. Compare `stamp` then, and at least every `poll_s`.
+    `on_activity` is called soon after a write to one of them. Compare `stamp` then, and at least every `poll_s`.
     """
 
     def __init__(self, path: Path, on_activity: Callable[[], None]) -> None:
@@ -67,9 +67,10 @@ class DatabaseWatch:
         self._resume = loop.call_later(_DEBOUNCE_S, self._report_activity)
 
     def _report_activity(self) -> None:
-        os.read(self._descriptor, _READ_BYTES)
+        events = os.read(self._descriptor, _READ_BYTES)
         asyncio.get_running_loop().add_reader(self._descriptor, self._debounce)
-        self._on_activity()
+        if os.fsencode(self._path.name) in events:  # each names its file, and the WAL's name starts with this one
+            self._on_activity()
 
 
 def database_stamp(path: Path) -> tuple[object, object]:
