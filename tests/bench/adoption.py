@@ -38,7 +38,7 @@ INSERT = "INSERT INTO items VALUES (?, ?, ?, ?, ?)"
 UPDATE = "UPDATE items SET title = ? WHERE id = ?"
 
 
-class Device(NamedTuple):
+class AdoptedFile(NamedTuple):
     """A running node, and the application's connection to its adopted file."""
 
     node: NodeProcess
@@ -80,7 +80,7 @@ async def until(app: sqlite3.Connection, sql: str, *values: object, poll_s: floa
 
 
 @asynccontextmanager
-async def two_devices(folder: Path, rows: int, tables: int = 1) -> AsyncIterator[tuple[Device, Device]]:
+async def two_devices(folder: Path, rows: int, tables: int = 1) -> AsyncIterator[tuple[AdoptedFile, AdoptedFile]]:
     """Start two connected nodes whose adopted files have the same rows."""
     port = free_port()
     founder = await create_founder_home(folder / "a")
@@ -91,7 +91,7 @@ async def two_devices(folder: Path, rows: int, tables: int = 1) -> AsyncIterator
             path = create_database(node.home.path.with_suffix(".db"), size, tables=tables)
             await stack.enter_async_context(node)
             await node.client.adopt_file(path)
-            devices.append(Device(node, path, stack.enter_context(closing(connect(path)))))
+            devices.append(AdoptedFile(node, path, stack.enter_context(closing(connect(path)))))
         one, two = devices
         await until(two.app, "SELECT 1 WHERE ? = (SELECT count(*) FROM items)", rows, poll_s=0.1)
         await one.node.client.wait(timeout_s=TIMEOUT_S)

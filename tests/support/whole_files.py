@@ -42,7 +42,7 @@ def crash(path, script):
     subprocess.run([sys.executable, "-IS", "-c", code, path, script], check=True)
 
 
-class Device:
+class WholeFile:
     def __init__(self, node, path):
         self.node, self.path = node, path
         path.parent.mkdir(exist_ok=True)
@@ -120,7 +120,7 @@ async def sync(*devices):
 
 async def sharing(mesh, folder, script=SCHEMA):
     """Create a file on the first node of a mesh, and return the devices once all have it."""
-    devices = [Device(node, folder / f"files{at}" / "app.db") for at, node in enumerate(mesh)]
+    devices = [WholeFile(node, folder / f"files{at}" / "app.db") for at, node in enumerate(mesh)]
     devices[0].do(script)
     for device in devices:
         await device.adopt()
@@ -132,7 +132,7 @@ def contents(paths):
     return [each.read_text().split() if each.suffix == ".txt" else notes(each) for each in paths]
 
 
-class Unit(Device):
+class Unit(WholeFile):
     """A device whose application writes each note to several files."""
 
     def __init__(self, node, folder, names=("app.db", "data.db", "list.txt")):

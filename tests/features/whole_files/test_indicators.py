@@ -6,7 +6,7 @@ from contextlib import ExitStack, aclosing, closing
 
 import pytest
 from support import folder
-from support.whole_files import SCHEMA, Device, eventually, execute, sharing
+from support.whole_files import SCHEMA, WholeFile, eventually, execute, sharing
 
 from meshnode.control.web.dashboard import state_of
 from meshnode.features.status import database_states, wait
@@ -116,7 +116,7 @@ async def test_all_indicators_agree(mesh, tmp_path, monkeypatch, situation):
     whole_here, whole_there, happen, state, is_well = situation
     if state == "unknown":  # an earlier release publishes nothing
         monkeypatch.setattr(database_states, "_read", lambda *_: ((), ()))
-    a, b = (Device(node, tmp_path / name / "app.db") for name, node in zip("ab", mesh, strict=True))
+    a, b = (WholeFile(node, tmp_path / name / "app.db") for name, node in zip("ab", mesh, strict=True))
     await b.node.set_online(state != "other mode")  # a connected device would refuse
     for device, whole in (a, whole_here), (b, whole_there):
         if whole is not None:

@@ -4,7 +4,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from support.whole_files import BALLAST, SCHEMA, Device, execute, notes, preallocate, query, sharing, sync
+from support.whole_files import BALLAST, SCHEMA, WholeFile, execute, notes, preallocate, query, sharing, sync
 
 from meshnode.features.whole_files import repair, snapshots
 from meshnode.features.whole_files.state import Defect
@@ -66,7 +66,7 @@ async def test_a_file_that_0_4_0_has_installed_is_repaired_with_its_later_edits(
 
 
 async def test_a_version_from_0_4_0_is_installed_and_saved_with_a_valid_header(mesh, tmp_path, monkeypatch):
-    a, b = (Device(node, tmp_path / f"files{at}" / "app.db") for at, node in enumerate(mesh))
+    a, b = (WholeFile(node, tmp_path / f"files{at}" / "app.db") for at, node in enumerate(mesh))
     own = execute(a.path, WAL).read_bytes()
     raise_counter(a.path)
     with monkeypatch.context() as as_released:

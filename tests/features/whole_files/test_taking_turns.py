@@ -7,11 +7,11 @@ from contextlib import closing
 
 import pytest
 from support import folder
-from support.whole_files import BALLAST, SCHEMA, Device, crash, eventually, execute, notes, query, sharing, sync
+from support.waiting import moment
+from support.whole_files import BALLAST, SCHEMA, WholeFile, crash, eventually, execute, notes, query, sharing, sync
 
 from meshnode import NotFoundError, RegistrationError, UsageError
 from meshnode.features.whole_files import retention
-from meshnode.runtime.storage import wall_ms
 
 pytestmark = pytest.mark.slow
 
@@ -116,7 +116,7 @@ async def test_changes_by_rename_by_a_crashed_application_and_while_stopped(mesh
 
 
 async def test_existing_files(mesh, tmp_path):
-    a, b = (Device(node, tmp_path / f"files{at}" / "app.db") for at, node in enumerate(mesh))
+    a, b = (WholeFile(node, tmp_path / f"files{at}" / "app.db") for at, node in enumerate(mesh))
     a.do(f"{SCHEMA}; INSERT INTO note VALUES ('a')")
     b.do(f"{SCHEMA}; INSERT INTO note VALUES ('b')")
     assert "no version has arrived" in (await b.adopt(existing="replace")).waiting
@@ -140,9 +140,7 @@ async def test_history_and_revert(pair):
     await a.write("one")
     await a.node.add_table("other", {"id": "TEXT"}, {"x": "TEXT"})
     await a.node.put("other", {"id": "1"}, {"x": "y"})
-    await asyncio.sleep(0.02)
-    between = wall_ms()
-    await asyncio.sleep(0.02)
+    between = await moment()
     await a.write("two")
     await sync(a, b)
     listed = (await a.node.activity()).transactions
@@ -171,7 +169,7 @@ async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh,
     monkeypatch.setattr(retention, "KEPT_VERSIONS", 3)
     monkeypatch.setattr(retention, "worth_keeping", lambda *_: [])
     a, b = pair
-    relay, oldest = Device(await mesh.add("relay"), tmp_path / "none" / "app.db"), (await a.versions())[0]
+    relay, oldest = WholeFile(await mesh.add("relay"), tmp_path / "none" / "app.db"), (await a.versions())[0]
     await mesh.partition(b.node)
     for number in range(14):
         await a.write(number)
@@ -182,7 +180,7 @@ async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh,
         return 0 < (await device.node.status()).blobs.stored <= 6 and await device.versions() == await a.versions()
 
     await mesh.heal()
-    late = Device(await mesh.add("late"), tmp_path / "late" / "app.db")
+    late = WholeFile(await mesh.add("late"), tmp_path / "late" / "app.db")
     await late.adopt()
     await sync(a, b, late)
     assert len(a.notes) == 14
@@ -194,7 +192,7 @@ async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh,
 
 @pytest.mark.parametrize("is_known", [True, False], ids=["version has arrived", "version arrives later"])
 async def test_replacing_the_file_of_another_application_warns(mesh, tmp_path, is_known):
-    a, b = map(Device, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
+    a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
     a.do(SCHEMA), b.do("CREATE TABLE blob(content); INSERT INTO blob VALUES (1)")
     if is_known:
         await a.adopt()
@@ -210,7 +208,7 @@ async def test_replacing_the_file_of_another_application_warns(mesh, tmp_path, i
 
 
 async def test_a_conflict_names_files_whose_names_differ(mesh, tmp_path):
-    a, b = map(Device, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
+    a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
     a.do(SCHEMA), b.do("CREATE TABLE blob(content)")
     await a.adopt(), await b.adopt()
     card = await a.conflict()
@@ -257,7 +255,7 @@ async def test_several_files_and_the_rules_for_names(mesh, pair, tmp_path):
 
 
 async def test_a_device_that_forgot_whole_is_told_so(mesh, tmp_path):
-    a, b = map(Device, mesh, (tmp_path / "a.db", tmp_path / "b.db"))
+    a, b = map(WholeFile, mesh, (tmp_path / "a.db", tmp_path / "b.db"))
     for device in (a, b):
         device.do("CREATE TABLE note(id INTEGER PRIMARY KEY, body); INSERT INTO note VALUES (1, 'x')")
     await mesh.partition()
@@ -324,7 +322,7 @@ async def test_through_a_sync_folder(tmp_path):
 
 
 async def test_switching_to_rows_keeps_the_table_of_versions_out_of_the_file(mesh, tmp_path):
-    device = Device(next(iter(mesh)), tmp_path / "app.db")
+    device = WholeFile(next(iter(mesh)), tmp_path / "app.db")
     device.do("CREATE TABLE note (body TEXT PRIMARY KEY); INSERT INTO note VALUES ('Monday')")
     await device.adopt()
     for _ in range(2):

@@ -10,7 +10,7 @@ from subprocess import PIPE
 
 import pytest
 from support import whole_files
-from support.whole_files import Device, sync
+from support.whole_files import WholeFile, sync
 
 from meshnode.features.whole_files import pages
 
@@ -76,7 +76,7 @@ def without_counters(path, seen):
 
 
 async def sharing(mesh, folder, application, setup):
-    devices = [Device(node, folder / f"files{at}" / "app.db") for at, node in enumerate(mesh)]
+    devices = [WholeFile(node, folder / f"files{at}" / "app.db") for at, node in enumerate(mesh)]
     application(devices[0].path, setup, CREATE)
     for device in devices:
         await device.adopt()
