@@ -16,6 +16,7 @@ from meshnode.model.unsynced import Cause
 from meshnode.store.sqlite.database import UnreadableText
 
 _PUBLISHED_LENGTH: Final = 256
+_SHORT_TEXT: Final = VALUE_BYTES // 4  # characters, which fit however many bytes each takes
 _ROOM: Final = EVENT_BYTES - 4 * KIB  # for the key and the values
 KEY_BYTES: Final = _ROOM // 2
 _COLUMN_COST: Final = NAME_BYTES + 8  # the longest name, and the headers
@@ -40,6 +41,8 @@ def value_problem(value: Any, column: str = "", key_bytes: int = 0) -> Cause | N
     """Return why no event can carry a value, or None."""
     if value is None or type(value) is int:
         return None
+    if type(value) is str and len(value) <= _SHORT_TEXT and fits_reference(column):
+        return None
     if problem := _encoding_problem(value):
         return problem
     if (size := _size(value)) > VALUE_BYTES:
@@ -56,7 +59,8 @@ def fits_definition(value: Any) -> bool:
 
 
 def are_ordinary(values: Collection[Any], key_bytes: int) -> bool:
-    return not any(map(_encoding_problem, values)) and _fit_one_event(values, key_bytes)
+    unusual = (each for each in values if type(each) not in (int, str, bytes))
+    return not any(map(_encoding_problem, unusual)) and _fit_one_event(values, key_bytes)
 
 
 def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
@@ -106,7 +110,7 @@ def _is_reference(value: Any, size: int) -> bool:
 
 
 def size_of(values: Iterable[Any]) -> int:
-    return sum(map(_size, values))
+    return sum([9 if type(each) is int else _size(each) for each in values])  # without a call for each id
 
 
 def _size(value: Any) -> int:

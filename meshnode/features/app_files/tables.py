@@ -73,7 +73,8 @@ class Unique:
         """Return bytes that are equal for two rows exactly if this index forbids both, or None if a value is null."""
         if None in values:
             return None
-        claim = _encode([*map(_comparable, values, self._compared_as)])
+        is_id = len(values) == 1 and type(values[0]) is int  # the usual case, which no collation affects
+        claim = _encode(values if is_id else [*map(_comparable, values, self._compared_as)])
         return self.prefix + (claim if len(claim) <= _CLAIM_BYTES else blake3_256(claim))
 
     def claim_in(self, claims: Sequence[bytes]) -> bytes | None:
@@ -118,6 +119,9 @@ class Reference:
     integers: tuple[bool, ...]  # whether the parent's column would turn '7' into 7
     is_alternative: bool = field(default=False, repr=False)  # the columns may refer to another table instead
 
+    def __hash__(self) -> int:
+        return hash(self.columns)  # the generated method would hash `target` too, for every row
+
     @cached_property
     def cell(self) -> str:
         """The replicated cell that says which row the columns refer to."""
@@ -130,10 +134,16 @@ class Reference:
 
     def parent_values(self, row: Mapping[str, Any]) -> list[Any]:
         """Return the values that the parent must have. For a numeric parent column, '7' becomes 7, as in SQLite."""
+        if len(self.columns) == 1 and type(value := row.get(self.columns[0])) is int:
+            return [value]
         return [
             as_integer(row.get(name)) if cast else row.get(name)
             for name, cast in zip(self.columns, self.integers, strict=True)
         ]
+
+    def claim(self, row: Mapping[str, Any]) -> bytes | None:
+        """Return the claim that the parent must have, or None if the foreign key is null."""
+        return self.target.claim(self.parent_values(row))
 
 
 @dataclass(frozen=True)

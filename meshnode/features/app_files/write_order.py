@@ -59,9 +59,11 @@ def plan(edits: Sequence[Edit], relations: Relations | None) -> tuple[list[Edit]
 
     The edits' tables come parents first. Without `relations`, the order is plain.
     """
-    if _gives_up_nothing(edits) and (relations is None or _has_parents_first(edits)):  # as in most bulk writes
-        steps = (Step(at, edit.before, edit.after) for at, edit in enumerate(edits) if edit.after)
-        return list(edits), sorted(steps, key=lambda step: not step.before)
+    if _gives_up_nothing(edits):  # as in most bulk writes
+        steps = [Step(at, edit.before, edit.after) for at, edit in enumerate(edits) if edit.after]
+        steps.sort(key=lambda step: not step.before)
+        if relations is None or _has_parents_first(edits, steps):
+            return list(edits), steps
     planner = _Planner(edits, relations)
     return planner.edits, planner.run()
 
@@ -79,12 +81,21 @@ def _gives_up_nothing(edits: Sequence[Edit]) -> bool:
     return True
 
 
-def _has_parents_first(edits: Sequence[Edit]) -> bool:
-    """Return whether no edit's table refers to itself, or to that of a later edit."""
+def _has_parents_first(edits: Sequence[Edit], steps: Sequence[Step]) -> bool:
+    """Return whether no row refers to one that a later step inserts, in its own table or in that of a later edit."""
     tables = {edit.table.name: edit.table for edit in edits}
-    return all(
-        each.parent not in [*tables][at:] for at, table in enumerate(tables.values()) for each in table.references
-    )
+    forward = {
+        name: [each for each in table.references if each.parent in [*tables][at:]]
+        for at, (name, table) in enumerate(tables.items())
+    }
+    targets, later = list(chain(*forward.values())), set[tuple[str, bytes | None]]()
+    for at, before, after, *_ in reversed(steps) if targets else ():
+        name, row = edits[at].table.name, after or {}
+        if any((claim := each.claim(row)) and (each.parent, claim) in later for each in forward[name]):
+            return False
+        of_row = (each for each in targets if each.parent == name and not before)
+        later.update((name, each.target.claim([*map(row.get, each.parent_columns)])) for each in of_row)
+    return True
 
 
 class _State(NamedTuple):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Collection, Sequence
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from meshnode.features.app_files import newer_sqlite, sql_text
@@ -174,10 +175,14 @@ def _insert(db: sqlite3.Connection, edit: Edit) -> None:
     table = edit.table
     local = {**table.blanks, **(edit.local or {})}
     values = [*map((edit.after or {}).get, table.names), *local.values()]
-    names, places = ", ".join(map(quote, (*table.names, *local))), ", ".join(map(placeholder, values))
-    _execute(db, f"INSERT INTO {table.quoted} ({names}) VALUES ({places})", values)  # noqa: S608
+    _execute(db, _insert_sql(table.quoted, (*table.names, *local), tuple(map(placeholder, values))), values)
     if table.has_loose_key:
         _put_first(db, edit, db.execute("SELECT last_insert_rowid()").fetchall()[0][0])
+
+
+@lru_cache(maxsize=64)
+def _insert_sql(table: str, names: tuple[str, ...], places: tuple[str, ...]) -> str:
+    return f"INSERT INTO {table} ({', '.join(map(quote, names))}) VALUES ({', '.join(places)})"  # noqa: S608
 
 
 def _put_first(db: sqlite3.Connection, edit: Edit, rowid: int) -> None:

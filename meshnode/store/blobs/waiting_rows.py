@@ -12,6 +12,10 @@ from meshnode.store.sqlite.database import Tx, fetch_cached
 Entry: TypeAlias = tuple[int, bytes, Rank]  # the table number, the encoded key and the event
 
 _BLOCKED: Final = "blob_no IN (SELECT no FROM meshnode_blobs WHERE missing)"
+_IN_TRANSIT: Final = (
+    "SELECT DISTINCT table_no, key FROM meshnode_waiting LEFT JOIN meshnode_blobs ON no = blob_no"
+    " WHERE coalesce(problem, '') = ''"
+)
 
 
 def exist(tx: Tx) -> bool:
@@ -91,12 +95,13 @@ def in_transit(tx: Tx) -> list[tuple[int, bytes]]:
 
     A blob has a `problem` if its download is stuck. A changeset does not wait for such rows.
     """
-    return list(
-        tx.execute(
-            "SELECT DISTINCT table_no, key FROM meshnode_waiting LEFT JOIN meshnode_blobs ON no = blob_no"
-            " WHERE coalesce(problem, '') = ''"
-        )
-    )
+    return list(tx.execute(_IN_TRANSIT))
+
+
+def changesets_in_transit(tx: Tx) -> list[bytes]:
+    """Return the changesets with which the rows of `in_transit` are queued for checkout."""
+    sql = f"SELECT DISTINCT changeset FROM ({_IN_TRANSIT}) CROSS JOIN meshnode_pending USING (table_no, key)"  # noqa: S608
+    return [changeset for (changeset,) in tx.execute(sql) if changeset]
 
 
 def count_events(tx: Tx) -> int:

@@ -24,6 +24,8 @@ class DepartedRows:
 
     def add(self, edits: Sequence[Edit]) -> None:
         """Record the rows that get another key, or whose key goes to another row."""
+        if not any(each.before for each in edits):
+            return
         taken = {(each.table.name, each.table.key_of(each.after)) for each in edits if each.after}
         for _, table, before, after, *_ in edits:
             key, new_key = table.key_of(before or {}), table.key_of(after) if after else None

@@ -34,7 +34,9 @@ def unnoted_writes(db: sqlite3.Connection, edits: Sequence[Edit]) -> Iterator[tu
     Incremental blob I/O fires no trigger, and a connection can turn triggers off. A missing row has nothing to lose.
     """
     expected: dict[tuple[int, tuple[object, ...]], tuple[Edit, Values | None]] = {}
-    for edit in edits:
+    tables = {edit.row[0]: edit.table for edit in edits}
+    with_rows = {table_no for table_no, table in tables.items() if app_file.has_rows(db, table)}
+    for edit in (each for each in edits if each.row[0] in with_rows):
         if edit.after:
             expected.setdefault((edit.row[0], edit.table.key_of(edit.after)), (edit, None))
         if edit.before:

@@ -11,6 +11,7 @@ searched when one of them is deleted, and at each start or migration.
 from __future__ import annotations
 
 import sqlite3
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, dropwhile, filterfalse, islice
@@ -74,8 +75,11 @@ class UnsyncedRows:
 
     def examine_edits(self, edits: Sequence[Edit]) -> None:
         """Examine what a checkout has written. A row that was hidden comes back with the values that only it has."""
-        for table in self._session.tables:
-            own = (each for each in edits if each.row[0] == table.no)
+        by_table = defaultdict[int, list[Edit]](list)
+        for edit in edits:
+            by_table[edit.row[0]].append(edit)
+        for table in (each for each in self._session.tables if each.no in by_table):
+            own = by_table[table.no]
             self.examine(
                 table, (FileRow(table.app.key_of(each.after or each.before or {}), each.after) for each in own)
             )

@@ -8,6 +8,7 @@ from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.state.base_rows import BaseRow, Unsigned
 from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.shown_parents import FindParent
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Values, differing
 from meshnode.store.tables import token_keys
@@ -15,18 +16,17 @@ from meshnode.store.tables import token_keys
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 
 
-def mesh_key(workspace: Workspace, table: BoundTable, values: Values) -> Values:
+def mesh_key(workspace: Workspace, table: BoundTable, values: Values, find_parent: FindParent | None = None) -> Values:
     """Return a row's replicated key, without the token if the row needs one of its own.
 
     A foreign key within the key gets its parent's values in the mesh, which may differ from those in the file.
     """
     key = {name: values[name] for name in table.app.key_names}
-    for reference in table.app.references:
-        if not key.keys().isdisjoint(reference.columns):
-            parent = workspace.shown_parent(reference, values)
-            key.update({name: each for name, each in workspace.translate(reference, parent).items() if name in key})
-            if table.token is not None and reference is table.owner:
-                key[table.token] = (parent and workspace.token_of(reference, parent)) or 0
+    for reference in table.app.key_references:
+        parent = (find_parent or workspace.shown_parent)(reference, values)
+        key.update({name: each for name, each in workspace.translate(reference, parent).items() if name in key})
+        if table.token is not None and reference is table.owner:
+            key[table.token] = (parent and workspace.token_of(reference, parent)) or 0
     return key
 
 

@@ -27,6 +27,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from functools import lru_cache
+from itertools import chain
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
@@ -34,7 +36,7 @@ from msgspec.structs import replace
 from meshnode.features.adoption.state import references
 from meshnode.features.adoption.state.base_rows import UNFIT, BaseRow, Hidden, Verdict
 from meshnode.features.adoption.state.bindings import BoundTable
-from meshnode.features.app_files.tables import Reference, Values, differing
+from meshnode.features.app_files.tables import Reference, Unique, Values, differing
 from meshnode.model.profiles import OnClash
 from meshnode.store.tables.pending_rows import RowId
 
@@ -60,6 +62,8 @@ class World(NamedTuple):
 
 def decide(world: World) -> dict[RowId, Verdict]:
     """Return the verdict on each of the world's rows."""
+    if (plain := _all_shown(world)) is not None:
+        return plain
     rows = _connect(world)
     for _ in range(_ATTEMPTS):
         failed_winners = [row for row in _Attempt(rows).run() if row.failed_wins < _DEMOTED]
@@ -69,6 +73,50 @@ def decide(world: World) -> dict[RowId, Verdict]:
             row.failed_wins += 1
     verdicts = {row.id: row.verdict() for row in rows if not row.is_fixed}
     return {row: verdicts.get(row) or Verdict(base, []) for row, base in world.rows.items()}
+
+
+def _all_shown(world: World) -> dict[RowId, Verdict] | None:
+    """Return the verdicts if no two rows share a claim and each has the parents that it names. Otherwise return None.
+
+    This is a shortcut: an attempt starts with every row shown, and would find nothing to change.
+    """
+    if any(base.hidden in UNFIT or base.unsigned for base in world.rows.values()):
+        return None
+    tables, targets = {table.no: table for table in world.tables.values()}, _targets(world)
+    tokens = defaultdict[_Claim, list[object]](list)  # of the parents that have each claim
+    for (table_no, _), base in chain(world.rows.items(), world.settled.items()):
+        if table_no in targets and not (base.hidden or base.mapped):
+            own = base.mesh_row
+            for target in targets[table_no]:
+                if claim := target.claim([own.get(name) for name in target.columns or ()]):
+                    tokens[table_no, claim].append(own.get(tables[table_no].token or ""))
+
+    @lru_cache(maxsize=None, typed=True)  # many rows have the same parent
+    def parent_claim(reference: Reference, cell: object, *values: object) -> _Claim | None:
+        """Return the claim of a foreign key's values if a shown row has them, and the token that the cell names."""
+        parent, claim = world.tables[reference.parent], reference.target.claim(values) or b""
+        child = dict(zip((reference.cell, *reference.columns), (cell, *values), strict=True))
+        token = references.decode(reference, child)
+        found = tokens.get((parent.no, claim), ())
+        needs_token = token is not None and parent.token is not None and reference.target.is_key
+        return (parent.no, claim) if found and (token in found or not needs_token) else None
+
+    verdicts, taken = {}, set[_Claim]()
+    for row, base in world.rows.items():
+        table, own, parents = tables[row[0]], base.mesh_row, set[_Claim]()
+        for claim in (claims := table.checks.claims(own)):
+            if (row[0], claim) in taken:
+                return None
+            taken.add((row[0], claim))
+        for reference in table.app.references:
+            if None not in (values := reference.parent_values(own)):
+                if (found := parent_claim(reference, own.get(reference.cell), *values)) is None:
+                    return None
+                parents.add(found)
+        shown = replace(base, hidden=Hidden.NO, rival=None, mapped={}, aliases=[], disturbed=False, merged=False)
+        shown.claims, shown.parents = claims, sorted(parents)
+        verdicts[row] = Verdict(shown, [])
+    return verdicts
 
 
 class _Link(NamedTuple):
@@ -125,7 +173,7 @@ class _Row:
         parents = {link.claim for link in self.links}
         # A mapped row depends on the parent that it names, and on the stand-in that the file shows.
         for link in self.links if self.mapped else ():
-            if (claim := link.reference.target.claim(link.reference.parent_values(self.file_row))) is not None:
+            if (claim := link.reference.claim(self.file_row)) is not None:
                 parents.add((link.claim[0], claim))
         base = replace(
             self.base,
@@ -164,7 +212,7 @@ def _connect(world: World) -> list[_Row]:
 
 def _link(world: World, row: _Row, reference: Reference, by_claim: Mapping[_Claim, list[_Row]]) -> None:
     table = world.tables[reference.parent]
-    claim = reference.target.claim(reference.parent_values(row.mesh_row))
+    claim = reference.claim(row.mesh_row)
     if claim is None:
         return
     token = references.decode(reference, row.mesh_row)
@@ -178,16 +226,21 @@ def _link(world: World, row: _Row, reference: Reference, by_claim: Mapping[_Clai
         parent.children.append(row)
 
 
+def _targets(world: World) -> defaultdict[int, set[Unique]]:
+    """Return the keys and unique indexes that the group's foreign keys refer to, by table."""
+    targets = defaultdict[int, set[Unique]](set)
+    for table in world.tables.values():
+        for reference in table.app.references if table.no in world.group else ():
+            targets[world.tables[reference.parent].no].add(reference.target)
+    return targets
+
+
 def _index_by_claim(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Row]]:
     """Index the possible parents by the unique values that the group's foreign keys refer to.
 
     Also adds the columns of those values to each row's `referred`.
     """
-    targets = defaultdict(set)
-    for table in world.tables.values():
-        for reference in table.app.references if table.no in world.group else ():
-            targets[world.tables[reference.parent].no].add(reference.target)
-    by_claim = defaultdict(list)
+    targets, by_claim = _targets(world), defaultdict(list)
     for row in rows:
         # A write through the API may refer to a parent's mapped key. Within the group, no mapping is final yet.
         versions = (row.mesh_row, row.file_row) if row.mapped and row.id[0] not in world.group else (row.mesh_row,)
@@ -246,7 +299,7 @@ def _is_valid_mapping(row: _Row, view: Values, needed: Mapping[Reference, bytes 
     `needed` has the claim of each reference's parent. Two references may share a column, so mapping one must not lead
     the other to a different parent.
     """
-    agree = all(each.target.claim(each.parent_values(view)) in (claim, None) for each, claim in needed.items())
+    agree = all(each.claim(view) in (claim, None) for each, claim in needed.items())
     return agree and None not in row.table.app.key_of(view) and not row.table.checks.problem(view)
 
 
