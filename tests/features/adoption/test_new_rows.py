@@ -9,7 +9,7 @@ import pytest
 from support.working_copies import Killed, adopted, agreed, sync, with_profile
 
 from meshnode.engine.apply import local_writes
-from meshnode.features.adoption.authoring import signing
+from meshnode.features.adoption.authoring import signing, signing_queue
 from meshnode.features.adoption.capturing.capture import Capture
 from meshnode.features.adoption.rounds import reading
 from meshnode.features.adoption.showing import batches, visibility
@@ -116,6 +116,7 @@ def test_the_shortcuts_give_the_same_stores_and_files_as_the_general_path(seed, 
     monkeypatch.setattr(Capture, "_try_insert_all", lambda *_: False)
     monkeypatch.setattr(visibility, "_all_shown", lambda _: None)
     monkeypatch.setattr(shown_parents, "holders", lambda *_: ())
+    monkeypatch.setattr(signing_queue, "_HELD_BYTES", -1)
     assert history(tmp_path / "general", seed) == short
 
 
@@ -156,7 +157,7 @@ def test_a_new_row_costs_no_statements_of_its_own(tmp_path, monkeypatch):
     b.receive(a)
     b.settle()
     assert b.query("SELECT count(*) FROM link") == [(500,)]
-    assert Counter(statements).most_common(1)[0][1] < 5000
+    assert max(Counter(statements).values()) < 100
 
 
 def test_a_kill_at_any_commit_of_an_import_loses_and_repeats_nothing(tmp_path, small_pages):

@@ -141,13 +141,13 @@ def test_the_shortcut_for_new_rows_decides_like_the_general_path(is_adopted, tmp
     """
     decide, shortcut, taken = row_changes.decide, row_changes._try_simple_insert, []
 
-    def decide_both_ways(change, unsigned):
+    def decide_both_ways(change, unsigned, find_parent):
         general = copy(change)
         general.decision = deepcopy(change.decision)
         monkeypatch.setattr(row_changes, "_try_simple_insert", lambda *args: taken.append(shortcut(*args)) or taken[-1])
-        outcome = decide(change, unsigned)
+        outcome = decide(change, unsigned, find_parent)
         monkeypatch.setattr(row_changes, "_try_simple_insert", lambda *_: False)
-        assert outcome == decide(general, unsigned)
+        assert replace(outcome, is_plain_insert=False) == decide(general, unsigned, find_parent)
         return outcome
 
     monkeypatch.setattr(row_changes, "decide", decide_both_ways)

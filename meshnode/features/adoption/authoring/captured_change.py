@@ -20,6 +20,7 @@ class Decision(msgspec.Struct):
     postponed: list[str] = []  # the columns to compare after a migration or a download
     uncertain: list[str] = []  # the `sum` columns that an insert or a migration set, and that may hold an increment
     lacks_content: bool = False  # some of the change is decided once a large value has arrived
+    is_plain_insert: bool = False  # the row is signed exactly as the file has it
     is_current: bool = False  # no checkout is needed, unless another row wants one of its unique values
 
 

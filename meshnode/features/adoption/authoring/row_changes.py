@@ -13,6 +13,7 @@ from meshnode.features.adoption.authoring.payloads import changed_cells, inserte
 from meshnode.features.adoption.state import base_rows, exemptions
 from meshnode.features.adoption.state.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.shown_parents import FindParent
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits
@@ -25,7 +26,7 @@ from meshnode.store.tables.whole_rows import needs_delete_first
 from meshnode.store.tables.withholding import Cause, cause_of
 
 
-def decide(change: CapturedChange, unsigned: Unsigned) -> Decision:
+def decide(change: CapturedChange, unsigned: Unsigned, find_parent: FindParent) -> Decision:
     """Return the changes to sign, the row's next base, and its conflicts."""
     workspace, table = change.workspace, change.table
     entry = workspace.context.tables.entry(workspace.tx, table.schema, table.name)
@@ -37,7 +38,8 @@ def decide(change: CapturedChange, unsigned: Unsigned) -> Decision:
     elif unsigned.action is Action.DELETE:
         _delete(change)
     else:
-        _write(change, unsigned)
+        file_row = change.base.file_row
+        _write(change, unsigned, {each: find_parent(each, file_row) for each in table.app.references})
     return change.decision
 
 
@@ -81,11 +83,9 @@ def _delete(change: CapturedChange) -> None:
         change.decision.changes += merged.delete() if merged else [change.table.change(base.values, None)]
 
 
-def _write(change: CapturedChange, unsigned: Unsigned) -> None:
+def _write(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> None:
     """Work out the events and the next base for an insert, an update or a found row."""
-    table, base, stored = change.table, change.base, change.stored
-    file_row = base.file_row
-    parents = {each: change.workspace.shown_parent(each, file_row) for each in table.app.references}
+    stored = change.stored
     if stored is None and _try_simple_insert(change, unsigned, parents):
         return
     if stored is None or not stored.whole or unsigned.action is Action.RECREATE:
@@ -116,6 +116,7 @@ def _try_simple_insert(change: CapturedChange, unsigned: Unsigned, parents: Pare
     decision.changes.append(table.change(own, cells))
     decision.uncertain += inserted_sums(change, unsigned)
     decision.base = replace(base, values={**base.values, **cells}, kept={}, unsigned=None)
+    decision.is_plain_insert = True
     decision.is_current = current_rows.is_undisturbed(decision.base, parents)
     return True
 
