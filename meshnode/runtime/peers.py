@@ -22,6 +22,10 @@ class Peers(Protocol):
     def recovering(self) -> bool:
         """Whether local writes must wait until a peer returns this device's own history."""
 
+    @property
+    def awaits_backlog(self) -> bool:
+        """Whether a connected peer has yet to send all that it had when it connected."""
+
     def log_grew(self) -> None:
         """Offer new events to connected peers."""
 
@@ -57,7 +61,7 @@ class Offline:
     """No peers. Notifications can be dropped, because the next connection reads the changes from the database."""
 
     linked: frozenset[bytes] = frozenset()
-    recovering = False
+    recovering = awaits_backlog = False
 
     def log_grew(self) -> None: ...
     def hurry(self) -> None: ...

@@ -255,6 +255,10 @@ class Network:
         """The sites that have a session, and so are notified of changes."""
         return frozenset(driver.peer for driver in self._drivers.values())
 
+    @property
+    def awaits_backlog(self) -> bool:
+        return any(driver.session.awaits_backlog for driver in self._drivers.values())
+
     async def follow(self, config: Config) -> None:
         await self.finder.follow(config)
 
