@@ -58,6 +58,17 @@ def test_rows_that_differ_only_in_an_id_of_a_users_row_both_stay(mesh, files, ta
     assert reconnect(mesh, files, "SELECT owner FROM quotas") == [(each,) for each in owners]
 
 
+def test_rows_that_differ_only_in_an_id_from_inside_a_users_text_both_stay(mesh, files):
+    owners = sorted(str(uuid.UUID(int=each << 90, version=4)) for each in (10, 11))
+    mesh.partition()
+    for db, owner in zip(files, owners, strict=True):
+        migrate(db, 1, "CREATE TABLE jobs (id INTEGER PRIMARY KEY, options TEXT)")
+        sql(db, f"INSERT INTO jobs (options) VALUES (json_object('owner', '{owner}'))")
+        create = "CREATE TABLE quotas (id INTEGER PRIMARY KEY, owner TEXT, pages INTEGER)"
+        migrate(db, 2, create, "INSERT INTO quotas (owner, pages) SELECT json_extract(options, '$.owner'), 9 FROM jobs")
+    assert reconnect(mesh, files, "SELECT owner FROM quotas") == [(each,) for each in owners]
+
+
 def test_a_starter_row_with_a_random_uuid_still_exists_once_beside_users_rows(mesh, files):
     mesh.partition()
     for number, db in enumerate(files, 10):

@@ -6,6 +6,7 @@ and a random-looking text the checksum of a picture. Taking those for generated 
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import suppress
@@ -25,6 +26,10 @@ from meshnode.features.app_files.app_file import FileRow
 from meshnode.store.tables.definition import quote
 
 _PAGE_ROWS: Final = 256
+_EMBEDDED: Final = re.compile(  # a UUID, a ULID or a time inside a text, such as JSON or a URL
+    r"(?i:[0-9a-f]{8}(?:-?[0-9a-f]{4}){4}[0-9a-f]{8})|[0-7][0-9A-Z]{25}"
+    r"|\d{4}-\d\d-\d\d[T ]\d\d:\d\d[\d:.]*(?:[+-]\d\d:\d\d)?"
+)
 
 
 def find(session: Session, db: sqlite3.Connection, removed: set[object]) -> UsersData:
@@ -36,8 +41,8 @@ def find(session: Session, db: sqlite3.Connection, removed: set[object]) -> User
     data.exists = bool(local)
     for value in _users_values(session, db, local) if wanted else ():
         data.exists = True
-        if (form := held_form(value, session.now_ms)) in wanted:
-            data.held.add(form)
+        parts = (value, *_EMBEDDED.findall(value)) if isinstance(value, str) else (value,)
+        data.held.update(wanted.intersection(held_form(each, session.now_ms) for each in parts))
     return data
 
 
