@@ -34,7 +34,7 @@ from meshnode.store.tables.pending_rows import RowId
 _RESOLVE: Final = "unresolved conflicts: resolve or acknowledge them first (`meshnode conflicts`)"
 _UPGRADE: Final = (
     "changes that its file does not show yet: let missing large values arrive (`meshnode wait`), upgrade the "
-    "application on this device, or release the file"
+    "application where it is older, or release the file"
 )
 _NOT_IN_FILE: Final = {
     "SELECT DISTINCT table_no FROM meshnode_conflicts WHERE status = 'open'": _RESOLVE,

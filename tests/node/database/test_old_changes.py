@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
-from support.own_database import held_back, sql, sync_status, until
+from support.own_database import held_back, signed, sql, sync_status, until
 
 from meshnode import UsageError
 from meshnode.features.adoption.migrations import announce, blocks
@@ -19,6 +19,7 @@ STEPS = [
     CREATE TABLE wishes (id INTEGER PRIMARY KEY, name TEXT)""",
     "UPDATE products SET price = price * 100 WHERE price > 0",
     "ALTER TABLE products ADD COLUMN note TEXT",
+    "UPDATE products SET price = price * 10",
 ]
 EUROS, CENTS = {"Tea": 3, "Water": 0}, {"Tea": 300, "Water": 0}
 
@@ -232,3 +233,74 @@ def test_an_invalid_accepts_is_refused(desk, tmp_path, version, accepts):
     db = desk.database(tmp_path / "a.db")
     with pytest.raises(UsageError, match="`accepts` needs a `version`"), db.migration(version, accepts=accepts):
         pass
+
+
+def test_a_later_migration_does_not_end_the_listing_of_a_value(mesh, desk):
+    add(start(desk, 1), EUROS)
+    old = start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    here = start(desk, 2, accepts=2)
+    add(old, {"Jam": 5})
+    mesh.wait_synced()
+    desk.set_role("lap", "reader")
+    until(lambda: lap.status().role == "reader")
+    start(lap, 2, accepts=2)
+    until(lambda: listed(desk) == [5])
+    start(desk, 4, accepts=4)
+    assert (prices(here), listed(desk)) == ({"Tea": 3000, "Water": 0, "Jam": 5}, [5])
+
+
+def test_a_known_column_in_one_table_does_not_replace_the_notice_for_another(mesh, desk):
+    add(start(desk, 1), EUROS)
+    old = start(mesh.add("lap"), 1)
+    mesh.wait_synced()
+    here = start(desk, 2, accepts=2)
+    sql(old, "INSERT INTO wishes (name) VALUES ('Jam')")
+    mesh.wait_synced()
+    desk.retire("lap")
+    until(lambda: sql(here, "SELECT name FROM wishes"))
+    assert [each.table for each in desk.notices(kind="unconverted")] == ["wishes"]
+
+
+HONEY = "INSERT INTO products (name, price) VALUES ('Honey', 7)"
+LATE_REFERENCES = {
+    "to the old change": [
+        ["INSERT INTO wishes (name) VALUES ('Honey')", "INSERT INTO orders (id) VALUES (1)"],
+        [HONEY],
+        ["UPDATE orders SET product = (SELECT max(id) FROM products)", "UPDATE wishes SET name = 'Jam'"],
+    ],
+    "to a transaction that depends on it": [
+        ["INSERT INTO orders (id) VALUES (1)"],
+        [HONEY],
+        ["INSERT INTO orders SELECT 2, max(id) FROM products", "INSERT INTO products (id) VALUES (9)"],
+        ["UPDATE orders SET product = 9 WHERE id = 1"],
+    ],
+}
+
+
+@pytest.mark.parametrize("transactions", LATE_REFERENCES.values(), ids=LATE_REFERENCES)
+def test_rows_that_were_queued_before_an_old_change_wait_for_it(mesh, desk, old, transactions):
+    new = start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    start(lap, 2)
+    mesh.wait_synced()
+    with held_back(lap, new):
+        for statements in transactions:
+            sql(old, *statements)
+            signed(old)
+        until(lambda: lap.status().events == desk.status().events)
+    mesh.wait_synced()
+    assert (sql(new, "SELECT name FROM wishes UNION ALL SELECT id FROM orders"), lap.conflicts()) == ([], [])
+    start(desk, 2)
+    mesh.wait_synced()
+    assert sql(new, "SELECT * FROM orders") == sql(old, "SELECT * FROM orders")
+
+
+def test_joining_another_mesh_does_not_pass_waiting_changes_off_as_converted(mesh, desk, old):
+    new = start(lap := mesh.add("lap"), 2, accepts=2)
+    add(old, {"Jam": 5})
+    mesh.wait_synced()
+    lap.leave()
+    with pytest.raises(UsageError, match="upgrade the application where it is older"):
+        lap.join(mesh.add("tab", paired=False).invite().invite)
+    assert prices(new) == {}

@@ -215,8 +215,8 @@ class Comparison:
             # A block need not change the version, so only another migration's update counts as converted.
             is_update = any(each.rank < rank for each in self._history)
             is_converted = is_update and self._provenance.came_with_migration(rank)
-        # A reader has converted it before, without an event.
-        is_behind = self._provenance.is_outdated(name, rank, already=True) and is_writer(self._workspace.context)
+        is_missed = name in self._base.unconverted or self._provenance.is_outdated(name, rank, already=True)
+        is_behind = is_missed and is_writer(self._workspace.context)  # a reader has converted it, without an event
         return name in self._base.values and (is_converted or is_behind)
 
     def _is_unedited(self, names: Collection[str]) -> bool:

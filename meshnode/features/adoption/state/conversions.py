@@ -115,9 +115,9 @@ class Conversions:
         return not any(self._missed(table.no, write, column))
 
     def knows_column(self, table: BoundTable, rank: Rank) -> bool:
-        """Return whether a write is older than a known rewrite of any of the file's columns."""
+        """Return whether a write is older than a known rewrite of any of the table's columns."""
         version = self._write(table.no, rank).version
-        rewrites = (each for columns in self._rewrites.values() for found in columns.values() for each in found)
+        rewrites = (each for found in self._rewrites[table.no].values() for each in found)
         return any(self._compare(version, each.after) is Order.OLDER for each in rewrites)
 
     def rewritten(self, table: BoundTable) -> list[str]:
