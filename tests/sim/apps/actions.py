@@ -86,6 +86,10 @@ async def write_tasks(mesh: Mesh, device: Device, chance: Chance) -> None:
     await mesh.tasks.write_random(_writer(mesh, device), chance)
 
 
+async def write_page(mesh: Mesh, device: Device, chance: Chance) -> None:
+    await mesh.pages.write_random(_writer(mesh, device), chance)
+
+
 async def migrate(mesh: Mesh, device: Device, _chance: Chance) -> None:
     """Run the application's next migration. Devices that take turns all upgrade before they write again."""
     for each in mesh.members if mesh.plain_file else [device]:
@@ -256,6 +260,8 @@ async def install(mesh: Mesh, device: Device, chance: Chance, release: int = 0) 
             await write(mesh, device, chance)
             if mesh.has("starter_rows"):
                 await change_starter_row(mesh, device, chance)
+            if mesh.has("pages"):
+                await write_page(mesh, device, chance)
         await pause(mesh, device, chance)
     mesh.did(device, "pairs late")
 

@@ -13,7 +13,7 @@ from typing import Final
 from meshnode import Attachment
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.errors import MeshError
-from sim.apps import starter_rows
+from sim.apps import pages, starter_rows
 from sim.apps.cells import EXISTS, Cell, Missing, Row, Rows, Snapshot, key_of, row_of
 from sim.apps.device import Device
 from sim.apps.history import HIDING, Kind, Replacements, Write
@@ -217,6 +217,20 @@ async def starter_rows_exist_once(state: State) -> Findings:
         with device.connect() as db:
             problems = list(mesh.starter_rows.problems(db, conflicts))
             files.append(set(starter_rows.read(db)))
+        for text in problems:
+            yield Finding(f"on {device.name}, {text}")
+        if differing := files[0] ^ files[-1]:
+            yield Finding(f"{mesh.members[0].name} and {device.name} differ in {sorted(map(repr, differing))}")
+
+
+async def pages_are_migrated(state: State) -> Findings:
+    """Every file has the same pages, each converted once, with its own picture, and with no position silently lost."""
+    mesh, files = state.mesh, []
+    for device in mesh.members if mesh.has("pages") else ():
+        conflicts = await device.node.conflicts()
+        with device.connect() as db:
+            problems = list(mesh.pages.problems(db, conflicts))
+            files.append(set(pages.read(db)))
         for text in problems:
             yield Finding(f"on {device.name}, {text}")
         if differing := files[0] ^ files[-1]:
@@ -517,6 +531,7 @@ QUICK: Final[tuple[Checker, ...]] = (
     edits_merge,
     tasks_arrive,
     starter_rows_exist_once,
+    pages_are_migrated,
     converted_once,
     files_valid,
     profile_holds,

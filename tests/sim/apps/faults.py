@@ -13,8 +13,10 @@ from meshnode.engine.apply import changesets
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption import resolution
 from meshnode.features.adoption.authoring import signing
+from meshnode.features.adoption.capturing.capture import Capture
 from meshnode.features.adoption.migrations import blocks
 from meshnode.features.adoption.rounds.working_copy import WorkingCopy
+from meshnode.features.adoption.row_identity.originals import UsersData
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.adoption.showing import checkout
 from meshnode.features.adoption.state import base_rows, file_conflicts, references
@@ -200,6 +202,21 @@ def closing_entries_ignore_their_clock() -> Patch:
 def failed_migrations_count_as_complete() -> Patch:
     """A block that raises is published like one that completes."""
     return _around(blocks, "end", lambda end, *args, **options: end(*args, **options | {"completed": True}))
+
+
+def accepts_ignored() -> Patch:
+    """A block's `accepts` is not recorded, so a row waits only for a column that is known to be rewritten."""
+    return _around(blocks, "end", lambda end, *args, **options: end(*args, **options | {"accepts": None}))
+
+
+def checksums_count_as_generated() -> Patch:
+    """Two migrations' rows are taken for one if they differ only in values that come from users' rows."""
+    return patch.object(UsersData, "may_explain", return_value=False)
+
+
+def computed_defaults_unsigned() -> Patch:
+    """A default that a migration's UPDATE wrote, such as position 0, is not signed."""
+    return patch.object(Capture, "_may_have_computed", return_value=False)
 
 
 def background_task_raises() -> Patch:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from meshnode.api.views.conflicts import ConflictView
 from meshnode.errors import BusyError
 from meshnode.home.directory import Home
-from sim.apps import starter_rows, tasks
+from sim.apps import pages, starter_rows, tasks
 from sim.apps.application import Statement
 from sim.apps.cells import Rows
 from sim.apps.device import Device
@@ -56,6 +56,7 @@ class Mesh:
         self.notes = Notes(self, by_sql=self.has("adopted"))
         self.tasks = tasks.Tasks(self)
         self.starter_rows = starter_rows.StarterRows(self)
+        self.pages = pages.Pages(self)
         self.plain_file = PlainFile(self.schema, foreign_keys=not self.has("dangling")) if self.has("turns") else None
         self.had_accident = not ACCIDENT_FEATURES.keys().isdisjoint(plan.features)
         self.happened = Counter[str]()
@@ -142,7 +143,7 @@ class Mesh:
 
     async def _install(self, device: Device, release: int) -> None:
         """Create the application's tables. A `Program` also runs the migrations of its release."""
-        optional = {"tasks": tasks.SQL, "starter_rows": starter_rows.SQL}
+        optional = {"tasks": tasks.SQL, "starter_rows": starter_rows.SQL, "pages": pages.SQL}
         sql = ";".join([self.schema.sql, *(sql for feature, sql in optional.items() if self.has(feature))])
         profile = None
         if self.schema.profile.toml:

@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from meshnode.errors import MeshError
 from meshnode.store.sqlite.database import Database, Tx
-from sim.apps import starter_rows, tasks
+from sim.apps import pages, starter_rows, tasks
 from sim.apps.cells import Rows
 from sim.apps.device import Device
 from sim.apps.mesh import Finding, Mesh
@@ -71,6 +71,9 @@ class Observer:
                 self._check_rows(device, mesh.history.rows(db))
                 if mesh.has("starter_rows") and starter_rows.is_half_migrated(db):
                     self._report("rows_were_written", f"{device.name} shows a lane from the middle of a migration")
+                # No page is ever hidden and no author retired, so none has a reason to be shown and listed instead.
+                for key, column in pages.unconverted(db) if mesh.has("accepts") else ():
+                    self._report("values_are_converted", f"{device.name} shows {key} with an unconverted {column}")
                 if mesh.has("tasks"):
                     self._check_tasks(device, tasks.read(db))
 

@@ -47,6 +47,8 @@ PROGRAM_FEATURES: Final = {
     "declared_versions": {},  # it passes `version` to `db.migration`
     "failed_migrations": {"fail_to_migrate": 2},
     "starter_rows": {"change_starter_row": 6},
+    "pages": {"write_page": 10, "migrate": 1},  # its migrations derive, convert and number a further table's rows
+    "accepts": {},  # each release says which versions it reads
     "late_pairing": {},  # devices are paired after the application was installed and used
     "tasks": {"write_tasks": 20, "interrupt": 3},  # further tables show whether transactions are whole
 }
@@ -146,6 +148,10 @@ def _program_features(chance: Chance, others: Sequence[str]) -> list[str]:
     features += chance.some([name for name in ("migrations", "late_join") if name not in others], 0.4)
     if "migrations" in (*others, *features) and "turns" not in others and chance.hit(0.5):
         features.append("failed_migrations")
+    own = chance.branch("accepts and positions")
+    # Migrations that ran apart leave conflicts, which devices that take turns must not have.
+    if "migrations" in (*others, *features) and "turns" not in others and own.hit(0.45):
+        features += ["pages", *own.some(["accepts"] if "declared_versions" in features else [], 0.8)]
     return features
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from meshnode.node.database.database import Database
-from sim.apps import starter_rows
+from sim.apps import pages, starter_rows
 from sim.apps.device import LOCK_POLL_S, Device
 from sim.apps.schema import columns_of, version_of
 
@@ -95,7 +95,13 @@ class Program:
         return self._mesh.has("starter_rows") and starter_rows.is_half_migrated(self._db)
 
     def _block(self) -> AbstractAsyncContextManager[object]:
-        return self.database.migration(version=self.release + 1 if self._mesh.has("declared_versions") else None)
+        version = self.release + 1 if self._mesh.has("declared_versions") else None
+        return self.database.migration(version, accepts=self._accepted() + 1 if self._mesh.has("accepts") else None)
+
+    def _accepted(self) -> int:
+        """Return the last release, up to this one, whose migration changed what values mean."""
+        converting = (at for at, (kind, _) in enumerate(self._mesh.schema.migrations, 1) if kind == "convert")
+        return max(each for each in (0, pages.DERIVED, pages.CONVERTED, *converting) if each <= self.release)
 
     def _install(self) -> None:
         if not columns_of(self._db, "t0"):
@@ -114,4 +120,6 @@ class Program:
     def _run_migration(self, number: int) -> None:
         if self._mesh.has("starter_rows"):
             self._db.executescript(starter_rows.MIGRATIONS[number])
+        if self._mesh.has("pages"):
+            self._mesh.pages.migrate(self._device, self._db)
         self._mesh.run_migration(self._device, self._db)

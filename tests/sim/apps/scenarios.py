@@ -10,11 +10,12 @@ from sim.apps.run import Outcome, Script, run
 from sim.apps.schema import Schema, Table
 from sim.chance import Chance
 
-EVERYDAY_SEEDS = (8, 31, 285, 867, 11, 38, 281)  # they have every feature, on few devices because each takes time
+EVERYDAY_SEEDS = (8, 31, 285, 867, 11, 38, 281, 127)  # they have every feature, on few devices because each takes time
 SCHEMA = Schema(
     [Table("rowid", ("t0", "t0"), uniques=("(u)",)), Table("rowid", ("t0", "t0"), ("ON DELETE CASCADE", ""))],
     [("convert", "t0")],
 )
+THREE_MIGRATIONS = Schema([Table("rowid", ("t0", "t0"))] * 2, [("add", "t0"), ("convert", "t0"), ("derive", "t1")])
 TEXT_KEYS = Schema([Table("text", ("t0", "t0"), uniques=("(u)",)), Table("text", ("t0", "t0"))], [("convert", "t0")])
 
 

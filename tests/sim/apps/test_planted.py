@@ -26,6 +26,7 @@ CAUGHT_BY = {
     "edits_merge": faults.increments_dropped,
     "tasks_arrive": faults.deletes_thrown_away,
     "starter_rows_exist_once": faults.deletes_thrown_away,
+    "pages_are_migrated": faults.checksums_count_as_generated,
     "same_conflicts": faults.conflicts_only_at_the_loser,
     "listed_once": faults.conflicts_listed_twice,
     "converted_once": faults.versions_not_checked,
@@ -86,7 +87,15 @@ async def deleting_a_starter_row(mesh):
     await mesh.starter_rows.change(mesh.members[0], "delete", "lane", "todo")
 
 
+async def deriving_apart(mesh):
+    for device in mesh.members:
+        await act(mesh, device, "cut")
+        await mesh.pages.write(device)
+        await act(mesh, device, "migrate")
+
+
 SCENARIOS = {
+    "pages_are_migrated": (deriving_apart, "database", "migrations", "pages"),
     "starter_rows_exist_once": (deleting_a_starter_row, "database", "starter_rows"),
     "tasks_arrive": (deleting_a_task, "tasks"),
     "conflicts_are_concurrent": (overwriting,),
