@@ -56,8 +56,9 @@ class Contents:
             if value is None:
                 continue
             if parent := self._parents.get(f"{table}.{column}"):
-                values[column] = self._values(parent, int(value), depth - 1) if depth else parent
-            elif f"{table}.{column}" in self._application.generated:
+                parent_key = int(value) if parent in self._ids else value
+                values[column] = self._values(parent, parent_key, depth - 1) if depth else parent
+            elif any(fnmatch(f"{table}.{column}", pattern) for pattern in self._application.generated):
                 values[column] = "generated"
             elif column != self._ids.get(table):
                 values[column] = value

@@ -17,8 +17,9 @@ class Application:
     releases = ()  # the migration tool's target for each
     local = ()  # for `node.database`
     profile = None  # likewise
+    declares_accepts = False  # each release says that it reads only its own version
     per_device = ()  # patterns of the tables whose rows are not compared
-    generated = ()  # as "table.column", where the plain file has another random value or time
+    generated = ()  # patterns of "table.column", where the plain file has another random value or time
 
     def migrate(self, file, release):
         raise NotImplementedError
@@ -26,6 +27,9 @@ class Application:
     def edit(self, file, release, user, number):
         """Write as the user of one device would, with values that follow from the edit's `number`."""
         raise NotImplementedError
+
+    def decide(self, node, file, plain):
+        """Resolve the conflicts that the history cannot avoid, each for the side that the `plain` file has."""
 
 
 class PlainFile(NamedTuple):
@@ -59,6 +63,7 @@ class Rollout:
                 self._upgrade("laptop", "desk", release)
                 self._mesh.heal()
                 self._sync()  # each may answer the other's migration with repairs
+                self._application.decide(*self._devices["desk"], self._plain)
             self._compare(f"release {release}")
 
         tablet = self._mesh.add("tablet")
@@ -93,7 +98,7 @@ class Rollout:
 
     def _start(self, name, release):
         _, file = self._devices[name]
-        with file.migration(version=release):
+        with file.migration(version=release, accepts=release if self._application.declares_accepts else None):
             self._application.migrate(file, release)
 
     def _edit(self, name, release):
