@@ -74,6 +74,10 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     ),
     "no-root": NoticeHelp("Some paths lead nowhere", "Adopt the file again, and give their root a folder."),
     "repeated-key": NoticeHelp("Several rows have one key", "Only the first syncs. Change or delete the others."),
+    "unconverted": NoticeHelp(
+        "Some rows are in an old version's format",
+        "Their device will never migrate them. Check that table's rows in the application.",
+    ),
     "unlinked": NoticeHelp(
         "Local rows refer to a key that is gone",
         "In the application, give them the new key or delete them.",
