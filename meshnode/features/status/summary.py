@@ -62,7 +62,7 @@ def in_brief(status: Status) -> SyncStatus:
     if problem := next(problems(status), None):
         is_outdated = problem.code == "versions-differ" and any(file.needs_upgrade for file in status.files)
         label = "update this application" if is_outdated else label_of(problem)
-        text = label[0].upper() + label[1:]
+        text = "; ".join([label[0].upper() + label[1:], *filter(None, map(_awaited_upgrade, status.files))])
     elif work := _first(status, Effect.SYNCING):
         text = states.transfer_text(status.transfers[0]) if status.transfers else f"Syncing: {work.text}"
     else:
@@ -280,9 +280,7 @@ def _work_in_progress(status: Status) -> Iterator[Problem]:
     for file in status.files:
         name = PurePath(file.database).name
         for line in file.versions_elsewhere:
-            text = f"{name} waits for an upgrade on another device"
-            if devices := " and ".join(file.awaits_upgrade):
-                text = f"{name} gets the changes from {devices} once the application is upgraded there"
+            text = _awaited_upgrade(file) or f"{name} waits for an upgrade on another device"
             yield Problem("upgrade-elsewhere", text, detail=line)
         if file.problem and file.state not in (states.PAUSED, states.INCOMPLETE):
             yield Problem("database-behind", name, detail=file.problem)
@@ -290,6 +288,12 @@ def _work_in_progress(status: Status) -> Iterator[Problem]:
             yield Problem("in-transit", f"{name} (local changes stay on this device while it is a reader)")
         elif file.state != states.UP_TO_DATE:
             yield Problem("in-transit", name, detail="changes are being signed or written")
+
+
+def _awaited_upgrade(file: AdoptedFileView) -> str:
+    """Say whose changes the file lacks until that device is upgraded, which no other problem may hide."""
+    name, devices = PurePath(file.database).name, " and ".join(file.awaits_upgrade)
+    return devices and f"{name} gets the changes from {devices} once the application is upgraded there"
 
 
 def _waiting_work(status: Status) -> Iterator[Problem]:
