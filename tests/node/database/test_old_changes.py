@@ -304,3 +304,28 @@ def test_joining_another_mesh_does_not_pass_waiting_changes_off_as_converted(mes
     with pytest.raises(UsageError, match="upgrade the application where it is older"):
         lap.join(mesh.add("tab", paired=False).invite().invite)
     assert prices(new) == {}
+
+
+def test_retiring_a_device_with_fewer_migrations_keeps_the_converted_values(mesh, desk, old):
+    start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    start(lap, 2, accepts=2)
+    mesh.wait_synced()
+    with old.migration(version=3, accepts=3):
+        sql(old, "UPDATE products SET price = price * 1000", "PRAGMA user_version = 3")
+    mesh.wait_synced()
+    desk.retire("lap")
+    until(lambda: not desk.status().files[0].pending and not desk.status().files[0].awaits_upgrade)
+    assert (prices(old), len(desk.conflicts())) == ({"Tea": 3000, "Water": 0}, 1)
+
+
+def test_a_conflict_does_not_hide_why_a_new_installation_is_empty(mesh, desk, old):
+    there = start(mesh.add("lap"), 1)
+    mesh.wait_synced()
+    mesh.partition()
+    for price, db in enumerate((old, there), 4):
+        sql(db, f"UPDATE products SET price = {price} WHERE name = 'Tea'")
+    mesh.heal()
+    start(tab := mesh.add("tab"), 2, accepts=2)
+    mesh.wait_synced()
+    assert sync_status(tab).text.startswith("1 conflict; shop.db gets the changes from ")

@@ -110,7 +110,8 @@ class Conversions:
         if table.no not in self._tables:
             return False
         write = self._write(table.no, rank)
-        if self._accepts is not None:
+        # Another device's result for an earlier version is no edit, and this file has its own.
+        if self._accepts is not None and not self._tables[table.no].came_with_migration(rank):
             return not self.is_awaited(table, rank, column)
         return not any(self._missed(table.no, write, column))
 
