@@ -106,3 +106,33 @@ def test_a_computed_default_conflicts_with_another_devices_result(mesh, files, a
     reconnect(mesh, files, "SELECT * FROM lists")
     for node in mesh:
         assert [{each.ours.value, each.theirs.value} for each in node.conflicts()] == [{0, 1}] * 2
+
+
+INVOICES = {
+    "foreign key": ("entry INTEGER REFERENCES entries", "id"),
+    "copied text": ("entry TEXT", "note"),
+}
+
+
+@pytest.mark.parametrize("apart", [False, True])
+@pytest.mark.parametrize(("column", "source"), INVOICES.values(), ids=INVOICES)
+def test_rows_that_share_only_a_computed_number_are_not_fused(mesh, files, column, source, apart):
+    upgrade = [
+        f"CREATE TABLE invoices (id INTEGER PRIMARY KEY, number INTEGER UNIQUE, {column}, paid INTEGER DEFAULT 0)",
+        f"INSERT INTO invoices (number, entry) SELECT row_number() OVER (ORDER BY note), {source} FROM entries",
+    ]
+    for db in files:
+        migrate(db, 1, "CREATE TABLE entries (id INTEGER PRIMARY KEY, note TEXT)")
+    sql(files[0], "INSERT INTO entries (note) VALUES ('March')")
+    mesh.wait_synced()
+    if apart:
+        mesh.partition()
+    migrate(files[0], 2, *upgrade)
+    sql(files[1], "INSERT INTO entries (note) VALUES ('January')")
+    mesh.wait_synced()
+    migrate(files[1], 2, *upgrade)
+    sql(files[1], f"UPDATE invoices SET paid = 1 WHERE entry = (SELECT {source} FROM entries WHERE note = 'January')")
+    paid = reconnect(mesh, files, f"SELECT note FROM invoices JOIN entries ON entries.{source} = entry WHERE paid")
+    assert ("March",) not in paid
+    for node in mesh:
+        assert [each.kind for each in node.conflicts()] == ["unique"]

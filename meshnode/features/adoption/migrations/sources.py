@@ -33,14 +33,16 @@ _EMBEDDED: Final = re.compile(  # a UUID, a ULID or a time inside a text, such a
 
 
 def find(session: Session, db: sqlite3.Connection, removed: set[object]) -> UsersData:
-    """Compare a snapshot with the base, before it is captured. The base is read only if a new row looks generated."""
+    """Compare a snapshot with the base, before it is captured. It is read whole only if a new value looks generated."""
     data = UsersData(removed)
     wanted = {form for table in session.tables for form in _forms_in_new_rows(session, db, table)}
     # A local table may have lost its rows to this very migration.
     local = [name for name in session.state.table_names or () if _is_local_data(session, name)]
     data.exists = bool(local)
-    for value in _users_values(session, db, local) if wanted else ():
+    for value in _users_values(session, db, local):
         data.exists = True
+        if not wanted:
+            break
         parts = (value, *_EMBEDDED.findall(value)) if isinstance(value, str) else (value,)
         data.held.update(wanted.intersection(held_form(each, session.now_ms) for each in parts))
     return data

@@ -46,6 +46,11 @@ class Original(msgspec.Struct, frozen=True, array_like=True):
     born_ms: int  # when a device generated that key, or 0 if any device may produce it
     digests: Digests
     generated: tuple[str, ...] = ()
+    derived: tuple[str, ...] = ()  # the columns that may be computed from users' data, unless they look generated
+
+    def may_be_same_row(self, other: Original) -> bool:
+        """Return whether a shared UNIQUE value can identify the two. A running number may lead to other data."""
+        return all(self.may_equal(other, name) for name in (*self.derived, *other.derived))
 
     def may_equal(self, other: Original, name: str) -> bool:
         """Return whether the two may have one value in a column, apart from how each device generated it."""
@@ -177,7 +182,7 @@ class TwinIndex:
         self._uniques = [frozenset(each.columns) for each in table.app.indexes if each.columns]
         self._key = frozenset(table.app.key_names)
         self._by_shape: dict[tuple[frozenset[str], frozenset[str]], list[Original]] = defaultdict(list)
-        self._indexes: dict[object, dict[tuple[bytes, ...], list[bytes]]] = {}
+        self._indexes: dict[object, dict[tuple[bytes, ...], list[Original]]] = {}
         for each in originals:
             self._by_shape[frozenset(each.digests), frozenset(each.generated)].append(each)
 
@@ -192,13 +197,15 @@ class TwinIndex:
                 criteria.append(compared)
             for columns in criteria:
                 strength = len(original.digests) + 1 if columns == self._key else len(columns)
-                yield from ((strength, key) for key in self._equal_in(shape, tuple(sorted(columns)), original))
+                for each in self._equal_in(shape, tuple(sorted(columns)), original):
+                    if columns == self._key or each.may_be_same_row(original):
+                        yield strength, each.key
 
     def _equal_in(
         self, shape: tuple[frozenset[str], frozenset[str]], columns: tuple[str, ...], original: Original
-    ) -> list[bytes]:
+    ) -> list[Original]:
         if (shape, columns) not in self._indexes:
             index = self._indexes[shape, columns] = defaultdict(list)
             for each in self._by_shape[shape]:
-                index[tuple(each.digests[name] for name in columns)].append(each.key)
+                index[tuple(each.digests[name] for name in columns)].append(each)
         return self._indexes[shape, columns].get(tuple(original.digests[name] for name in columns), [])

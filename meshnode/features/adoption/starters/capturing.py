@@ -14,6 +14,7 @@ from meshnode.features.adoption.row_identity.originals import (
     UsersData,
     digests_of,
     generated_columns,
+    held_form,
     mesh_form,
 )
 from meshnode.features.adoption.row_identity.starter_lists import LISTED_CELLS, StarterRows
@@ -109,7 +110,7 @@ class StarterCapture:
                     digests = digests_of(workspace, table, values)
                     generated = tuple(sorted({*generated, *generated_columns(table, values, workspace.now_ms)}))
             if digests != last.digests:
-                starters.add(row, Original(key, starters.born_ms(row), digests, generated), starters.site)
+                starters.add(row, Original(key, starters.born_ms(row), digests, generated, last.derived), starters.site)
 
 
 class NewRows:
@@ -151,6 +152,16 @@ class NewRows:
     def _is_derived(self, name: str, values: Values) -> bool:
         return self.users_data.may_explain(values[name], self._now_ms, is_key=name in self.table.app.key_names)
 
+    @property
+    def may_be_derived(self) -> bool:
+        """Whether the rows may be computed from users' data, so that one equal value does not make two of them one."""
+        return self.origin is Origin.DECLARED and self.users_data.exists
+
+    def _derived(self, values: Values) -> tuple[str, ...]:
+        seeming, held = generated_columns(self.table, values, self._now_ms), self.users_data.held
+        names = self.table.app.columns if self.may_be_derived else ()
+        return tuple(name for name in names if name not in seeming or held_form(values[name], self._now_ms) in held)
+
     def inserted_ms(self, values: Values) -> int | None:
         """Return the time for the birth token of a row that is to be listed, and None for any other."""
         return self._now_ms if self.table.app.key_of(values) in self._generated else None
@@ -189,7 +200,8 @@ class NewRows:
             generated = self._generated[file_key]
             has_generated_key = table.has_own_token or not set(generated).isdisjoint(table.key_names)
             is_born = has_generated_key and store_rows.load(workspace.tx, table, row[1]) is None
-            self._added[row] = Original(row[1], self._now_ms if is_born else self._starters.born_ms(row), {}, generated)
+            born_ms = self._now_ms if is_born else self._starters.born_ms(row)
+            self._added[row] = Original(row[1], born_ms, {}, generated, self._derived(values))
 
     def complete(self, workspace: Workspace) -> None:
         """List the new rows. Their foreign keys are known only now that every parent has a base."""
@@ -209,7 +221,7 @@ class NewRows:
         for reference in table.app.references:  # in a circle of references, a parent may be read after its child
             if None not in reference.parent_values(values) and workspace.shown_parent(reference, values) is None:
                 digests = {name: each for name, each in digests.items() if name not in reference.columns}
-        return [Original(b"", 0, digests, self._generated[file_key])]
+        return [Original(b"", 0, digests, self._generated[file_key], self._derived(values))]
 
     def _find(self, workspace: Workspace, values: Values, originals: list[Original]) -> Twin | None:
         """Search the rows that the file lacks: the listed ones first, because the others must be read from the log."""
