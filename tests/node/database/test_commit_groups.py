@@ -12,7 +12,7 @@ from support.own_database import held_back, signed, sql, until
 
 from meshnode import BlockingNode, StoreError
 from meshnode.features.adoption.authoring import signing
-from meshnode.features.adoption.rounds import commit_groups
+from meshnode.features.adoption.rounds import commit_groups, working_copy
 from meshnode.features.adoption.rounds.follower import LoopHost
 from meshnode.features.app_files import app_file
 
@@ -182,3 +182,22 @@ def test_a_wait_ends_with_the_earlier_commits_while_later_ones_continue(mesh, de
         assert {*earlier} <= {*sql(there, "SELECT id FROM seats")}
     finally:
         stop.set()
+
+
+def test_steady_saving_does_not_make_a_small_checkout_start_over_and_over(mesh, desk, tmp_path, monkeypatch):
+    here, there = open_seats(desk, tmp_path / "a.db"), open_seats(mesh.add("lap"), tmp_path / "b.db")
+    mesh.wait_synced()
+    copy, numbers = here.connection_class.file.follower.copy, itertools.count()
+    plan = copy._plan
+
+    def spoiled(db, **options):
+        result = plan(db, **options)
+        if result[0].edits and not db.in_transaction:
+            sql(here, f"INSERT INTO seats (id) VALUES ({next(numbers)})")
+        return result
+
+    monkeypatch.setattr(working_copy, "_STEADY_MS", 60_000)
+    monkeypatch.setattr(copy, "_plan", spoiled)
+    sql(there, "INSERT INTO seats VALUES ('a', 'Ann')")
+    until(lambda: sql(here, "SELECT 1 FROM seats WHERE guest = 'Ann'"))
+    assert next(numbers) == 2
