@@ -123,6 +123,12 @@ class NewRows:
         self.is_new = is_new  # the file did not have the table before
         self.taken: list[Twin] = []
         self.users_data = UsersData()
+        self._to_parents = tuple(  # in a circle of references, each row's twin would depend on the other's
+            name
+            for reference in table.app.references
+            if all(each.parent != table.app.name for each in workspace.parent_table(reference).app.references)
+            for name in reference.columns
+        )
         self._starters = starters
         self._now_ms = workspace.now_ms
         own = starters.own_keys(table)
@@ -152,15 +158,20 @@ class NewRows:
     def _is_derived(self, name: str, values: Values) -> bool:
         return self.users_data.may_explain(values[name], self._now_ms, is_key=name in self.table.app.key_names)
 
-    @property
-    def may_be_derived(self) -> bool:
-        """Whether the rows may be computed from users' data, so that one equal value does not make two of them one."""
-        return self.origin is Origin.DECLARED and self.users_data.exists
+    def derived(self, values: Values) -> tuple[str, ...]:
+        """Return the columns in which a row must equal its twin, since they may be computed from users' data.
 
-    def _derived(self, values: Values) -> tuple[str, ...]:
-        seeming, held = generated_columns(self.table, values, self._now_ms), self.users_data.held
-        names = self.table.app.columns if self.may_be_derived else ()
-        return tuple(name for name in names if name not in seeming or held_form(values[name], self._now_ms) in held)
+        A UNIQUE name identifies a row, unless it has another parent. A UNIQUE number may be given to any row.
+        """
+        if self.origin is not Origin.DECLARED or not self.users_data.exists:
+            return ()
+        app, held = self.table.app, self.users_data.held
+        foreign_keys = {name for each in app.references for name in each.columns}
+        unique = (name for each in app.indexes for name in each.columns or () if name not in foreign_keys)
+        if not any(isinstance(values.get(name), int | float) for name in unique):
+            return self._to_parents
+        seeming = generated_columns(self.table, values, self._now_ms)
+        return tuple(x for x in app.columns if x not in seeming or held_form(values[x], self._now_ms) in held)
 
     def inserted_ms(self, values: Values) -> int | None:
         """Return the time for the birth token of a row that is to be listed, and None for any other."""
@@ -201,7 +212,7 @@ class NewRows:
             has_generated_key = table.has_own_token or not set(generated).isdisjoint(table.key_names)
             is_born = has_generated_key and store_rows.load(workspace.tx, table, row[1]) is None
             born_ms = self._now_ms if is_born else self._starters.born_ms(row)
-            self._added[row] = Original(row[1], born_ms, {}, generated, self._derived(values))
+            self._added[row] = Original(row[1], born_ms, {}, generated, self.derived(values))
 
     def complete(self, workspace: Workspace) -> None:
         """List the new rows. Their foreign keys are known only now that every parent has a base."""
@@ -221,7 +232,7 @@ class NewRows:
         for reference in table.app.references:  # in a circle of references, a parent may be read after its child
             if None not in reference.parent_values(values) and workspace.shown_parent(reference, values) is None:
                 digests = {name: each for name, each in digests.items() if name not in reference.columns}
-        return [Original(b"", 0, digests, self._generated[file_key], self._derived(values))]
+        return [Original(b"", 0, digests, self._generated[file_key], self.derived(values))]
 
     def _find(self, workspace: Workspace, values: Values, originals: list[Original]) -> Twin | None:
         """Search the rows that the file lacks: the listed ones first, because the others must be read from the log."""
