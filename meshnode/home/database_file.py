@@ -19,7 +19,7 @@ from meshnode.home.app_home import default_home
 from meshnode.home.directory import Home
 from meshnode.home.sqlcipher import sqlcipher
 from meshnode.model.collations import Collation, define_collations
-from meshnode.store.sqlite import connection, migrations
+from meshnode.store.sqlite import application_setup, connection, migrations
 from meshnode.store.sqlite.connection import connect, unreadable_error
 from meshnode.store.sqlite.database import BUSY_MS, Database, Timing
 from meshnode.store.sqlite.reader import Reader
@@ -179,6 +179,8 @@ def open_database(
         opened = connect(file.sqlite, target, file.key, uri=True)
         opened.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
         define_collations(opened, file.collations)
+        if setup := application_setup.of_file(file.path):
+            setup(opened)
         if primary is None:  # the node checkpoints its own database
             connection.defer_checkpoints(opened)
     except file.sqlite.DatabaseError as error:

@@ -19,6 +19,8 @@ class Declarations(Struct, frozen=True, kw_only=True, omit_defaults=True):
     profile: Profile | None = None  # the last one passed; what it keeps local stays so under any member's profile
     once_local: tuple[str, ...] = ()  # declared by any release on this device, so that a downgrade shares nothing
     keyless: tuple[str, ...] = ()  # the tables that had no key, and so were local, before the first declarations
+    id_block: int | None = None  # the last one passed
+    has_setup: bool = False  # the file cannot be used until the program has passed its function again
 
     def keeps_local(self, table: str, column: str = "") -> bool:
         """Return whether the program's own list has a table or column, or had it and has not released it."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sqlite3
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -132,10 +133,21 @@ class BlockingNode(BlockingTables[Node]):
         synced: Iterable[str] = (),
         merge: Mapping[str, str] | None = None,
         profile: str | os.PathLike[str] | None = None,
+        setup: Callable[[sqlite3.Connection], object] | None = None,
+        id_block: int | None = None,
     ) -> BlockingDatabase:
         """Create or adopt the application's own SQLite file, as `Node.database` does."""
         opened = self.run(
-            lambda node: node.database(file, name=name, local=local, synced=synced, merge=merge, profile=profile)
+            lambda node: node.database(
+                file,
+                name=name,
+                local=local,
+                synced=synced,
+                merge=merge,
+                profile=profile,
+                setup=setup,
+                id_block=id_block,
+            )
         )
         return BlockingDatabase(self, opened)
 

@@ -10,6 +10,7 @@ import asyncio
 import gc
 import os
 import platform
+import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -212,6 +213,8 @@ class Node(LocalNode):
         synced: Iterable[str] = (),
         merge: Mapping[str, str] | None = None,
         profile: str | os.PathLike[str] | None = None,
+        setup: Callable[[sqlite3.Connection], object] | None = None,
+        id_block: int | None = None,
     ) -> Database:
         """Create or adopt the application's own SQLite file, and return a handle to it. Call this at every start.
 
@@ -219,6 +222,11 @@ class Node(LocalNode):
         apart, and cannot change. `local` lists what never leaves this device, as `table` or `table.column`. That holds
         until a later release lists it in `synced`. `merge` maps `table.column` to a merge rule. All three may name what
         a migration has yet to add.
+
+        `setup` is called with each connection to the file, the node's too, and on any thread. It defines the functions
+        and collations that the schema uses, or loads extensions. Such a file syncs only after this call.
+
+        `id_block` is the number of integer ids that a device takes at a time. Pass 16 if ids must fit 32 bits.
 
         `profile` is as for `adopt_file`, which has the other options. It is applied when it differs from the last one
         that this device passed, so that an older version of the application does not undo a newer one's.
@@ -229,9 +237,9 @@ class Node(LocalNode):
         from meshnode.features.adoption.embedding import arguments  # these load adoption
         from meshnode.node.database import database, opening
 
-        declared = arguments.parse(local, synced, merge)
+        declared = arguments.parse(local, synced, merge, id_block, setup)
         path = path_of(file, "file").absolute()
-        adopted = await opening.adopt(self._runtime, self._services, path, name, declared, profile)
+        adopted = await opening.adopt(self._runtime, self._services, path, name, declared, profile, setup)
         return database.Database(self, adopted)
 
     def on_status(
@@ -439,6 +447,7 @@ class Node(LocalNode):
             self._runtime.closing.set()
             async with self._repairing:
                 await self._stop()
+            self._runtime.cleanups.close()
             if self._lock is not None:
                 self._lock.release()
 

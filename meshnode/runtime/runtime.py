@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
@@ -48,6 +49,7 @@ class Runtime:
         self.poll_s = None if running else POLL_S
         self.loop: asyncio.AbstractEventLoop | None = None  # the only loop that may use a running node
         self.closing = asyncio.Event()
+        self.cleanups = ExitStack()  # they run once the node has stopped
         self._process = os.getpid()
 
     @property

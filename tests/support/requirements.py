@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import socket
+import sqlite3
 import sys
 from functools import cache
 from importlib.util import find_spec
@@ -30,6 +31,7 @@ DEV_MODULES = (
     "playwright",
     "sqlalchemy",
     "sqlcipher3",
+    "sqlite_vec",
     "sqlmodel",
     "websockets",
 )
@@ -51,6 +53,7 @@ FACILITIES = {
     "linux": lambda: sys.platform == "linux",
     "/proc": lambda: os.path.exists("/proc/self/fd"),
     "OFD locks": lambda: file_locks.HAS_OFD_LOCKS,
+    "SQLite extensions": lambda: hasattr(sqlite3.Connection, "load_extension"),
     "127.0.0.2": lambda: can_bind("127.0.0.2"),  # macOS has only one loopback address
 }
 

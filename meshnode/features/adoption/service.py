@@ -34,6 +34,8 @@ from meshnode.model.formatting import quoted
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.sqlite import application_setup
+from meshnode.store.sqlite.application_setup import Setup
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, Missing
@@ -195,8 +197,8 @@ class AdoptionService:
         await self.adopt_file(file.path, tables=[table], own_numbers=own_numbers, table_class=table_class)
         return True
 
-    async def declare(self, file: AdoptedFile, schema: str, declared: Declarations) -> None:
-        """Put a program's new declarations into effect in a file that is adopted already."""
+    async def declare(self, file: AdoptedFile, schema: str, declared: Declarations, setup: Setup | None) -> None:
+        """Put a program's new declarations and `setup` into effect in a file that is adopted already."""
         follower = self._follower(file)
 
         def job(_context: Context, tx: Tx) -> None:
@@ -207,7 +209,15 @@ class AdoptionService:
 
         async with self._changing, follower.lock:  # a round changes the same record
             await self._runtime.storage.transact(job)
+            self.use_setup(follower.path, setup)
+            await follower.host.run(follower.close_file)
+            await follower.host.run(follower.copy.session.refresh)
         await follower.sign_writes()
+
+    def use_setup(self, path: Path, setup: Setup | None) -> None:
+        """Have new connections to a file run this function, until the node closes."""
+        application_setup.register(path, setup)
+        self._runtime.cleanups.callback(application_setup.register, path, None)
 
     async def find_own(self, path: Path, schema: str | None) -> AdoptedFile | None:
         """Return the record of a program's own file, and follow it to `path` if it has moved. None if it is new."""

@@ -14,14 +14,14 @@ moment too, a table with triggers gets one more, which runs first and calls `Cas
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Final, NamedTuple
 
-from meshnode.features.app_files import newer_sqlite, sql_text
-from meshnode.features.app_files.app_file import needs_application_code
+from meshnode.features.app_files import app_file, newer_sqlite, sql_text
 from meshnode.features.app_files.tables import AppTable
-from meshnode.model.collations import fold_case
+from meshnode.model.collations import define_collations, fold_case
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.definition import quote
 
@@ -30,6 +30,10 @@ _STOP: Final = dict.fromkeys(("IGNORE", "FAIL"), "RAISE(IGNORE)")
 _CONTINUE: Final = dict.fromkeys(_STOP, "NULL")
 _PASS: Final = dict.fromkeys(("ABORT", "ROLLBACK"), "NULL")
 _CASCADE: Final = "meshnode_cascade"
+_TRIGGERS: Final = (
+    "SELECT 'main', rowid, name, sql FROM main.sqlite_master WHERE type = 'trigger'"
+    " UNION ALL SELECT 'temp', rowid, name, sql FROM temp.sqlite_master WHERE type = 'trigger'"
+)
 
 
 class _Copy(NamedTuple):
@@ -38,6 +42,7 @@ class _Copy(NamedTuple):
     table: str
     sql: str
     writes: bool  # otherwise it can only end the triggers that follow it
+    database: str = "main"  # or "temp", for one that the application's `setup` has created
 
 
 class Cascades:
@@ -95,6 +100,17 @@ def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
     return failed
 
 
+def skipped_triggers(db: sqlite3.Connection, path: Path, tables: Collection[AppTable]) -> dict[str, str]:
+    """Return what `load` would, without changing this connection. It takes the write lock only if code is missing."""
+    copies, failed = _copy_triggers(db, {fold_case(table.name): table for table in tables})
+    if not any(_missing_code(db, table) for table in {each.table for each in copies}):
+        return failed
+    with app_file.open_file(path) as other, app_file.transaction(other, write=True):
+        for table in tables:
+            define_collations(other, table.stand_ins)
+        return load(other, tables)
+
+
 def _cascade_hooks(db: sqlite3.Connection, tables: Iterable[AppTable]) -> list[_Copy]:
     """Return a trigger for each table that calls `Cascades` when a value which children may refer to is updated."""
     if db.execute("PRAGMA trusted_schema").fetchall() == [(0,)]:  # this build lets no trigger call our functions
@@ -116,7 +132,7 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tu
     that only validate are dropped, since they passed on the other device.
     """
     copies, failed = [], {}
-    for rowid, name, sql in db.execute("SELECT rowid, name, sql FROM main.sqlite_master WHERE type = 'trigger'"):
+    for database, rowid, name, sql in db.execute(_TRIGGERS):
         if is_capture_trigger(name):
             continue
         if not isinstance(sql, str):
@@ -136,7 +152,7 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tu
                 steps.append(sql_text.replace_raises(step, _STOP | _PASS))
         if steps:
             sql = f"CREATE TRIGGER {trigger.header} {'; '.join(steps)}; END"
-            copies.append(_Copy(rowid, name, trigger.table, sql, writes))
+            copies.append(_Copy(rowid, name, trigger.table, sql, writes, database))
     # On a synced table, a trigger that only stops others is needless unless one of those writes.
     tables_to_keep = {each.table for each in copies if each.writes or each.table not in synced}
     return [each for each in copies if each.table in tables_to_keep], failed
@@ -152,12 +168,15 @@ def _load(db: sqlite3.Connection, definitions: Mapping[str, str], triggers: Iter
     try:
         db.execute("PRAGMA writable_schema = ON")
         for _, name, _ in db.execute("PRAGMA database_list").fetchall():  # a companion may be attached
-            db.execute(f"DELETE FROM {name}.sqlite_master WHERE type = 'trigger'")  # noqa: S608
-        db.executemany(
-            "INSERT INTO main.sqlite_master (rowid, type, name, tbl_name, rootpage, sql)"
-            " VALUES (?, 'trigger', ?, ?, 0, ?)",
-            ((each.rowid, each.name, each.table, each.sql) for each in triggers),
-        )
+            rows = f"FROM {quote(name)}.sqlite_master WHERE type = 'trigger'"
+            if db.execute(f"SELECT 1 {rows} LIMIT 1").fetchall():  # `setup` may have attached a file as read-only
+                db.execute(f"DELETE {rows}")
+        for each in triggers:
+            db.execute(
+                f"INSERT INTO {each.database}.sqlite_master (rowid, type, name, tbl_name, rootpage, sql)"  # noqa: S608
+                " VALUES (?, 'trigger', ?, ?, 0, ?)",
+                (each.rowid, each.name, each.table, each.sql),
+            )
         for name, sql in definitions.items():
             db.execute("UPDATE main.sqlite_master SET sql = ? WHERE type = 'table' AND name = ?", (sql, name))
         db.execute("PRAGMA writable_schema = RESET")
@@ -191,6 +210,6 @@ def _missing_code(db: sqlite3.Connection, table: str) -> str:
         try:
             db.execute(f"EXPLAIN {sql}").fetchall()
         except sqlite3.OperationalError as error:
-            if needs_application_code(error):
+            if app_file.needs_application_code(error):
                 return newer_sqlite.explain(error)
     return ""

@@ -10,7 +10,7 @@ from graphlib import CycleError, TopologicalSorter
 from typing import Any, Final, NamedTuple
 
 from meshnode.errors import RegistrationError
-from meshnode.features.app_files import foreign_keys, newer_sqlite, roots, sql_text
+from meshnode.features.app_files import foreign_keys, newer_sqlite, own_code, roots, sql_text
 from meshnode.features.app_files.paths import Paths
 from meshnode.features.app_files.row_checks import RowChecks
 from meshnode.features.app_files.tables import AppTable, Reference, Rule, Unique
@@ -30,7 +30,13 @@ BAD_NAME: Final = "its name is not UTF-8"
 LEDGER: Final = "it records which migrations ran on this device"
 NO_KEY: Final = "it has no primary key or UNIQUE index, so its rows cannot be identified across devices"
 ABSENT: Final = "the file has no ordinary table with this name"
-_SHADOW: Final = re.compile(r"(.*)_(content|data|idx|docsize|config|segments|segdir|stat|node|parent|rowid|chunks)\Z")
+# The tables in which a virtual table stores its rows: for any module, and for common extensions.
+_PARTS: Final = {
+    "": re.compile(r"(.*)_(content|data|idx|docsize|config|segments|segdir|stat|node|parent|rowid|chunks)\Z"),
+    "vec0": re.compile(r"(.*)_(info|rowids|auxiliary|(vector_chunks|metadatachunks|metadatatext)\d+)\Z"),
+    "vss0": re.compile(r"(.*)_index\Z"),
+    "spellfix1": re.compile(r"(.*)_vocab\Z"),
+}
 _ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 _NUMERIC: Final = (Affinity.INTEGER, Affinity.NUMERIC)
 
@@ -51,9 +57,18 @@ def application_tables(db: sqlite3.Connection) -> list[str]:
     found = db.execute("SELECT name, type FROM pragma_table_list WHERE schema = 'main' ORDER BY name").fetchall()
     virtual = {name for name, kind in found if kind == "virtual"}
 
+    def has_module(table: str, module: str) -> bool:
+        (sql,) = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'table' AND name = ?", (table,)).fetchone()
+        return isinstance(sql, str) and bool(re.search(rf"\bUSING\W+{module}\b", sql, re.I))
+
     def is_internal(name: str) -> bool:
-        part = _SHADOW.match(name)  # SQLite recognizes the parts only of virtual tables whose module it has
-        return fold_case(name).startswith(("sqlite_", "meshnode_")) or (part is not None and part[1] in virtual)
+        if fold_case(name).startswith(("sqlite_", "meshnode_")):
+            return True
+        # SQLite recognizes the parts only of virtual tables whose module it has, and only if the module lists them.
+        parts = ((module, pattern.match(name)) for module, pattern in _PARTS.items() if virtual)
+        return any(
+            part and part[1] in virtual and (not module or has_module(part[1], module)) for module, part in parts
+        )
 
     return [name for name, kind in found if kind == "table" and isinstance(name, str) and not is_internal(name)]
 
@@ -182,6 +197,7 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
         needs_evaluation=bool(checked or strict or generated_columns),
         has_nullable_key=not (declared_key or all(stored[column].not_null for column in key.columns)),
         stand_ins=stand_ins,
+        code=own_code.of_connection(db),
         local=local,
         rowid=rowid,
         has_loose_key=len(other_uniques) == len(uniques),  # the key is none of the indexes
@@ -210,12 +226,14 @@ def _uniques(
         ' WHERE "unique" ORDER BY i.name',
         (table,),
     ).fetchall()
+    code = own_code.of_connection(db)
     for name, origin, sql in indexes:
         if isinstance(sql, UnreadableText):
             raise RegistrationError("the definition of one of its UNIQUE indexes is not UTF-8")
         parts = db.execute("SELECT name, upper(coll) FROM pragma_index_xinfo(?, 'main') WHERE key", (name,)).fetchall()
         names, collations = zip(*parts, strict=True)
-        if unknown := set(collations).difference(BUILT_IN, stand_ins):
+        unknown = set(collations).difference(BUILT_IN, stand_ins)
+        if unknown and code is None:  # otherwise `_check_writable` finds any that `setup` has not defined
             raise RegistrationError(f"one of its indexes uses the application's own collation {min(unknown)}")
         # A constraint's automatic index has no SQL.
         terms, condition = sql_text.index_parts(sql) if sql else (names, None)
@@ -223,7 +241,8 @@ def _uniques(
         # An expression has no column name.
         quoted = tuple(term if column is None else quote(column) for term, column in zip(terms, names, strict=True))
         used = tuple(each for each in sorted(stand_ins.items()) if each[0] in collations)
-        yield Unique(quoted, collations, names if plain else None, condition, is_key=origin == "pk", stand_ins=used)
+        own = {each: compare for each, compare in code.collations.items() if each in unknown} if code else {}
+        yield Unique(quoted, collations, names if plain else None, condition, origin == "pk", used, own)
 
 
 def _choose_key(uniques: Sequence[Unique], stored: Mapping[str, Column]) -> Unique:

@@ -16,8 +16,9 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from meshnode.codec.digest import blake3_256
+from meshnode.features.app_files.own_code import Compare, OwnCode, simplest_equal
 from meshnode.features.app_files.paths import Paths
-from meshnode.model.collations import Collation, comparable_text, fold_case
+from meshnode.model.collations import BUILT_IN, Collation, comparable_text, fold_case
 from meshnode.model.profiles import OnClash
 from meshnode.model.tokens import parent_name
 from meshnode.store.tables.affinity import Affinity, reads_as_number
@@ -48,15 +49,22 @@ class Unique:
     condition: str | None = None
     is_key: bool = False
     stand_ins: tuple[tuple[str, Collation], ...] = field(default=(), repr=False)  # for those of its collations
+    own_collations: Mapping[str, Compare] = field(default_factory=dict, repr=False, compare=False)  # from `setup`
 
     @cached_property
     def _compared_as(self) -> tuple[str, ...]:
-        return tuple(dict(self.stand_ins).get(name, name) for name in self.collations)
+        """Each collation, or its stand-in. One from the application's `setup` counts as BINARY, except in `claim`."""
+        return tuple(dict(self.stand_ins).get(name, name if name in BUILT_IN else "BINARY") for name in self.collations)
 
     @property
     def built_in_collations(self) -> list[str]:
         """The nearest of SQLite's own collations. Values that are equal in these are equal in the index too."""
         return ["NOCASE" if each is Collation.CASEFOLD else each for each in self._compared_as]
+
+    @property
+    def is_collated(self) -> bool:
+        """Whether two different texts can clash."""
+        return bool(self.collated_columns) or not {*BUILT_IN, *dict(self.stand_ins)}.issuperset(self.collations)
 
     @cached_property
     def collated_columns(self) -> tuple[tuple[str, str], ...]:
@@ -74,6 +82,9 @@ class Unique:
         if None in values:
             return None
         is_id = len(values) == 1 and type(values[0]) is int  # the usual case, which no collation affects
+        if self.own_collations:
+            pairs = zip(values, map(self.own_collations.get, self.collations), strict=True)
+            values = [simplest_equal(each, own) if own and type(each) is str else each for each, own in pairs]
         claim = _encode(values if is_id else [*map(_comparable, values, self._compared_as)])
         return self.prefix + (claim if len(claim) <= _CLAIM_BYTES else blake3_256(claim))
 
@@ -163,6 +174,7 @@ class AppTable:
     references: tuple[Reference, ...] = ()
     has_moving_key: bool = False  # a rule renumbers its key, or that of a parent which its key includes
     stand_ins: dict[str, Collation] = field(default_factory=dict)  # the node's versions of custom collations
+    code: OwnCode | None = field(default=None, repr=False, compare=False)  # from the application's `setup`
     local: dict[str, Column] = field(default_factory=dict)  # the columns that do not sync
     paths: Paths = field(default_factory=Paths)
     rowid: str = ""  # a name for the rowid, if the profile states the key

@@ -22,6 +22,7 @@ _LABELS: Final = {"retired": "this device is retired", "not-a-member": "this dev
 _CAVEATS: Final = {  # by the code of a `TableWarning`
     "repeated-key": "rows that repeat a key in {table!r} stay on this device",
     "unkept-reference": "a foreign key of {table!r} is not kept",
+    "skipped-trigger": "a trigger on {table!r} does not run for other devices' changes",
 }
 _CALLS: Final = {  # by the code of a problem, or of its cause
     "retired": "node.join(invite)",

@@ -51,6 +51,12 @@ class Connection(sqlite3.Connection):
             flush_fully(plain).execute("PRAGMA foreign_keys = ON")
         self._report_closed = self.file.add_connection(self)
         define_collations(self, self.file.for_reading().collations)
+        if self.file.setup:
+            try:
+                self.file.setup(self)
+            except BaseException:
+                self.close()
+                raise
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
         return super().cursor(_recording(factory) if isinstance(factory, type) else factory)

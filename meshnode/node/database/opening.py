@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -12,6 +14,7 @@ from msgspec.structs import replace
 from meshnode.errors import NotFoundError
 from meshnode.features.adoption.embedding import arguments
 from meshnode.features.adoption.profiles import catalog
+from meshnode.features.app_files import app_file
 from meshnode.home.database_file import create_private
 from meshnode.model.declarations import Declarations
 from meshnode.model.profiles import Profile
@@ -20,8 +23,10 @@ from meshnode.node.database.own_file import OwnFile
 from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.application_setup import Setup
+from meshnode.store.sqlite.database import BUSY_MS, Tx
 from meshnode.store.tables import adopted_files
+from meshnode.util.sqlite_uri import sqlite_uri
 
 
 async def adopt(
@@ -31,6 +36,7 @@ async def adopt(
     name: str | None,
     declared: Declarations,
     profile: str | os.PathLike[str] | None,
+    setup: Setup | None,
 ) -> OwnFile:
     """Adopt a file, or update what has changed since the program last opened it."""
     storage, home, adoption = runtime.storage, runtime.home.path, services.adoption
@@ -43,12 +49,16 @@ async def adopt(
     declared = arguments.with_earlier(declared, known)
     await services.files.check_by_rows(path, name)
     await asyncio.to_thread(create_private, path)
+    if setup:
+        await asyncio.to_thread(_try_setup, path, setup)
 
-    if known is not None:
+    if known is None:
+        adoption.use_setup(path, setup)
+    else:
         if declared.profile is None:
             declared = replace(declared, profile=await storage.read(lambda tx: _released_profile(tx, known.no)))
-        if (name, declared) != (known.options.schema, known.options.declared):
-            await adoption.declare(known, name, declared)
+        if setup or (name, declared) != (known.options.schema, known.options.declared):
+            await adoption.declare(known, name, declared, setup)
     if known is None or passed not in (None, declared.profile):
         await adoption.adopt_file(path, schema=name, profile=source, declared=replace(declared, profile=passed))
 
@@ -62,6 +72,14 @@ async def adopt(
             await follower.sign_writes()
         follower.warn()
     return OwnFile(runtime, adoption, file.no, path, tables)
+
+
+def _try_setup(path: Path, setup: Setup) -> None:
+    """Run the function once before the node relies on it, so that the program gets the function's own error."""
+    with app_file.store_errors(path):
+        db = sqlite3.connect(sqlite_uri(path, "rw"), uri=True, timeout=BUSY_MS / 1000, isolation_level=None)
+    with closing(db):
+        setup(db)
 
 
 def _released_profile(tx: Tx, file_no: int) -> Profile | None:

@@ -10,6 +10,7 @@ from typing import Any, Literal
 
 from meshnode.errors import NoRoomError, NotAllowedError, NotFoundError, StoreError
 from meshnode.model.collations import Collation, define_collations
+from meshnode.store.sqlite import application_setup
 from meshnode.store.sqlite.connection import copy_pages, map_sqlite_error, unreadable_error
 from meshnode.store.sqlite.database import Tx, no_fault, open_connection
 from meshnode.util.sqlite_uri import sqlite_uri
@@ -83,10 +84,19 @@ class Reader:
             uri = sqlite_uri(path, mode, immutable=immutable)
             self._connection = open_connection(sqlite, uri, key, uri=True, cached_statements=STATEMENT_CACHE)
             define_collations(self._connection, collations or {})
+            if setup := application_setup.of_file(path):
+                self._set_up(setup)
             self._connection.execute("PRAGMA query_only = ON")
         except sqlite.DatabaseError as error:
             raise unreadable_error(path, error, key) from error
         self._snapshot = _Snapshot(self._connection, path, sqlite)
+
+    def _set_up(self, setup: application_setup.Setup) -> None:
+        try:
+            application_setup.apply(self._connection, setup)
+        except BaseException:
+            self.close()
+            raise
 
     def snapshot(self) -> AbstractContextManager[Tx]:
         """Run the enclosed queries on one snapshot. Keep it short, because the WAL grows while it is open."""

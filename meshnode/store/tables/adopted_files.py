@@ -123,8 +123,8 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def id_block(self) -> int:
-        """How many integer keys this device reserves at a time: the profile's number, or else the default."""
-        return self.profile.id_block or ID_BLOCK
+        """How many integer keys this device reserves at a time: as declared, or in the profile, or the default."""
+        return (self.declared and self.declared.id_block) or self.profile.id_block or ID_BLOCK
 
     @property
     def _unknown_to_profile(self) -> dict[str, str]:

@@ -3,22 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from inspect import iscoroutinefunction
 
 from msgspec.structs import replace
 
 from meshnode.engine.schema.merge_rules import parse_rules
 from meshnode.errors import UsageError
 from meshnode.features.app_files import schema
-from meshnode.limits import NAME_BYTES
+from meshnode.limits import ID_BLOCK, NAME_BYTES, SMALLEST_ID_BLOCK
 from meshnode.model.declarations import Declarations
 from meshnode.model.formatting import quoted
 from meshnode.model.profiles import split_pattern
 from meshnode.store.tables.adopted_files import AdoptedFile
 
 
-def parse(local: Iterable[str], synced: Iterable[str], merge: Mapping[str, str] | None) -> Declarations:
+def parse(
+    local: Iterable[str], synced: Iterable[str], merge: Mapping[str, str] | None, id_block: int | None, setup: object
+) -> Declarations:
     """Return the arguments as declarations. Raises UsageError."""
-    declared = Declarations(local=_names("local", local), synced=_names("synced", synced), merge=parse_rules(merge))
+    if id_block is not None and (type(id_block) is not int or not SMALLEST_ID_BLOCK <= id_block <= ID_BLOCK):
+        raise UsageError(f"`id_block` must be an integer from {SMALLEST_ID_BLOCK} to {ID_BLOCK}, got {id_block!r}")
+    if setup is not None and (not callable(setup) or iscoroutinefunction(setup)):
+        raise UsageError(f"`setup` must be an ordinary function that takes a sqlite3 connection, got {setup!r}")
+    declared = Declarations(
+        local=_names("local", local),
+        synced=_names("synced", synced),
+        merge=parse_rules(merge),
+        id_block=id_block,
+        has_setup=setup is not None,
+    )
     for name in _names("merge", declared.merge):
         if "." not in name:
             raise UsageError(f'`merge` must name a table and a column, as in "cards.notes", not {quoted(name)}')
@@ -51,6 +64,7 @@ def with_earlier(declared: Declarations, known: AdoptedFile | None) -> Declarati
     return replace(
         declared,
         profile=earlier.profile,
+        id_block=declared.id_block or earlier.id_block,
         once_local=tuple(sorted({*earlier.once_local, *declared.local}.difference(declared.synced))),
         keyless=tuple(name for name in earlier.keyless if name not in declared.synced),
     )

@@ -14,7 +14,7 @@ from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.state.bindings import SAME_NAME
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
-from meshnode.features.app_files import foreign_keys, ledgers, schema, totals
+from meshnode.features.app_files import app_file, checkout_schema, foreign_keys, ledgers, schema, totals
 from meshnode.features.app_files.tables import AppTable
 from meshnode.model.collations import fold_case
 from meshnode.model.declarations import Declarations, covers
@@ -34,6 +34,8 @@ def check_schema(
         for table in tables:
             found += _in_synced_table(db, declared, table, local)
         found += (Finding("running-total", *each) for each in unmerged_totals(db, session.options, tables))
+        if app_file.POSITION in session.present:  # otherwise the file is described again once that is installed
+            found += _skipped_triggers(db, session.path, tables)
     _record(session, found)
 
 
@@ -87,6 +89,12 @@ def _unkept_references(db: sqlite3.Connection, options: FileOptions, tables: Seq
             exists = key.on_delete or columns <= {*map(fold_case, table.names)}
             if parent and exists and (parent, columns) not in kept and exempt.isdisjoint(columns):
                 yield Finding("unkept-reference", table.name, ", ".join(key.columns), parent)
+
+
+def _skipped_triggers(db: sqlite3.Connection, path: Path, tables: Sequence[AppTable]) -> Iterator[Finding]:
+    for name, why in checkout_schema.skipped_triggers(db, path, tables).items():
+        found = db.execute("SELECT tbl_name FROM main.sqlite_master WHERE type = 'trigger' AND name = ?", (name,))
+        yield Finding("skipped-trigger", str((found.fetchone() or [name])[0]), detail=f"{name}: {why}")
 
 
 def _in_local_tables(
