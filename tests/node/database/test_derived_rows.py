@@ -108,31 +108,52 @@ def test_a_computed_default_conflicts_with_another_devices_result(mesh, files, a
         assert [{each.ours.value, each.theirs.value} for each in node.conflicts()] == [{0, 1}] * 2
 
 
-INVOICES = {
-    "foreign key": ("entry INTEGER REFERENCES entries", "id"),
-    "copied text": ("entry TEXT", "note"),
-}
+POSITION = "row_number() OVER (ORDER BY note)"
+LETTER = f"char(64 + {POSITION})"
 
 
-@pytest.mark.parametrize("apart", [False, True])
-@pytest.mark.parametrize(("column", "source"), INVOICES.values(), ids=INVOICES)
-def test_rows_that_share_only_a_computed_number_are_not_fused(mesh, files, column, source, apart):
+def issue_invoices(mesh, files, columns, number, source, apart):
+    """Have each device number its entries' invoices. March's is the first on one, and January's on the other."""
     upgrade = [
-        f"CREATE TABLE invoices (id INTEGER PRIMARY KEY, number INTEGER UNIQUE, {column}, paid INTEGER DEFAULT 0)",
-        f"INSERT INTO invoices (number, entry) SELECT row_number() OVER (ORDER BY note), {source} FROM entries",
+        f"CREATE TABLE invoices ({columns}, paid INTEGER DEFAULT 0)",
+        f"INSERT INTO invoices (number, entry) SELECT {number}, {source} FROM entries",
     ]
+    march, january = (uuid.UUID(int=each << 90, version=4) for each in (10, 11))
     for db in files:
-        migrate(db, 1, "CREATE TABLE entries (id INTEGER PRIMARY KEY, note TEXT)")
-    sql(files[0], "INSERT INTO entries (note) VALUES ('March')")
+        migrate(db, 1, "CREATE TABLE entries (id INTEGER PRIMARY KEY, note TEXT, uid TEXT)")
+    sql(files[0], f"INSERT INTO entries (note, uid) VALUES ('March', '{march}')")
     mesh.wait_synced()
     if apart:
         mesh.partition()
     migrate(files[0], 2, *upgrade)
-    sql(files[1], "INSERT INTO entries (note) VALUES ('January')")
+    sql(files[1], f"INSERT INTO entries (note, uid) VALUES ('January', '{january}')")
     mesh.wait_synced()
     migrate(files[1], 2, *upgrade)
+
+
+INVOICES = {
+    "foreign key": ("number INTEGER UNIQUE, entry INTEGER REFERENCES entries", POSITION, "id"),
+    "copied text": ("number INTEGER UNIQUE, entry TEXT", POSITION, "note"),
+    "number in a text": ("number TEXT UNIQUE, entry TEXT", f"'INV-' || {POSITION}", "note"),
+    "copied id": ("number TEXT UNIQUE, entry TEXT", LETTER, "uid"),
+}
+
+
+@pytest.mark.parametrize("apart", [False, True])
+@pytest.mark.parametrize(("columns", "number", "source"), INVOICES.values(), ids=INVOICES)
+def test_rows_that_share_only_a_computed_number_are_not_fused(mesh, files, columns, number, source, apart):
+    issue_invoices(mesh, files, f"id INTEGER PRIMARY KEY, {columns}", number, source, apart)
     sql(files[1], f"UPDATE invoices SET paid = 1 WHERE entry = (SELECT {source} FROM entries WHERE note = 'January')")
     paid = reconnect(mesh, files, f"SELECT note FROM invoices JOIN entries ON entries.{source} = entry WHERE paid")
     assert ("March",) not in paid
     for node in mesh:
         assert [each.kind for each in node.conflicts()] == ["unique"]
+
+
+@pytest.mark.parametrize("apart", [False, True])
+@pytest.mark.parametrize("key", ["id INTEGER PRIMARY KEY, number TEXT UNIQUE", "number TEXT PRIMARY KEY NOT NULL"])
+def test_rows_with_one_name_conflict_where_they_began_differently(mesh, files, key, apart):
+    issue_invoices(mesh, files, f"{key}, entry TEXT", LETTER, "note", apart)
+    reconnect(mesh, files, "SELECT number, entry FROM invoices")
+    for node in mesh:
+        assert [{each.ours.value, each.theirs.value} for each in node.conflicts()] == [{"January", "March"}]

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from enum import Enum, auto
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -29,6 +31,8 @@ from meshnode.features.app_files.tables import Values, differing
 from meshnode.store.tables.adopted_files import Existing, FileState
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
+
+_DIGIT: Final = re.compile(r"\d")
 
 
 class Origin(Enum):
@@ -161,17 +165,18 @@ class NewRows:
     def derived(self, values: Values) -> tuple[str, ...]:
         """Return the columns in which a row must equal its twin, since they may be computed from users' data.
 
-        A UNIQUE name identifies a row, unless it has another parent. A UNIQUE number may be given to any row.
+        A UNIQUE name identifies a row, unless it has another parent or another user's id. A UNIQUE number, as in
+        'INV-1', may be given to any row.
         """
         if self.origin is not Origin.DECLARED or not self.users_data.exists:
             return ()
-        app, held = self.table.app, self.users_data.held
+        app, seeming = self.table.app, generated_columns(self.table, values, self._now_ms)
+        copied = [name for name in seeming if held_form(values[name], self._now_ms) in self.users_data.held]
         foreign_keys = {name for each in app.references for name in each.columns}
-        unique = (name for each in app.indexes for name in each.columns or () if name not in foreign_keys)
-        if not any(isinstance(values.get(name), int | float) for name in unique):
-            return self._to_parents
-        seeming = generated_columns(self.table, values, self._now_ms)
-        return tuple(x for x in app.columns if x not in seeming or held_form(values[x], self._now_ms) in held)
+        unique = {name for each in app.indexes for name in each.columns or ()}.difference(foreign_keys, seeming)
+        if any(_DIGIT.search(str(values.get(name))) for name in unique):
+            return tuple(name for name in app.columns if name in copied or name not in seeming)
+        return (*self._to_parents, *copied)
 
     def inserted_ms(self, values: Values) -> int | None:
         """Return the time for the birth token of a row that is to be listed, and None for any other."""
@@ -192,8 +197,9 @@ class NewRows:
         if not twin.stored.whole:
             return twin.row, base  # it comes back, unless `StarterCapture.finish` finds that it can go
         own = mesh_form(workspace, table, values)
-        edited = yielding.edited(table, own, originals) if self.origin is Origin.FORMER_MESH else ()
-        replacing, added, conflicting = yielding.compare(own, originals, edited, twin)
+        is_new = self.origin is not Origin.FORMER_MESH
+        edited = () if is_new else yielding.edited(table, own, originals)
+        replacing, added, conflicting = yielding.compare(own, originals, edited, twin, is_new=is_new)
         base.unsigned = Unsigned(Action.UPDATE, replacing, [*added, *conflicting], watched=not edited)
         base.kept = {name: values[name] for name in (*replacing, *added, *conflicting)}
         # The cells that yield pass for outdated ones, and the twin's that are replaced for ones that the file showed.

@@ -52,8 +52,13 @@ class Yielding:
                 names.add(name)
         return names
 
-    def compare(self, row: Values, originals: list[Original], edited: Collection[str], twin: Twin) -> Contribution:
-        """Return what a row, whose `edited` columns are given, adds to a live twin."""
+    def compare(
+        self, row: Values, originals: list[Original], edited: Collection[str], twin: Twin, *, is_new: bool = False
+    ) -> Contribution:
+        """Return what a row, whose `edited` columns are given, adds to a live twin.
+
+        With `is_new`, the migration that inserted it is being captured, so the file's new version is not known yet.
+        """
         workspace, table, stored = self._workspace, self._workspace.tables[twin.row[0]], twin.stored
         ours, theirs = (self._starters.resolve(digests_of(workspace, table, each)) for each in (row, stored.values))
         their_edits, rules = self.edited(table, stored.values, twin.originals), workspace.merge_rules(table)
@@ -66,9 +71,10 @@ class Yielding:
             order = workspace.provenance(table).order(stored.newest([name]))
             # Only our device has run the migration that rewrote the cell.
             is_converted = order is Order.OLDER and any(each.digests.get(name) == theirs[name] for each in originals)
+            is_outdated = order.is_ahead and not is_new and name not in edited  # only theirs has
             if name not in stored.values and name not in edited:
                 result.added.append(name)
-            elif is_disputed or not (began_alike or (order.is_ahead and name not in edited)):
+            elif is_disputed or not (began_alike or is_outdated):
                 result.conflicting.append(name)
             elif name in edited or is_converted:
                 result.replacing.append(name)
