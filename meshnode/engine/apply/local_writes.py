@@ -32,7 +32,7 @@ from meshnode.model.blobs import LargeValue, blob_of
 from meshnode.model.changeset import MAX_EVENTS, ChangesetClock
 from meshnode.model.event import Draft, Event, draft_event, encode_key, sign_drafts
 from meshnode.model.formatting import key_text, quoted
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import Hlc, Span
 from meshnode.model.origin_keys import ORIGIN, may_sign
 from meshnode.model.scope import Scope
 from meshnode.model.site import site_text
@@ -76,7 +76,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), changes), API_VIEW))
     # Ancestry can add events, such as the annotation before a delete. They must be shown together with their change.
     if changeset or len(timed) > len(changes):
-        drafts = list(_draft_changeset(context, timed, store))
+        drafts = list(_draft_changeset(context, timed, store, context.next_position))
     else:
         clocks = context.ticks(now_ms, len(timed))
         drafts = [_draft(change, hlc, store) for (_, change), hlc in zip(timed, clocks, strict=True)]
@@ -136,19 +136,39 @@ def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalC
 
     The changes are consumed a batch at a time, so there may be more than fit in memory.
     """
+    ((count, _),) = write_changesets(context, tx, [changes])
+    return count
+
+
+def write_changesets(
+    context: Context, tx: Tx, changesets: Iterable[Iterable[tuple[int, LocalChange]]]
+) -> list[tuple[int, Span]]:
+    """Do what `write_captured` does for each of several changesets, and return its number of events and their span.
+
+    They share batches, so no two may write one row.
+    """
     assert context.key is not None
-    changes = _with_ancestry(context, tx, changes, View())
-    # The application has committed these values, so the quota cannot refuse them.
-    drafts = _draft_changeset(context, changes, partial(large_values.store, tx))
-    count = 0
+    written = []
+
+    def all_drafts() -> Iterator[Draft]:
+        position = context.next_position
+        store = partial(large_values.store, tx)  # the application has committed, so the quota cannot refuse a value
+        for changes in changesets:
+            before, count = context.clock, 0
+            for draft in _draft_changeset(context, _with_ancestry(context, tx, changes, View()), store, position):
+                count += 1
+                yield draft
+            written.append((count, (before, context.clock)))
+            position += count
+
+    drafts = all_drafts()
     while page := sign_drafts(context.key, context.mesh_id, list(islice(drafts, BATCH_EVENTS))):
         batch = IngestBatch(context, tx, author_stream=True, scope=Scope(), peer=None, captured=True)
         results = batch.run([VerifiedEvent(event, context.generation) for event in page])
         for event, result in zip(page, results, strict=True):
             if result is not APPLIED:
                 raise MembershipError(f"this device may not write to {plain_name(event.table)!r}: {result.text()}")
-        count += len(page)
-    return count
+    return written
 
 
 def _with_ancestry(
@@ -173,23 +193,26 @@ def _with_ancestry(
                 yield from page
 
 
-def _draft_changeset(context: Context, changes: Iterable[tuple[int, LocalChange]], store: Store) -> Iterator[Draft]:
+def _draft_changeset(
+    context: Context, changes: Iterable[tuple[int, LocalChange]], store: Store, first_position: int
+) -> Iterator[Draft]:
     """Draft events whose clocks mark them as one changeset (protocol §4.6).
 
     The last event is marked as such, hence the look ahead. A lone change needs no mark, and more than `MAX_EVENTS`
     continue in a new changeset.
 
-    Each change comes with its time in ms. `store` saves a large value as a blob.
+    Each change comes with its time in ms. `store` saves a large value as a blob. `first_position` is the first event's
+    place in the log, which tells this changeset from others.
     """
     clock: ChangesetClock | None = None
-    for current, following in pairwise(chain(changes, [None])):
+    for position, (current, following) in enumerate(pairwise(chain(changes, [None])), first_position):
         assert current is not None
         at_ms, change = current
         if clock is None:
             if following is None:
                 yield _draft(change, context.tick(at_ms), store)
                 return
-            nonce = context.next_position + context.counters.stride.step  # differs in a restored copy
+            nonce = position + context.counters.stride.step  # differs in a restored copy
             clock = ChangesetClock(context.site, context.next_hlc(at_ms), nonce)
         is_last = following is None or clock.issued == MAX_EVENTS - 1
         hlc = clock.next(at_ms, last=is_last)

@@ -172,6 +172,22 @@ def split(db: sqlite3.Connection, tables: Tables, after: int, most: int) -> Iter
     yield Part(newest)
 
 
+def final_rows(db: sqlite3.Connection, tables: Tables, after: int, parts: Iterable[Part]) -> Iterator[list[NotedRow]]:
+    """Yield each part's rows in the order of their notes, until one deletes a row or has one that is written later.
+
+    It also ends once the rows are large, or their size is unknown.
+    """
+    size = 0
+    for part in parts:
+        notes = list(_notes(db, tables, after, part.until))
+        if any(kind not in (app_file.INSERTED, app_file.WRITTEN) or part.is_written_later(x) for _, kind, x in notes):
+            return
+        yield list(dict.fromkeys(row for _, _, row in notes))
+        after, size = part.until, size + sum(map(_size, part.images.values()))
+        if size > IMAGE_BYTES or not part.images:
+            return
+
+
 def migration_part(
     db: sqlite3.Connection, tables: Tables, after: int, schema: int, scanned: Container[int], new: Iterable[int]
 ) -> Part:

@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 from contextlib import closing
+from random import Random
 
 import pytest
 from support.own_database import held_back, signed, sql, until
@@ -14,7 +15,7 @@ from meshnode import BlockingNode, StoreError
 from meshnode.features.adoption.authoring import signing
 from meshnode.features.adoption.rounds import commit_groups, working_copy
 from meshnode.features.adoption.rounds.follower import LoopHost
-from meshnode.features.app_files import app_file
+from meshnode.features.app_files import app_file, commits
 
 pytestmark = pytest.mark.slow
 
@@ -25,8 +26,10 @@ COMMITS = [
     ["REPLACE INTO seats VALUES ('c', 'Bo')"],  # removes b without a note
     ["UPDATE seats SET guest = 'Amy' WHERE id = 'a'", "DELETE FROM seats WHERE id = 'c'"],
 ]
+SEPARATE = [["INSERT INTO seats VALUES ('d', 'Di')"], ["INSERT INTO seats VALUES ('e', 'Ed'), ('f', 'Flo')"]]
 HISTORY = {"a": ["update", "update", "insert"], "b": ["delete", "insert"], "c": ["delete", "insert"]}
-ROWS_WRITTEN = [2, 2, 1, 2]  # newest first
+HISTORY |= {key: ["insert"] for key in "def"}
+ROWS_WRITTEN = [2, 1, 2, 2, 1, 2]  # newest first
 
 
 def open_seats(node, file):
@@ -44,7 +47,7 @@ def assert_signed_once(node):
 
 def test_a_backlog_takes_few_transactions_and_keeps_its_steps(desk, tmp_path, monkeypatch):
     db, jobs, transact = open_seats(desk, tmp_path / "a.db"), [], LoopHost.transact
-    monkeypatch.setattr(commit_groups, "_has_signed_just_now", lambda _: False)  # depends on the machine's speed
+    monkeypatch.setattr(commit_groups, "_count_datable", lambda parts, _: len(parts))  # depends on the machine's speed
     with held_back(desk, db), closing(db.connect()) as connection:
         for number in range(100):
             with connection:
@@ -59,6 +62,18 @@ def test_a_backlog_takes_few_transactions_and_keeps_its_steps(desk, tmp_path, mo
 
 def test_a_failure_at_any_statement_of_a_group_loses_and_repeats_nothing(desk, tmp_path, monkeypatch):
     db = open_seats(desk, tmp_path / "a.db")
+    for group in COMMITS, SEPARATE:
+        with monkeypatch.context() as patch:
+            sign_despite_failures(desk, db, group, patch)
+    assert {key: [each.action for each in desk.history("seats", {"id": key}).entries] for key in HISTORY} == HISTORY
+    steps = []
+    while db.can_undo:
+        db.undo()
+        steps.append(" ".join(guest for (guest,) in sql(db, "SELECT guest FROM seats ORDER BY id")))
+    assert steps == ["Amy Di", "Amy", "Al Bo", "Al Bo", "Ann Bo", ""]
+
+
+def sign_despite_failures(desk, db, group, monkeypatch):
     follower, store = db.connection_class.file.follower, db.connection_class.file.storage.engine.context.db
     sign_group, attempts, notes = commit_groups.sign_group, itertools.count(), set()
 
@@ -81,24 +96,89 @@ def test_a_failure_at_any_statement_of_a_group_loses_and_repeats_nothing(desk, t
             patch.setattr(type(session), "in_one_transaction", staticmethod(in_one_transaction))
             return sign_group(session, *arguments)
 
-    monkeypatch.setattr(commit_groups, "_has_signed_just_now", lambda _: False)
+    monkeypatch.setattr(commit_groups, "_count_datable", lambda parts, _: len(parts))
     with held_back(desk, db):
-        for commit in COMMITS:
+        for commit in group:
             sql(db, *commit)
         before, changes = follower.copy.session.state.note, store.total_changes
         monkeypatch.setattr(commit_groups, "sign_group", fail_one_statement_later)
         while follower.copy.step().is_error:
             assert follower.copy.session.state.note == before
-    assert next(attempts) > 50
+    assert next(attempts) > 30
     assert notes == {before}
     assert store.total_changes > changes
-    monkeypatch.undo()
-    assert {key: [each.action for each in desk.history("seats", {"id": key}).entries] for key in HISTORY} == HISTORY
-    steps = []
-    while db.can_undo:
-        db.undo()
-        steps.append(sql(db, "SELECT guest FROM seats ORDER BY id"))
-    assert steps == [[("Al",), ("Bo",)], [("Al",), ("Bo",)], [("Ann",), ("Bo",)], []]
+
+
+TREE = "CREATE TABLE items (id INTEGER PRIMARY KEY, parent INTEGER REFERENCES items, name TEXT UNIQUE, size INTEGER)"
+
+
+def random_commits(seed):
+    """Yield backlogs whose commits mostly write rows of their own, but now and then replace, move or delete others."""
+    random, ids = Random(seed), itertools.count(100)
+    for _ in range(6):
+        unwritten = random.sample(range(40), 40)
+
+        def statement(unwritten=unwritten):
+            old, new = unwritten.pop(), next(ids)
+            usual = [
+                f"INSERT INTO items VALUES ({new}, {new - 1 if new % 3 else old}, 'n{new}', 0)",
+                f"UPDATE items SET size = {new} WHERE id = {old}",
+                f"UPDATE items SET name = 'n{new}' WHERE id = {old}",
+            ]
+            rare = [
+                f"REPLACE INTO items VALUES ({new}, NULL, 'n{random.choice([old, new - 1, new - 2])}', 1)",
+                f"UPDATE items SET size = size WHERE id = {old}",
+                f"UPDATE items SET size = -{new} WHERE id = {new - 2}",
+                f"UPDATE items SET id = {new} WHERE id = {old}",
+                f"DELETE FROM items WHERE id = {old}",
+            ]
+            return random.choice(rare if random.random() < 0.12 else usual)
+
+        yield [[statement() for _ in range(random.randint(1, 2))] for _ in range(6)]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_commits_that_are_signed_together_end_as_if_signed_in_turn(mesh, desk, tmp_path, monkeypatch, seed):
+    lap, sign_commits, outcomes = mesh.add("lap"), signing.sign_commits, []
+
+    def recorded(*arguments):
+        outcomes.append(sign_commits(*arguments))
+        return outcomes[-1]
+
+    def play(name):
+        """Return what each undo step has written, and the rows that the other device ends with."""
+        here, there = (node.database(tmp_path / f"{name}-{n}.db", name=name) for n, node in enumerate([desk, lap]))
+        for db in here, there:
+            with db.migration():
+                sql(db, TREE)
+        sql(here, *(f"INSERT INTO items VALUES ({n}, NULL, 'n{n}', 0)" for n in range(40)))
+        for backlog in random_commits(seed):
+            signed(here)
+            with held_back(desk, here):
+                for commit in backlog:
+                    sql(here, "PRAGMA foreign_keys = OFF", *commit)
+        mesh.wait_synced()
+        assert not desk.check().differences
+        transactions = desk.activity(f"{name}.items", limit=100).transactions
+        steps = len(here.connection_class.file.follower.copy.undo_stack.undo)
+        return [each.count for each in transactions], steps, *(sql(db, "SELECT * FROM items") for db in (here, there))
+
+    monkeypatch.setattr(signing, "sign_commits", recorded)
+    together = play("together")
+    assert any(outcomes)
+    monkeypatch.setattr(commits, "final_rows", lambda *_: ())
+    assert together == play("in_turn")
+
+
+def test_a_commit_that_replaces_another_row_is_not_signed_together(desk, tmp_path):
+    db = open_seats(desk, tmp_path / "a.db")
+    with held_back(desk, db):
+        for statement in "INSERT INTO seats VALUES ('a', 'Ann')", "REPLACE INTO seats VALUES ('b', 'Ann')":
+            sql(db, statement)
+    signed(db)
+    assert [each.action for each in desk.history("seats", {"id": "a"}).entries] == ["delete", "insert"]
+    db.undo()
+    assert sql(db, "SELECT * FROM seats") == [("a", "Ann")]
 
 
 @pytest.mark.parametrize(("reader", "blamed"), [("noted_rows", "a.db"), ("sign", "meshnode.db")])
@@ -136,7 +216,7 @@ def dying(self, job):
     return result
 
 node.run(lambda _: file.follower.lock.acquire())
-for commit in {COMMITS!r}:
+for commit in {COMMITS + SEPARATE!r}:
     with closing(db.connect()) as connection, connection:
         for statement in commit:
             connection.execute(statement)
@@ -156,7 +236,7 @@ def test_a_kill_around_each_commit_of_the_store_loses_and_repeats_nothing(tmp_pa
             assert_signed_once(node)
         if status == 0:
             break
-    assert moment >= 4
+    assert moment >= 6
 
 
 def test_a_wait_ends_with_the_earlier_commits_while_later_ones_continue(mesh, desk, tmp_path, monkeypatch):

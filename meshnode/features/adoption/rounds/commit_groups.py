@@ -1,7 +1,10 @@
 """Capture and sign several of the application's small commits in one transaction of the store.
 
-Each is still captured and signed before the next, so it is a changeset and an undo step of its own. Only the store's
-commit is shared. That also saves which note was captured last, so a crash leaves the whole *group* done or none of it.
+Each stays a changeset and an undo step of its own. The store's commit also saves which note was captured last, so a
+crash leaves the whole *group* done or none of it.
+
+Commits that only insert or update different rows, as an importer's do, are captured and signed *together*, in one pass
+over their rows. Any others are taken *in turn*, each signed before the next is captured.
 
 The file is read on the store's writer, which is safe because the round holds a snapshot, and so waits for no lock.
 """
@@ -10,6 +13,8 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from meshnode.features.adoption.authoring import signing
@@ -18,7 +23,8 @@ from meshnode.features.adoption.rounds.reading import PAGE_BYTES, PAGE_ROWS, Fil
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
-from meshnode.features.app_files.commits import Part
+from meshnode.features.app_files import app_file, commits
+from meshnode.features.app_files.commits import NotedRow, Part
 
 GROUP_COMMITS: Final = 64  # the store's other jobs wait for a group
 
@@ -29,29 +35,58 @@ class SignedCommit(NamedTuple):
     pages: list[Signed]
 
 
+class _NotSeparateError(Exception):
+    """Rolls back the capture of commits that turn out to concern more than their own rows, as a REPLACE may."""
+
+
 def sign_group(session: Session, db: sqlite3.Connection, parts: Sequence[Part]) -> list[SignedCommit]:
     """Capture and sign as many of the first parts as fit in a group. That is none if the first has many writes."""
-    last_note = session.state.captured_to + PAGE_ROWS
-    group = [part for part in parts[:GROUP_COMMITS] if part.until <= last_note]
+    after, tables = session.state.captured_to, {table.app.number: table.app for table in session.tables}
+    group = [part for part in parts if part.until <= after + PAGE_ROWS]
+    separate = list(commits.final_rows(db, tables, after, group)) if len(group) > 1 and not session.has_deferred else []
+    if 2 * len(separate) > len(group):  # a few would not be worth a transaction
+        with suppress(_NotSeparateError):
+            return session.in_one_transaction(partial(_sign_together, db, group[: len(separate)], separate))
+    return session.in_one_transaction(partial(_sign_in_turn, db, group)) if group else []
 
-    def work(inside: Session) -> list[SignedCommit]:
-        done, size = [], 0
-        for part in group:
-            reader = FileReader(inside, db, part)
-            reader.capture()
-            pages = list[Signed]()
-            while not pages or pages[-1].more:
-                pages.append(inside.run(lambda workspace: sign_page(inside, workspace, is_commit=True)))
-            done.append(SignedCommit(reader.changed, reader.unsynced.has_met_one, pages))
-            size += reader.size
-            # The next commit needs a millisecond of its own, which may not be in the future.
-            if size > PAGE_BYTES or inside.run(_has_signed_just_now):
-                break
-            if inside.scans or not inside.is_announced:  # the store has asked for long work since the round began
-                break
-        return done
 
-    return session.in_one_transaction(work) if group else []
+def _sign_together(
+    db: sqlite3.Connection, parts: Sequence[Part], rows: list[list[NotedRow]], session: Session
+) -> list[SignedCommit]:
+    count = session.run(partial(_count_datable, parts))
+    reader = FileReader(session, db, parts[count - 1]._replace(images={}))
+    reader.capture()
+    signed = session.run(lambda workspace: signing.sign_commits(workspace, rows[:count]))
+    if signed is None or reader.unsynced.has_met_one:
+        raise _NotSeparateError
+    session.signed.extend((each.span[0], session.now_ms) for each in signed if each.span)
+    return [SignedCommit(reader.changed, False, [each]) for each in signed]
+
+
+def _count_datable(parts: Sequence[Part], workspace: Workspace) -> int:
+    """Return how many commits can each get a millisecond of its own that is not in the future, but at least one."""
+    at_ms = workspace.context.clock.physical
+    if at_ms <= workspace.now_ms:  # otherwise a peer's clock is ahead, and waiting would not help
+        for count, part in enumerate(parts):
+            at_ms = max(at_ms + 1, app_file.note_ms(part.end[1]) if part.end else 0)
+            if at_ms > workspace.now_ms:
+                return max(count, 1)
+    return len(parts)
+
+
+def _sign_in_turn(db: sqlite3.Connection, parts: Sequence[Part], session: Session) -> list[SignedCommit]:
+    done, size = [], 0
+    for part in parts[: session.run(partial(_count_datable, parts))]:
+        reader = FileReader(session, db, part)
+        reader.capture()
+        pages = list[Signed]()
+        while not pages or pages[-1].more:
+            pages.append(session.run(lambda workspace: sign_page(session, workspace, is_commit=True)))
+        done.append(SignedCommit(reader.changed, reader.unsynced.has_met_one, pages))
+        size += reader.size
+        if size > PAGE_BYTES or session.scans or not session.is_announced:  # the store may have asked for long work
+            break
+    return done
 
 
 def sign_page(session: Session, workspace: Workspace, *, is_commit: bool) -> Signed:
@@ -66,7 +101,3 @@ def sign_page(session: Session, workspace: Workspace, *, is_commit: bool) -> Sig
         session.signed.append((clock, workspace.context.env.wall_ms()))
         return signed._replace(span=(clock, workspace.context.clock))
     return signed
-
-
-def _has_signed_just_now(workspace: Workspace) -> bool:
-    return workspace.context.clock.physical == workspace.now_ms
