@@ -44,6 +44,7 @@ class MigrationBlock:
         self._completed = False
         self._dangling: list[blocks.Dangling] = []
         self._misspelled: list[TableWarning] = []
+        self._profile_mistake = ""
 
     async def begin(self) -> None:
         """Sign the earlier edits, and stop the file's rounds. Call `end` even if this raises."""
@@ -86,6 +87,8 @@ class MigrationBlock:
             warnings.warn(each.text, SyncWarning, stacklevel=_CALLER)
         for name in self._misspelled:
             warnings.warn(name.text, SyncWarning, stacklevel=_CALLER)
+        if self._profile_mistake:
+            warnings.warn(self._profile_mistake, SyncWarning, stacklevel=_CALLER)
 
     async def _end(self) -> None:
         file = self._file
@@ -99,6 +102,7 @@ class MigrationBlock:
             file.shared.block = None
         await follower.sign_writes()
         self._misspelled = findings.table_warnings(file.path, await _in_file(follower, findings.misspellings))
+        self._profile_mistake = await _in_file(follower, findings.profile_mistake)
         for each in self._dangling:
             await self._record_notice(each)
 

@@ -105,6 +105,29 @@ def test_misspelled_names_are_reported_after_the_migration(desk):
     assert [str(each.message).rpartition("did you mean ")[2] for each in caught] == ["'is_open'?", "'settings'?"]
 
 
+def test_a_profile_may_name_the_column_that_the_migration_adds(mesh, desk, tmp_path):
+    profile = tmp_path / "new.toml"
+    profile.write_text('[tables.cards]\nunique = [{ columns = ["url"], on_clash = "merge" }]')
+    lap = mesh.add("lap")
+    for node in mesh:
+        start(node, CARDS)
+    here, there = (start(node, "ALTER TABLE cards ADD url TEXT", profile=profile) for node in (desk, lap))
+    for db in here, there:
+        sql(db, "INSERT INTO cards (url) VALUES ('same')")
+    mesh.wait_synced()
+    for db in here, there:
+        assert [{"url": "same"}] in db.live("SELECT url FROM cards")
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_a_column_that_the_profile_misspells_is_reported_after_the_migration(desk, tmp_path, is_new):
+    (profile := tmp_path / "new.toml").write_text('[tables.cards]\nlocal_columns = ["isopen"]')
+    if not is_new:
+        start(desk, CARDS)
+    with pytest.warns(SyncWarning, match="has no column 'isopen'"):
+        start(desk, *[CARDS] * is_new, profile=profile)
+
+
 def test_a_rule_may_name_the_column_that_the_migration_adds(mesh, desk):
     lap = mesh.add("lap")
     for node in mesh:

@@ -151,7 +151,9 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
     active = known if known is not None and not known.state.released else None
     before = _options(FileOptions() if active is None else active.options, request, is_new=active is None)
     with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
-        chosen, profile_warnings = selection.select(host, db, before, request.profile, is_new=active is None)
+        chosen, profile_warnings = selection.select(
+            host, db, before, request.profile, is_new=active is None, may_migrate=request.declared is not None
+        )
         before = with_sections(db, selection.with_profile(before, chosen))
     only_adds_tables = active is not None and request.tables and request.profile is None  # as `table add` does
     # Running `adopt` is the user's consent to other devices creating the tables in the profile's `create`.

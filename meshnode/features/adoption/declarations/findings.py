@@ -10,7 +10,8 @@ from typing import Final
 
 from meshnode.api.views.table_warnings import TableWarning
 from meshnode.engine.schema.merge_rules import misfit
-from meshnode.features.adoption.profiles import catalog
+from meshnode.features.adoption.profiles import catalog, fit
+from meshnode.features.adoption.profiles.mistakes import ProfileError
 from meshnode.features.adoption.state.bindings import SAME_NAME
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
@@ -66,6 +67,17 @@ def misspellings(db: sqlite3.Connection, options: FileOptions) -> list[Finding]:
         if similar := get_close_matches(absent, others, n=1, cutoff=_TYPO_SIMILARITY):
             found.append(Finding("unknown-name", table, column, similar[0]))
     return found
+
+
+def profile_mistake(db: sqlite3.Connection, options: FileOptions) -> str:
+    """Return why the program's own profile does not fit its migrated file, or an empty string."""
+    profile = options.declared.profile if options.declared else None
+    if profile and profile not in catalog.shipped().values():
+        try:
+            fit.check_names(db, profile)
+        except ProfileError as error:
+            return f"The profile does not fit the migrated file: {error}"
+    return ""
 
 
 def _record(session: Session, found: Collection[Finding]) -> None:

@@ -1,7 +1,8 @@
 """Compare a profile with a file.
 
 A profile serves several versions of its application, so whatever it says about an absent table or column has no effect.
-That would also hide a misspelling. The user's own profile is therefore checked, once, against the file that it is for.
+That would also hide a misspelling. The user's own profile is therefore checked against the file that it is for: once by
+`adopt`, or after each migration of a program that passes it to `node.database`.
 """
 
 from __future__ import annotations

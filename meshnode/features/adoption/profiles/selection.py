@@ -52,19 +52,20 @@ _OLD_MEMBER: Final = (
 
 
 def select(
-    host: Host, db: sqlite3.Connection, options: FileOptions, wanted: Profile | None, *, is_new: bool
+    host: Host, db: sqlite3.Connection, options: FileOptions, wanted: Profile | None, *, is_new: bool, may_migrate: bool
 ) -> tuple[ChosenProfile, list[str]]:
     """Return the file's profile, and warnings about it. Raises ProfileError if the user's does not fit.
 
     `wanted` is the profile that the user has named, if any, and is empty for "none". `is_new` says that the file is not
-    adopted yet.
+    adopted yet. `may_migrate` says that its program has yet to migrate it, after which the profile is checked instead.
     """
     shipped, warnings = catalog.recognize(db), []
     tables = schema.application_tables(db)
     if wanted is not None:
         if tables and (sign := fit.missing_sign(db, wanted.recognize)):
             warnings.append(f"the profile does not recognize this database: {sign}")
-        if wanted not in (*catalog.shipped().values(), options.chosen.profile):  # only a new, custom one is checked
+        is_new_and_custom = wanted not in (*catalog.shipped().values(), options.chosen.profile)
+        if is_new_and_custom and not may_migrate:
             warnings += fit.check_names(db, wanted)
 
     # An old member runs a release without profiles, so no profile is picked automatically.
