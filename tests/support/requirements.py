@@ -18,11 +18,13 @@ from meshnode.util import file_locks
 DEV_MODULES = (
     "PyInstaller",
     "PySide6",
+    "aiosqlite",
     "alembic",
     "apsw",
     "axe_playwright_python",
     "build",
     "django",
+    "greenlet",
     "iroh",
     "mkdocs",
     "mypy",
@@ -33,6 +35,7 @@ DEV_MODULES = (
     "sqlcipher3",
     "sqlite_vec",
     "sqlmodel",
+    "tortoise",
     "websockets",
 )
 DEV_IMPORT = re.compile(rf"^(?:from|import) ({'|'.join(DEV_MODULES)})\b", re.MULTILINE)
