@@ -76,6 +76,7 @@ class _MigratingReader(Reader):
             self._connection.backup(self._copy)
             migrations.migrate(tx := Tx(self._copy, no_fault))
             repeats.join_all(tx)
+            tx.execute("PRAGMA query_only = ON")
         except file.sqlite.Error as error:
             self._discard_copy()
             raise StoreError(

@@ -42,8 +42,12 @@ CREATE: Final = (
 _CLEARED_EVERY: Final = 16  # notes, while the node is behind and each statement competes with it for the GIL
 _SEEDS: Final = -2  # minus a table's number, the `after` of its seeds; -1 is that of a dummy
 _SHOWN: Final = -(2**63)  # the `after` of the row whose `fingerprint` says which events the last checkout showed
+_NO_NOTE: Final = (0, 0.0)
 _decode = Decoder(Images).decode
 _NOTE: Final = "coalesce((SELECT seq FROM main.meshnode_notes WHERE seq = ? AND at = ?), 0)"  # 0 once it is cleared
+# The note after which a transaction's own begin. Other connections may have committed before it got the lock.
+_START: Final = f"max({_NOTE}, coalesce((SELECT last FROM main.meshnode_commits ORDER BY after DESC LIMIT 1), 0))"  # noqa: S608
+_COUNT: Final = f"SELECT count(*), max(seq), +at FROM main.meshnode_notes WHERE seq > {_START}"  # noqa: S608
 _BOUNDARIES: Final = "meshnode_commits AS c JOIN meshnode_notes AS n ON (seq, n.at) = (last, c.at) WHERE last > ?"
 
 
@@ -74,17 +78,15 @@ def fingerprint(db: sqlite3.Connection, options: FileOptions) -> int:
 class Recorder:
     """Records the boundary of a transaction that is about to begin. `schema` is the file's `fingerprint`."""
 
-    def __init__(self, db: sqlite3.Cursor, tables: Tables, schema: int) -> None:
+    def __init__(self, last_note: NoteId | None, tables: Tables, schema: int) -> None:
         self.stale: StaleCells = {}
         self.tables, self._schema = tables, schema
-        self._last_note = app_file.last_note(db) or (0, 0.0)
+        self._last_note = last_note or _NO_NOTE
         self._after: int | None = None
 
     def record(self, db: sqlite3.Cursor, captured: NoteId | None) -> None:
         """Add the boundary, or move it if the last commit failed. Remove those up to the `captured` note."""
-        # Other connections may have committed before this one got the lock.
-        previous = "coalesce((SELECT last FROM main.meshnode_commits ORDER BY after DESC LIMIT 1), 0)"
-        ((after, changes),) = db.execute(f"SELECT max({_NOTE}, {previous}), changes()", self._last_note).fetchall()
+        ((after, changes),) = db.execute(f"SELECT {_START}, changes()", self._last_note).fetchall()
         self._after = after = after if self._after is None else self._after
         longest_key = max((len(table.key) for table in self.tables.values()), default=0)
         key_columns = "".join(f", k{at}" for at in range(longest_key))
@@ -101,9 +103,8 @@ class Recorder:
             record_shown(db, None)
         boundary = after, last, last_at, self._schema, encode(self.stale) if self.stale else None, encode(images)
         db.execute("REPLACE INTO main.meshnode_commits VALUES (?, ?, ?, ?, ?, ?)", boundary)
-        if changes != 1:  # restore `changes()` by writing a dummy that often; `last_insert_rowid()` ignores this table
-            times = "WITH times AS (SELECT -1 UNION ALL SELECT -1 FROM times LIMIT ?)"
-            db.execute(f"{times} REPLACE INTO main.meshnode_commits (after) SELECT * FROM times", (changes,))  # noqa: S608
+        if changes != 1:
+            restore_changes(db, changes)
 
     def _images(self, db: sqlite3.Cursor, written: set[NotedRow]) -> Images:
         """Return the images of the written rows, or none if they are too large. Their keys are padded with nulls."""
@@ -122,6 +123,18 @@ class Recorder:
         finally:
             connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
         return images
+
+
+def count_notes(db: sqlite3.Cursor, last_note: NoteId | None) -> tuple[int, NoteId | None]:
+    """Return how many notes the transaction has left since `last_note`, and the newest."""
+    ((count, seq, at),) = db.execute(_COUNT, last_note or _NO_NOTE).fetchall()
+    return count, (seq, at) if count else None
+
+
+def restore_changes(db: sqlite3.Cursor, changes: int) -> None:
+    """Set `changes()` by writing a dummy that often. `last_insert_rowid()` ignores this table."""
+    times = "WITH times AS (SELECT -1 UNION ALL SELECT -1 FROM times LIMIT ?)"
+    db.execute(f"{times} REPLACE INTO main.meshnode_commits (after) SELECT * FROM times", (changes,))  # noqa: S608
 
 
 def record_seeds(db: sqlite3.Connection, table: AppTable) -> None:

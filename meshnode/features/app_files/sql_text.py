@@ -58,17 +58,6 @@ def verb(statement: str) -> str:
     return next((each[0].upper() for each in _TOKEN.finditer(statement) if not each["skip"] and each[0] != ";"), "")
 
 
-def is_write(statement: str) -> bool:
-    """Return whether a statement that starts with WITH inserts, updates or deletes."""
-    return any(token.word in ("INTO", "UPDATE", "DELETE") for token in tokenize(statement))
-
-
-def dropped_table(statement: str) -> str | None:
-    """Return the folded name of the table that a DROP TABLE removes, or None for any other statement."""
-    tokens = [token for token in tokenize(statement) if token.word != ";"]
-    return tokens[-1].name if [token.word for token in tokens[:2]] == ["DROP", "TABLE"] else None
-
-
 def split_script(script: str) -> Iterator[str]:
     """Yield a script's statements. The last one may be empty."""
     start = 0

@@ -1,9 +1,10 @@
 """An SQLite connection that records the boundary of each commit in the file, and otherwise acts like sqlite3's.
 
-It does not wait for the node, except as `new_tables.py` says. It steps in at two points:
+It does not wait for the node, except as `new_tables.py` says. It steps in at three points:
 
 - Before a transaction, it buffers its unfinished reads and prepares any new table. A read holds a snapshot, on which
   SQLite refuses to write once the node has written another device's change.
+- After a write, it takes the node's rows out of `total_changes`.
 - Before a commit, it adds the boundary. A statement that would commit by itself gets a transaction for that.
 """
 
@@ -12,23 +13,27 @@ from __future__ import annotations
 import sqlite3
 import threading
 from collections import deque
-from collections.abc import Generator, Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial
 from itertools import islice
-from typing import Any, ClassVar, Final, Self
-from weakref import WeakSet
+from typing import Any, ClassVar, Final, Self, TypeVar
+from weakref import WeakSet, proxy
 
 from meshnode.errors import MeshError
 from meshnode.features.app_files import sql_text
-from meshnode.features.app_files.commits import Recorder
+from meshnode.features.app_files.commits import Recorder, restore_changes
 from meshnode.model.collations import define_collations
-from meshnode.node.database.drops import run_drop
+from meshnode.node.database import blobs
+from meshnode.node.database.change_count import ChangeCount, sqlite_total
+from meshnode.node.database.drops import run_alter, run_drop
 from meshnode.node.database.own_file import OwnFile
+from meshnode.node.database.statements import NO_BEGIN, READ, ROW_VERBS, Authorizer, Statement, Statements
 from meshnode.store.sqlite.connection import flush_fully
 
+T = TypeVar("T")
+
 BUFFERED_ROWS: Final = 250_000  # a cursor with more rows left keeps its snapshot
-_WRITES: Final = ("INSERT", "UPDATE", "DELETE", "REPLACE")  # sqlite3 begins an implicit transaction for these
 _LEGACY: Final = -1  # the `autocommit` mode in which `isolation_level` applies, and the only one before Python 3.12
 
 
@@ -41,14 +46,20 @@ class Connection(sqlite3.Connection):
         super().__init__(*args, **options)
         self._lock = threading.RLock()  # keeps other threads' statements out of the steps that are added here
         self._reading: WeakSet[_Cursor] = WeakSet()
+        self._running_writes = 0  # more than one if a function has started another
+        self._blobs, self._writable_blobs = blobs.OpenBlobs(), blobs.OpenBlobs()
+        self._statements = Statements()
+        self._changes = ChangeCount(self._statements.own_cursor)
         self._recorder: Recorder | None = None
         self._begun_by = ""  # the verb of the transaction's first statement; empty until there is one
         self._has_only_read = True
-        self._earlier_changes = 0  # `total_changes` when it began
+        self._earlier_changes = 0  # SQLite's own `total_changes` when it began
         self._block: object | None = None  # the migration block that was running at the last statement
         self._had_foreign_keys = True  # before that block
+        self._may_defer = False  # whether `PRAGMA defer_foreign_keys` may be on
         with self._outside_transaction() as plain:
             flush_fully(plain).execute("PRAGMA foreign_keys = ON")
+        self.create_function("total_changes", 0, partial(getattr, proxy(self), "total_changes"))
         self._report_closed = self.file.add_connection(self)
         define_collations(self, self.file.for_reading().collations)
         if self.file.setup:
@@ -57,6 +68,18 @@ class Connection(sqlite3.Connection):
             except BaseException:
                 self.close()
                 raise
+
+    @property
+    def total_changes(self) -> int:
+        if not self._changes.is_watched:
+            with self._lock:
+                self._changes.is_watched = True
+                self._changes.settle(self)
+        return self._changes.total(self)
+
+    def set_authorizer(self, authorizer_callback: Authorizer | None) -> None:
+        with self._lock:
+            self._statements.set_authorizer(self, authorizer_callback)
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
         return super().cursor(_recording(factory) if isinstance(factory, type) else factory)
@@ -84,14 +107,34 @@ class Connection(sqlite3.Connection):
         with self._ending(commits=False):
             super().rollback()
 
-    def blobopen(self, *args: Any, **options: Any) -> sqlite3.Blob:
-        self._prepare_for("UPDATE")
-        return super().blobopen(*args, **options)
+    def blobopen(
+        self, table: str, column: str, row: int, /, *, readonly: bool = False, name: str = "main"
+    ) -> sqlite3.Blob:
+        with self._lock:
+            writes_rows = not readonly and str(name).lower() == "main"
+            self._prepare_for(READ if readonly else Statement("UPDATE", writes_rows))
+            blob = super().blobopen(table, column, row, readonly=readonly, name=name)
+            self._blobs.add(blob)
+            if not readonly:
+                self._writable_blobs.add(blob)
+                self._note_blob(blob, name, table, row)
+            if writes_rows:
+                self._changes.has_notes = True
+                self._changes.skip_notes(self)
+            return blob
+
+    def _note_blob(self, blob: sqlite3.Blob, schema: str, table: str, rowid: int) -> None:
+        try:
+            with self._changes.paused(self):
+                blobs.note_write(self._plain(), schema, table, rowid)
+        except BaseException:
+            blob.close()
+            raise
 
     def close(self) -> None:
         self.file.readers.close()  # the application may be about to move the file
         with suppress(sqlite3.Error):  # a cursor in a traceback would keep the transaction and its lock
-            sqlite3.Cursor(self).execute("ROLLBACK")
+            self._plain().execute("ROLLBACK")
         super().close()
         self._report_closed()
 
@@ -99,10 +142,72 @@ class Connection(sqlite3.Connection):
     def _mode(self) -> int:
         return getattr(self, "autocommit", _LEGACY)
 
+    def _plain(self) -> sqlite3.Cursor:
+        return self._statements.own_cursor(self)
+
+    # --- Before a transaction
+
+    def _prepare_for(self, statement: Statement, *, watch: bool = True) -> None:
+        """Get ready for a statement, if it is the first of its transaction. `watch` is as for `OwnFile.begin`."""
+        verb = statement.verb
+        if (self.in_transaction and not self._may_begin_again()) or self._is_writing():
+            self._has_only_read &= statement is READ
+            return
+        begins = self.in_transaction or verb in ("BEGIN", "SAVEPOINT") or self._begins_implicitly(statement)
+        may_write_rows = begins or statement.writes_rows
+        leaves_file_alone = not may_write_rows and (statement is READ or verb in ROW_VERBS)
+        is_ready = leaves_file_alone and self._block is self.file.shared.block
+        if not is_ready and self._buffer_reads():
+            self._prepare_for(statement, watch=watch)  # their functions may have begun a transaction
+            return
+        self._reset_transaction(verb)
+        self._has_only_read = statement is READ
+        if is_ready:
+            return
+        with self._keeping_deferral(), self._outside_transaction() as plain:
+            self._follow_block(plain)
+            if may_write_rows:
+                has_snapshot = bool(self._reading) or self._blobs.any()  # which preparing a table would outdate
+                self._changes.skip_notes(self)
+                with suppress(MeshError, sqlite3.Error):  # the node reports its own problems with the file
+                    self._recorder = self.file.begin(plain, self._changes.last_note, watch=watch and not has_snapshot)
+
+    def _reset_transaction(self, begun_by: str) -> None:
+        self._recorder, self._begun_by, self._earlier_changes = None, begun_by, sqlite_total(self)
+        self._changes.begin(self)
+
+    def _is_writing(self) -> bool:
+        """Return whether a write is in progress. SQLite commits nothing until it ends, even without a BEGIN."""
+        return self._running_writes > 0 or self._writable_blobs.any()
+
+    def _begins_implicitly(self, statement: Statement) -> bool:
+        return statement.is_dml and self._mode == _LEGACY and self.isolation_level is not None
+
+    def _buffer_reads(self) -> bool:
+        """Buffer the unfinished reads, except one whose function is the caller. Return whether there were any."""
+        if not self._reading or not (idle := [each for each in self._reading if not each._is_running]):
+            return False
+        self._reading.difference_update(idle)
+        with self._keeping_deferral():
+            for cursor in idle:
+                cursor._buffer(BUFFERED_ROWS)
+        return True
+
+    @contextmanager
+    def _keeping_deferral(self) -> Iterator[None]:
+        """Restore `PRAGMA defer_foreign_keys`, which any read outside a transaction turns off."""
+        query = "PRAGMA defer_foreign_keys"
+        is_on = self._may_defer = self._may_defer and self._plain().execute(query).fetchall() == [(1,)]
+        try:
+            yield
+        finally:
+            if is_on:
+                self._plain().execute(f"{query} = ON")
+
     @contextmanager
     def _outside_transaction(self) -> Iterator[sqlite3.Cursor]:
         """Leave the unused transaction that `autocommit=False` keeps open. Yield a cursor without a row factory."""
-        plain = sqlite3.Cursor(self)
+        plain = self._plain()
         if was_open := self.in_transaction:
             plain.execute("COMMIT")
         try:
@@ -111,32 +216,12 @@ class Connection(sqlite3.Connection):
             if was_open:
                 plain.execute("BEGIN")
 
-    def _prepare_for(self, verb: str, *, watch: bool = True) -> None:
-        """Get ready for a statement, if it is the first of its transaction. `watch` is as for `OwnFile.begin`."""
-        is_read = verb == "SELECT"
-        if self.in_transaction and not self._may_begin_again():
-            self._has_only_read &= is_read
-            return
-        self._recorder, self._begun_by, self._earlier_changes = None, verb, self.total_changes
-        self._has_only_read = is_read
-        may_write_rows = self.in_transaction or verb in (*_WRITES, "WITH", "BEGIN", "SAVEPOINT")
-        if is_read and not may_write_rows and self._block is self.file.shared.block:
-            return
-        with self._outside_transaction() as plain:
-            for cursor in list(self._reading):
-                self._reading.discard(cursor)
-                cursor._buffer(BUFFERED_ROWS)
-            self._follow_block(plain)
-            if may_write_rows:
-                with suppress(MeshError, sqlite3.Error):  # the node reports its own problems with the file
-                    self._recorder = self.file.begin(plain, watch=watch)
-
     def _may_begin_again(self) -> bool:
         """Return whether the transaction is one that `autocommit=False` has opened, and that is still unused.
 
         One that has only read counts too if it would reach into or out of a migration block.
         """
-        if self._mode is not False or self.total_changes != self._earlier_changes:
+        if self._mode is not False or sqlite_total(self) != self._earlier_changes:
             return False
         return not self._begun_by or (self._has_only_read and self._block is not self.file.shared.block)
 
@@ -153,23 +238,28 @@ class Connection(sqlite3.Connection):
         plain.execute(f"PRAGMA foreign_keys = {block is None and self._had_foreign_keys:d}")
         self._block = block
 
+    # --- Committing
+
     @contextmanager
     def _ending(self, *, commits: bool) -> Iterator[None]:
         with self._lock:
+            self._changes.settle(self)
             if commits:
                 self._record_boundary()
             yield
             if self._mode is not True:  # in which `commit` and `rollback` do nothing
-                self._recorder, self._begun_by, self._earlier_changes = None, "", self.total_changes
+                self._reset_transaction("")
+                self._statements.end_transaction()
 
-    def _commits_by_itself(self, verb: str) -> bool:
+    def _commits_by_itself(self, statement: Statement) -> bool:
         """Return whether a statement needs a boundary, but would have no transaction in which to add it."""
-        begins_implicitly = verb != "WITH" and self._mode == _LEGACY and self.isolation_level is not None
-        return bool(self._recorder) and verb in (*_WRITES, "WITH") and not (self.in_transaction or begins_implicitly)
+        if self.in_transaction or not (self._recorder and statement.writes_rows):
+            return False
+        return not (self._begins_implicitly(statement) or self._is_writing())
 
     @contextmanager
     def _own_transaction(self) -> Iterator[None]:
-        plain = sqlite3.Cursor(self).execute("BEGIN")
+        plain, before = self._plain().execute("BEGIN"), self._changes.total(self)
         try:
             yield
         finally:
@@ -180,16 +270,19 @@ class Connection(sqlite3.Connection):
             finally:
                 if self.in_transaction:  # as when a deferred foreign key has failed
                     with suppress(sqlite3.Error):
-                        plain.execute("DELETE FROM main.meshnode_commits WHERE 0")  # resets `changes()`
+                        restore_changes(plain, 0)
                     plain.execute("ROLLBACK")
+                    self._changes.reset_to(self, before)
 
     def _record_boundary(self) -> None:
+        self._changes.settle(self)
         recorder, follower = self._recorder, self.file.follower
-        if not (recorder and follower and self.in_transaction and self.total_changes != self._earlier_changes):
+        if not (recorder and follower and self.in_transaction and self._changes.has_notes):
             return
         text_factory, self.text_factory = self.text_factory, str
         try:
-            recorder.record(sqlite3.Cursor(self), follower.copy.session.state.note)
+            with self._changes.paused(self):
+                recorder.record(self._plain(), follower.copy.session.state.note)
         except sqlite3.Error:
             if recorder.stale or not self.in_transaction:  # otherwise the commit can do without a boundary
                 raise
@@ -201,67 +294,120 @@ class _Cursor(sqlite3.Cursor):
     connection: Connection
     _buffered: deque[Any] | None = None  # the rows that were read ahead
     _read_error: Exception | None = None  # raised after them
+    _is_running = False  # so any other statement comes from one of its functions
     _is_in_script = False
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        db, run = self.connection, partial(super().execute, sql, parameters)
-        with db._lock:
-            verb = self._prepare_for(sql)
-            if verb in ("COMMIT", "END") or (verb == "RELEASE" and db._begun_by == "SAVEPOINT"):
-                db._record_boundary()
-            if verb in ("DROP", "ALTER"):
-                return run_drop(db, sql, run)
-            if db._commits_by_itself(verb):
-                with db._own_transaction():
-                    run()
-                    self._buffer(None)  # the rows of RETURNING
-            elif run().description:
-                db._reading.add(self)
-        return self
-
-    def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
-        def each_in_transaction() -> Generator[Any]:
-            for each in parameters:
-                with db._lock:
-                    db._prepare_for(verb)
-                    with db._own_transaction():
-                        yield each
-
         db = self.connection
         with db._lock:
-            verb = self._prepare_for(sql)
-        with closing(each_in_transaction()) as singly:
-            return super().executemany(sql, singly if db._commits_by_itself(verb) else parameters)
+            statement = self._prepare_for(sql)
+            if statement is READ:
+                db._reading.add(self)
+                self._running(super().execute, sql, parameters)
+            elif db._commits_by_itself(statement):
+                with db._own_transaction():
+                    self._write(statement, partial(super().execute, sql, parameters))
+                    self._buffer(None)  # the rows of RETURNING
+            else:
+                self._write(statement, partial(super().execute, sql, parameters))
+                if self.description:
+                    db._reading.add(self)
+        return self
+
+    def _write(self, statement: Statement, run: Callable[[], object]) -> None:
+        """Call `run`, which runs any statement other than a read."""
+        db, verb = self.connection, statement.verb
+        if verb in ("COMMIT", "END") or (verb == "RELEASE" and db._begun_by == "SAVEPOINT"):
+            db._record_boundary()
+        elif verb == "ROLLBACK":
+            db._changes.settle(db)
+        before = db._changes.total(db)
+        db._running_writes += 1
+        try:
+            if verb == "DROP":
+                run_drop(db._statements, db, run)
+            elif verb == "ALTER":
+                run_alter(db._plain(), run)
+            else:
+                run()
+        except BaseException:
+            if statement.writes_rows:
+                db._changes.add_failure(db, before, before)
+            raise
+        finally:
+            db._running_writes -= 1
+        if statement.writes_rows:
+            db._changes.add_write(db, before, self.rowcount)
+        elif verb == "ROLLBACK":
+            db._changes.rewind(db)
+
+    def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
+        def in_one_transaction() -> Generator[Any]:
+            nonlocal before_last_run
+            for each in rows:
+                before_last_run = total()
+                yield each
+
+        def each_committed() -> Generator[Any]:
+            for each in rows:
+                db._prepare_for(statement)
+                with db._own_transaction() if db._commits_by_itself(statement) else nullcontext():
+                    start = total()
+                    try:
+                        yield each
+                    except GeneratorExit:
+                        db._changes.add_failure(db, start, start)
+                        raise
+                    db._changes.add_write(db, start)
+
+        db = self.connection
+        total = partial(db._changes.total, db)
+        with db._lock:
+            statement = self._prepare_for(sql)
+            rows = parameters if type(parameters) in (list, tuple) else _unlocking(db._lock, iter(parameters))
+            if not statement.writes_rows:
+                return super().executemany(sql, rows)
+            if not (db.in_transaction or db._begins_implicitly(statement)):
+                with closing(each_committed()) as singly:
+                    return super().executemany(sql, singly)
+            before = before_last_run = total()
+            try:
+                super().executemany(sql, in_one_transaction())
+            except BaseException:
+                db._changes.add_failure(db, before, before_last_run)
+                raise
+            db._changes.add_write(db, before, self.rowcount)
+        return self
 
     def executescript(self, sql: str, /) -> sqlite3.Cursor:
         """Run the statements singly. New tables are prepared only before the first, so that it can seed its own."""
-        db, level = self.connection, self.connection.isolation_level
+        db = self.connection
         if not isinstance(sql, str) or "\0" in sql:
             return super().executescript(sql)  # raises
         with db._lock, closing(_Cursor(db)) as cursor:
             if db._mode == _LEGACY:  # a script commits first, and opens no implicit transaction
                 db.commit()
-                db.isolation_level = None
-            try:
-                db._prepare_for("BEGIN")
-                cursor._is_in_script = True
-                for statement in sql_text.split_script(sql):
-                    deque(cursor.execute(statement), maxlen=0)
-            finally:
-                if level is not None:  # setting None again would commit
-                    db.isolation_level = level
+            db._prepare_for(Statement("BEGIN"))
+            cursor._is_in_script = True
+            for each in sql_text.split_script(sql):
+                may_begin = not db.in_transaction and sql_text.verb(each) in ROW_VERBS
+                deque(cursor.execute(NO_BEGIN + each if may_begin else each), maxlen=0)
         return self
 
-    def _prepare_for(self, sql: str) -> str:
-        """Get ready for a statement, and return its verb. That is SELECT for any read, so WITH is a write."""
-        db, verb = self.connection, sql_text.verb(sql)
-        if (verb == "WITH" and not sql_text.is_write(sql)) or (verb == "PRAGMA" and "=" not in sql):
-            verb = "SELECT"
-        db._prepare_for(verb, watch=not self._is_in_script)
+    def _prepare_for(self, sql: str) -> Statement:
+        """Get ready for a statement, and return what it does."""
+        db = self.connection
+        statement = db._statements.describe(db, sql)
+        if statement is not READ and self in db._reading and not self._is_running:
+            db._reading.discard(self)
+            with suppress(sqlite3.ProgrammingError):  # ends the cursor's last read, and leaves `lastrowid` as it is
+                super().executemany("", ())
+        db._prepare_for(statement, watch=not self._is_in_script)
         self._buffered = self._read_error = None
-        if verb != "SELECT":
-            db.file.notice_statement(verb, sql)
-        return verb
+        if statement is not READ:
+            db._may_defer |= statement.pragma == "defer_foreign_keys"
+            db.file.notice_statement(statement, sql)
+        return statement
 
     # --- Buffered reads
 
@@ -280,7 +426,11 @@ class _Cursor(sqlite3.Cursor):
             if error := self._read_error:
                 self._read_error = None
                 raise error
-            return super().__next__()
+            self._is_running = True  # `_running` would slow down each row
+            try:
+                return super().__next__()
+            finally:
+                self._is_running = False
 
     def fetchone(self) -> Any:
         return next(self._rows(), None)
@@ -288,11 +438,20 @@ class _Cursor(sqlite3.Cursor):
     def fetchmany(self, size: int | None = None) -> list[Any]:
         size = self.arraysize if size is None else size
         with self.connection._lock:
-            return super().fetchmany(size) if self._buffered is None else list(islice(self._rows(), size))
+            if self._buffered is None:
+                return self._running(super().fetchmany, size)
+            return list(islice(self._rows(), size))
 
     def fetchall(self) -> list[Any]:
         with self.connection._lock:
-            return super().fetchall() if self._buffered is None else list(self._rows())
+            return self._running(super().fetchall) if self._buffered is None else list(self._rows())
+
+    def _running(self, method: Callable[..., T], *args: object) -> T:
+        self._is_running = True
+        try:
+            return method(*args)
+        finally:
+            self._is_running = False
 
     def _rows(self) -> Iterator[Any]:
         with suppress(StopIteration):
@@ -302,6 +461,19 @@ class _Cursor(sqlite3.Cursor):
     def close(self) -> None:
         self._buffered = None
         super().close()
+
+
+def _unlocking(lock: threading.RLock, rows: Iterator[T]) -> Iterator[T]:
+    """Yield rows while holding `lock`, but release it to get each, since another thread may have to produce it."""
+    while True:
+        lock.release()
+        try:
+            row = next(rows)
+        except StopIteration:
+            return
+        finally:
+            lock.acquire()
+        yield row
 
 
 @lru_cache(maxsize=16)

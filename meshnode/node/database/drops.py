@@ -10,15 +10,16 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from typing import Final, TypeVar
 
-from meshnode.features.app_files import sql_text
+from meshnode.model.collations import fold_case
+from meshnode.node.database.statements import Statements
 from meshnode.store.tables.definition import quote
 
 T = TypeVar("T")
 
-_NODES_OBJECT: Final = re.compile(r"error in ((?:trigger|index) meshnode_\w+) after drop column")
+_NODES_OBJECT: Final = re.compile(r"error in (trigger|index) (meshnode_\w+) after drop column")
 _REFERENCES: Final = (
     'SELECT t.name, k."from"'
     " FROM main.sqlite_master AS t, pragma_foreign_key_list(t.name, 'main') AS k"
@@ -27,25 +28,46 @@ _REFERENCES: Final = (
 )
 
 
-def run_drop(db: sqlite3.Connection, statement: str, execute: Callable[[], T]) -> T:
-    """Call `execute`, which runs a statement that may drop a table or a column."""
-    with closing(sqlite3.Cursor(db)) as plain, _keeping_children(plain, sql_text.dropped_table(statement)):
-        while True:
-            try:
-                return execute()
-            except sqlite3.OperationalError as error:
-                if not (obstacle := _NODES_OBJECT.match(str(error))):
-                    raise
-                plain.execute(f"DROP {obstacle[1]}")  # the next round creates what the table then needs
+def run_drop(statements: Statements, db: sqlite3.Connection, execute: Callable[[], T]) -> T:
+    """Call `execute`, which runs a DROP statement. A table of the main file is dropped only at the second try."""
+    tables: list[str] = []
+    is_virtual = False  # such a table drops those that store it while the statement runs
+
+    def drops_table(action: int, name: str | None, _detail: str | None, schema: str | None) -> bool:
+        nonlocal is_virtual
+        is_virtual |= action == sqlite3.SQLITE_DROP_VTABLE
+        if action == sqlite3.SQLITE_DROP_TABLE and schema == "main" and not is_virtual:
+            tables.append(fold_case(str(name)))
+        return bool(tables)
+
+    try:
+        with statements.stopping_when(db, drops_table):
+            return execute()
+    except sqlite3.DatabaseError:
+        if not tables:
+            raise
+    with _keeping_children(statements.own_cursor(db), tables[0]):
+        return execute()
+
+
+def run_alter(db: sqlite3.Cursor, execute: Callable[[], T]) -> T:
+    """Call `execute`, which runs an ALTER TABLE that may drop a column."""
+    while True:
+        try:
+            return execute()
+        except sqlite3.OperationalError as error:
+            if not (obstacle := _NODES_OBJECT.match(str(error))):
+                raise
+            db.execute(f"DROP {obstacle[1]} main.{obstacle[2]}")  # the next round creates what the table then needs
 
 
 @contextmanager
-def _keeping_children(db: sqlite3.Cursor, table: str | None) -> Iterator[None]:
+def _keeping_children(db: sqlite3.Cursor, table: str) -> Iterator[None]:
     """Turn foreign keys off while a table is dropped, if that would change the rows of another.
 
     SQLite cannot do that inside a transaction, so there this raises sqlite3.IntegrityError.
     """
-    child = table and _affected_child(db, table)
+    child = _affected_child(db, table)
     if not child:
         yield
         return

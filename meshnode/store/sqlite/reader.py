@@ -20,13 +20,12 @@ STATEMENT_CACHE = 64
 _OK, _DENY = 0, 1
 _PRAGMA = 19
 _READ = 20
+_SELECT = 21
 _UPDATE = 23
 _FUNCTION = 31
-_READING = frozenset({_READ, 21, _FUNCTION, 33})  # READ, SELECT, FUNCTION, RECURSIVE
-# SQLite compiles these on behalf of a virtual table, such as a full-text index. None can change a read-only file.
-_VIRTUAL_TABLE = frozenset(
-    {(_UPDATE, "sqlite_master", "main"), (_PRAGMA, "data_version", "main"), (_PRAGMA, "page_size", "main")}
-)
+_READING = frozenset({_READ, _SELECT, _FUNCTION, 33})  # the last is RECURSIVE
+_WRITING = frozenset({9, 18, _UPDATE})  # DELETE and INSERT
+_VIRTUAL_TABLE_PRAGMAS = frozenset({"data_version", "page_size"})  # which full-text indexes and R*Trees read
 _LIMIT_LENGTH = 0  # SQLITE_LIMIT_LENGTH
 _PROGRESS_STEPS = 20_000  # SQLite VM steps between deadline checks: a few milliseconds
 
@@ -148,16 +147,24 @@ class Reader:
 def select(tx: Tx, sql: str, parameters: Any, reads: set[str], denied_functions: Collection[str] = ()) -> Any:
     """Run an arbitrary SELECT and return its cursor, adding the tables that it reads to `reads`.
 
-    Any other statement raises the module's DatabaseError with the message "not authorized".
+    Any other statement raises the module's DatabaseError with the message "not authorized". A virtual table compiles
+    its own statements when it is opened, including the writes that a SELECT will never run. Those are allowed, so `tx`
+    must be a `Reader`'s, on which no write can run.
     """
+    first_action = None
 
     def allow(action: int, table: str | None, name: str | None, database: str | None, _by: str | None) -> int:
+        nonlocal first_action
+        first_action = first_action or action
         if action == _FUNCTION and name in denied_functions:
             return _DENY
         if action == _READ and table is not None:
             reads.add(table)
-        # Reading a virtual table, such as a search index, also needs the actions in `_VIRTUAL_TABLE`.
-        return _OK if action in _READING or (action, table, database) in _VIRTUAL_TABLE else _DENY
+        if action == _PRAGMA:
+            return _OK if table in _VIRTUAL_TABLE_PRAGMAS and database and name is None else _DENY
+        if action in _WRITING:  # opening a virtual table always compiles an update of the schema
+            return _OK if first_action == _SELECT or (action, table) == (_UPDATE, "sqlite_master") else _DENY
+        return _OK if action in _READING else _DENY
 
     with tx.authorizer(allow):
         return tx.execute(sql, parameters)

@@ -18,6 +18,20 @@ STEPS = 120
 SCHEMA = """
 CREATE TABLE shelves (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT UNIQUE, size CHECK (size IS NOT 3));
 CREATE TABLE jars (code TEXT PRIMARY KEY, shelf REFERENCES shelves ON DELETE CASCADE DEFERRABLE INITIALLY DEFERRED, x);
+CREATE TABLE lids (code TEXT PRIMARY KEY, jar REFERENCES jars ON DELETE SET NULL ON UPDATE CASCADE) WITHOUT ROWID;
+CREATE TABLE labels (id INTEGER PRIMARY KEY, text BLOB, removed);
+INSERT INTO labels VALUES (1, zeroblob(4), 0);
+CREATE TRIGGER removed AFTER DELETE ON jars BEGIN UPDATE labels SET removed = old.code; END;
+"""
+# Each program starts with these, and may later hide `main.jars` behind a temporary table.
+OTHER_SCHEMAS = """
+ATTACH ':memory:' AS other;
+CREATE TABLE other.shelves (id INTEGER PRIMARY KEY, name);
+CREATE TABLE other.copies (name);
+CREATE TRIGGER other.copied AFTER INSERT ON shelves BEGIN INSERT INTO copies VALUES (new.name); END;
+CREATE TEMP TABLE spare (code PRIMARY KEY, shelf, x);
+CREATE TEMP TABLE inbox (code);
+CREATE TEMP TRIGGER received AFTER INSERT ON inbox BEGIN INSERT OR IGNORE INTO lids (code) VALUES (new.code); END;
 """
 MODES = [{"isolation_level": level} for level in ("IMMEDIATE", "", None)]
 MODES += [{"autocommit": each} for each in (True, False) if sys.version_info >= (3, 12)]
@@ -35,9 +49,22 @@ WRITES = [
     "WITH new(x) AS (SELECT {value}) UPDATE jars SET x = (SELECT x FROM new)",
     "DELETE FROM shelves WHERE name = 's{n}'",
     "DELETE FROM jars WHERE code > 'j{n}'",
+    "INSERT INTO lids VALUES ('l{n}', 'j{m}')",
+    "UPDATE shelves SET size = logged('j{n}') WHERE id = {m}",
+    "WITH a AS (SELECT 'update') SELECT logged('j{n}') FROM a, (VALUES (1), (2))",
+]
+ELSEWHERE = [
+    "INSERT INTO other.shelves (name) VALUES ({value})",
+    "WITH new(x) AS (SELECT {value}) INSERT INTO copies SELECT x FROM new",
+    "INSERT INTO inbox VALUES ('l{n}')",
+    "DELETE FROM inbox",
+    "ALTER TABLE temp.spare RENAME TO jars",
+    "ALTER TABLE temp.jars RENAME TO spare",
+    "PRAGMA other.user_version = {n}",
 ]
 CONTROLS = ["BEGIN", "BEGIN IMMEDIATE", "COMMIT", "END", "ROLLBACK", "SAVEPOINT a", "RELEASE a", "ROLLBACK TO a"]
 OTHERS = ["SELECT changes(), last_insert_rowid()", "PRAGMA foreign_keys", "SELEC", "SELECT 1; SELECT 2", "SELECT ?"]
+DEFER = ["PRAGMA defer_foreign_keys = ON", "pragma Defer_Foreign_Keys(1)"]
 # These sort their rows first. SQLite leaves it undefined whether any other unfinished read sees later writes.
 READS = ["SELECT * FROM shelves ORDER BY +id", "WITH j AS (SELECT * FROM jars) SELECT * FROM j ORDER BY +code"]
 
@@ -47,9 +74,25 @@ def in_block(db, statement):
         return db.execute(statement).fetchall()
 
 
+def deferred(db, pragma, write):
+    db.execute(pragma)
+    return db.execute(write).fetchall(), db.execute("PRAGMA defer_foreign_keys").fetchall()
+
+
+def with_blob(db, data, write):
+    """Write while a blob is open, and through it unless there is no `data`."""
+    with db.blobopen("LABELS", "text", 1, readonly=not data) as blob:
+        if data:
+            blob.write(data)
+        return db.execute("SELECT changes(), last_insert_rowid()").fetchall(), db.execute(write).fetchall(), blob.read()
+
+
 def random_step(rng):
     """Return a description, and a function of a connection and a cursor."""
-    write = rng.choice(WRITES).format(n=rng.randrange(6), m=rng.randrange(6), value=rng.choice(VALUES))
+    write = rng.choice(rng.choices([WRITES, ELSEWHERE], [3, 1])[0])
+    write = write.format(n=rng.randrange(6), m=rng.randrange(6), value=rng.choice(VALUES))
+    pragma, data = rng.choice(DEFER), rng.randbytes(rng.randrange(3))
+    lids = [[f"l{rng.randrange(20)}", rng.choice([None, None, "j1"])] for _ in range(3)]
     control, other, read = rng.choice(CONTROLS), rng.choice(OTHERS), rng.choice(READS)
     script = rng.choice([write, f"SAVEPOINT s; {write}; {read}; {write}; RELEASE s; -- end", f"{control}; SELEC"])
     steps = [
@@ -60,6 +103,13 @@ def random_step(rng):
         (3, read, lambda _db, cursor: cursor.execute(read).fetchone()),
         (2, f"script: {script}", lambda db, _cursor: db.executescript(script).fetchall()),
         (1, "many", lambda _db, cursor: cursor.executemany("UPDATE jars SET x = ?", [[1], [write]]).fetchall()),
+        (
+            1,
+            f"many: {lids}",
+            lambda db, _cursor: db.executemany("REPLACE INTO lids VALUES (?, ?)", iter(lids)).rowcount,
+        ),
+        (2, f"deferred: {write}", lambda db, _cursor: deferred(db, pragma, write)),
+        (2, f"blob {data}: {write}", lambda db, _cursor: with_blob(db, data, write)),
         (1, "next", lambda _db, cursor: next(cursor, "end")),
         (1, "fetchmany", lambda _db, cursor: cursor.fetchmany(2)),
         (1, "fetchall", lambda _db, cursor: cursor.fetchall()),
@@ -71,11 +121,15 @@ def random_step(rng):
 
 def run(db, program):
     """Return all that the program can observe after each step."""
+    db.create_function("logged", 1, lambda code: db.execute("REPLACE INTO lids (code) VALUES (?)", [code]).rowcount)
+    db.executescript(OTHER_SCHEMAS)
+    db.commit()
     cursors, seen = [db.cursor() for _ in range(3)], []
-    for at, (text, step) in program:
-        cursor = cursors[at]
+    for number, (at, (text, step)) in enumerate(program):
+        is_counted = number >= STEPS // 3  # reading `total_changes` changes how it is kept
+        cursor, earlier = cursors[at], is_counted and db.total_changes
         try:
-            result = step(db, cursor)
+            result = step(db, cursor), is_counted and db.total_changes - earlier
         except sqlite3.Error as error:
             result = repr(error)
             cursor = cursors[at] = db.cursor()  # the counters of a failed statement mean nothing
@@ -84,13 +138,14 @@ def run(db, program):
 
 
 def state(db):
-    return [db.execute(each).fetchall() for each in READS]
+    return [db.execute(each).fetchall() for each in (*READS, "SELECT * FROM lids ORDER BY 1", "SELECT * FROM labels")]
 
 
 def run_on_sqlite3(path, mode, program):
     """Return what the program observes, and each state that it commits."""
-    with closing(sqlite3.connect(path)) as plain, closing(sqlite3.connect(path)) as observer:
-        plain.executescript(f"PRAGMA journal_mode = WAL; PRAGMA foreign_keys = ON; {SCHEMA}")
+    with closing(sqlite3.connect(path)) as observer, closing(sqlite3.connect(path)) as plain:
+        observer.executescript(f"PRAGMA journal_mode = WAL; {SCHEMA}")
+        plain.execute("PRAGMA foreign_keys = ON")
         setattr(plain, *next(iter(mode.items())))
         states = []
         plain.set_trace_callback(lambda _: states.append(state(observer)))
