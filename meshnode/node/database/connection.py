@@ -47,6 +47,7 @@ class Connection(sqlite3.Connection):
         self._lock = threading.RLock()  # keeps other threads' statements out of the steps that are added here
         self._reading: WeakSet[_Cursor] = WeakSet()
         self._running_writes = 0  # more than one if a function has started another
+        self._is_in_own_transaction = False
         self._blobs, self._writable_blobs = blobs.OpenBlobs(), blobs.OpenBlobs()
         self._statements = Statements()
         self._changes = ChangeCount(self._statements.own_cursor)
@@ -96,16 +97,14 @@ class Connection(sqlite3.Connection):
         return super().cursor(_Cursor).executescript(sql)
 
     def __exit__(self, *error: Any) -> Any:
-        with self._ending(commits=error[0] is None):
-            return super().__exit__(*error)
+        self._end(partial(super().__exit__, *error), commits=error[0] is None)
+        return False
 
     def commit(self) -> None:
-        with self._ending(commits=True):
-            super().commit()
+        self._end(super().commit, commits=True)
 
     def rollback(self) -> None:
-        with self._ending(commits=False):
-            super().rollback()
+        self._end(super().rollback, commits=False)
 
     def blobopen(
         self, table: str, column: str, row: int, /, *, readonly: bool = False, name: str = "main"
@@ -240,13 +239,14 @@ class Connection(sqlite3.Connection):
 
     # --- Committing
 
-    @contextmanager
-    def _ending(self, *, commits: bool) -> Iterator[None]:
+    def _end(self, end: Callable[[], object], *, commits: bool) -> None:
         with self._lock:
+            if self._is_in_own_transaction:  # the caller is a statement's function, and has no transaction to end
+                return
             self._changes.settle(self)
             if commits:
                 self._record_boundary()
-            yield
+            end()
             if self._mode is not True:  # in which `commit` and `rollback` do nothing
                 self._reset_transaction("")
                 self._statements.end_transaction()
@@ -260,9 +260,11 @@ class Connection(sqlite3.Connection):
     @contextmanager
     def _own_transaction(self) -> Iterator[None]:
         plain, before = self._plain().execute("BEGIN"), self._changes.total(self)
+        self._is_in_own_transaction = True
         try:
             yield
         finally:
+            self._is_in_own_transaction = False
             try:
                 if self.in_transaction:  # even after an error, because OR FAIL keeps the rows before it
                     self._record_boundary()
@@ -345,8 +347,10 @@ class _Cursor(sqlite3.Cursor):
         def in_one_transaction() -> Generator[Any]:
             nonlocal before_last_run
             for each in rows:
-                before_last_run = total()
+                before_last_run, earlier_rows = total(), self.rowcount
                 yield each
+                if is_lazy:  # the iterator may commit
+                    db._changes.add_write(db, before_last_run, self.rowcount - earlier_rows)
 
         def each_committed() -> Generator[Any]:
             for each in rows:
@@ -361,10 +365,10 @@ class _Cursor(sqlite3.Cursor):
                     db._changes.add_write(db, start)
 
         db = self.connection
-        total = partial(db._changes.total, db)
+        total, is_lazy = partial(db._changes.total, db), type(parameters) not in (list, tuple)
         with db._lock:
             statement = self._prepare_for(sql)
-            rows = parameters if type(parameters) in (list, tuple) else _unlocking(db._lock, iter(parameters))
+            rows = _unlocking(db._lock, iter(parameters)) if is_lazy else parameters
             if not statement.writes_rows:
                 return super().executemany(sql, rows)
             if not (db.in_transaction or db._begins_implicitly(statement)):
@@ -376,7 +380,8 @@ class _Cursor(sqlite3.Cursor):
             except BaseException:
                 db._changes.add_failure(db, before, before_last_run)
                 raise
-            db._changes.add_write(db, before, self.rowcount)
+            if not is_lazy:
+                db._changes.add_write(db, before, self.rowcount)
         return self
 
     def executescript(self, sql: str, /) -> sqlite3.Cursor:

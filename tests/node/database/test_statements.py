@@ -117,6 +117,28 @@ def test_a_function_can_write_to_a_table_that_the_node_has_not_seen(desk, db, co
         assert list(connection.execute("SELECT seen(memo) FROM entries")) == [(1,), (1,)]
 
 
+def test_a_function_s_commit_does_nothing_outside_a_transaction(db, connection):
+    def logged(memo):
+        with connection:
+            connection.execute("INSERT INTO legs (cents) VALUES (1)")
+        return memo
+
+    connection.isolation_level = None
+    connection.create_function("logged", 1, logged)
+    connection.execute("INSERT INTO entries (memo) VALUES (logged('a'))")
+    assert (memos(db), connection.total_changes) == (["a"], 2)
+
+
+def test_the_parameters_of_executemany_can_commit(connection):
+    def rows():
+        for memo in "abc":
+            yield [memo]
+            connection.commit()
+
+    connection.executemany("INSERT INTO entries (memo) VALUES (?)", rows())
+    assert connection.total_changes == 3
+
+
 def test_a_cursor_that_is_used_again_does_not_finish_its_select(db, connection):
     sql(db, *map(insert, "abcd"))
     seen = []
