@@ -6,6 +6,7 @@ from meshnode.features.adoption.declarations import arguments, findings
 from meshnode.features.adoption.declarations.sections import with_sections
 from meshnode.features.adoption.migrations import blocks
 from meshnode.features.adoption.rounds.follower import Follower
+from meshnode.features.adoption.state import empty_file
 from meshnode.features.adoption.state.bindings import has_events, mesh_name
 from meshnode.features.adoption.state.session import Session
 
@@ -14,6 +15,7 @@ __all__ = [
     "Session",
     "arguments",
     "blocks",
+    "empty_file",
     "findings",
     "has_events",
     "mesh_name",

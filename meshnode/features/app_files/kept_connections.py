@@ -42,7 +42,7 @@ class KeptConnections:
         """
         if self._open == [db] and self.may_keep is not None:
             self._open.append(app_file.connect(self._path))
-        return self._open[-1] if self._open else db
+        return self._open[-1] if db in self._open else db
 
     def close(self) -> None:
         """Close the connections now, or at the end of the running round. Any thread may call this."""

@@ -59,14 +59,22 @@ class MigrationRecord(msgspec.Struct, omit_defaults=True):
 
 def read(db: sqlite3.Connection) -> MigrationRecord | None:
     """Return the record, or None if the file does not declare its migrations. Raises StoreError if it is damaged."""
-    rows = rows_if_present(db, "SELECT record FROM main.meshnode_migration")
     try:
-        return msgspec.json.decode(rows[0][0], type=MigrationRecord) if rows else None
+        return None if (text := read_text(db)) == "" else msgspec.json.decode(text, type=MigrationRecord)
     except (msgspec.DecodeError, TypeError) as error:
         raise StoreError(f"the table {TABLE} is damaged ({error}): drop it, and start the application") from error
 
 
+def read_text(db: sqlite3.Connection) -> str:
+    """Return the record as it is stored, or an empty string."""
+    return next((text for (text,) in rows_if_present(db, "SELECT record FROM main.meshnode_migration")), "")
+
+
 def write(db: sqlite3.Connection, record: MigrationRecord) -> None:
     """Replace the record. Needs the write lock."""
+    write_text(db, msgspec.json.encode(record).decode())
+
+
+def write_text(db: sqlite3.Connection, text: str) -> None:
     db.execute("CREATE TABLE IF NOT EXISTS main.meshnode_migration (id INTEGER PRIMARY KEY, record TEXT)")
-    db.execute("REPLACE INTO main.meshnode_migration VALUES (1, ?)", (msgspec.json.encode(record).decode(),))
+    db.execute("REPLACE INTO main.meshnode_migration VALUES (1, ?)", (text,))

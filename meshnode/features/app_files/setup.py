@@ -247,14 +247,14 @@ def schema_checksum(catalog: Catalog, without: Collection[str]) -> int:
 
 
 def journal_mode(db: sqlite3.Connection) -> str:
-    """Return `wal` or `delete`, the only modes that a file remembers."""
+    """Return `wal` or `delete`, the only modes that a file remembers, or `memory` for a database there."""
     return str(db.execute("PRAGMA journal_mode").fetchall()[0][0])
 
 
 def use_wal(db: sqlite3.Connection) -> None:
     """Switch to WAL mode, in which capture does not block the application."""
     allow_schema_edits(sqlite3, db)  # the changes that follow need it, so refuse before this one
-    if journal_mode(db) != "wal" and db.execute("PRAGMA journal_mode = WAL").fetchall() != [("wal",)]:
+    if journal_mode(db) not in ("wal", "memory") and db.execute("PRAGMA journal_mode = WAL").fetchall() != [("wal",)]:
         raise BusyError("the database cannot be switched to WAL mode: it must be on a local disk")
 
 

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from meshnode.api.views.table_warnings import SyncWarning, TableWarning
 from meshnode.errors import MeshError, UsageError
-from meshnode.features.adoption.embedding import Follower, blocks, findings
+from meshnode.features.adoption.embedding import Follower, blocks, empty_file, findings
 from meshnode.features.app_files import app_file
 from meshnode.features.app_files.migration_record import MigrationRecord
 from meshnode.model.collations import define_collations
@@ -116,9 +116,10 @@ async def _in_file(follower: Follower, work: Callable[[sqlite3.Connection, FileO
     """Run blocking work on the file, once its current round is over."""
 
     def run() -> T:
-        options = follower.copy.session.options
-        with app_file.open_file(follower.path, BUSY_MS / 1000) as db:
-            define_collations(db, options.profile.collations)
-            return work(db, options)
+        session = follower.copy.session
+        with app_file.open_file(follower.path, BUSY_MS / 1000) as file, empty_file.or_substitute(session, file) as db:
+            empty_file.end(session, db)
+            define_collations(db, session.options.profile.collations)
+            return work(db, session.options)
 
     return await follower.run_between_rounds(run)
