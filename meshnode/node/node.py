@@ -218,15 +218,15 @@ class Node(LocalNode):
     ) -> Database:
         """Create or adopt the application's own SQLite file, and return a handle to it. Call this at every start.
 
-        The application creates the tables, and each one syncs or gives a `SyncWarning`. `name` tells several files
-        apart, and cannot change. `local` lists what never leaves this device, as `table` or `table.column`. That holds
-        until a later release lists it in `synced`. `merge` maps `table.column` to a merge rule. All three may name what
-        a migration has yet to add.
+        A new file is empty until the application creates a table. Each table syncs or gives a `SyncWarning`. `name`
+        tells several files apart, and cannot change. `local` lists what never leaves this device, as `table` or
+        `table.column`. That holds until a later release lists it in `synced`. `merge` maps `table.column` to a merge
+        rule. All three may name what a migration has yet to add.
 
         `setup` is called with each connection to the file, the node's too, and on any thread. It defines the functions
         and collations that the schema uses, or loads extensions. Such a file syncs only after this call.
 
-        `id_block` is the number of integer ids that a device takes at a time. Pass 16 if ids must fit 32 bits.
+        `id_block` is the number of integer ids that a device takes at a time. Pass 1024 if ids must fit 32 bits.
 
         `profile` is as for `adopt_file`, which has the other options. It is applied when it differs from the last one
         that this device passed, so that an older version of the application does not undo a newer one's.

@@ -17,30 +17,29 @@ def is_empty(db):
     return all(sql(db, each) == [(0,)] for each in queries)
 
 
-def in_block(db):
+def in_block(db, memo):
     with db.migration(version=1):
         assert is_empty(db)
         sql(db, ENTRIES)
-    sql(db, insert("Tea"))
+    sql(db, insert(memo))
 
 
-def on_first_use(db):
-    sql(db, ENTRIES, insert("Tea"))
+def on_first_use(db, memo):
+    sql(db, ENTRIES, insert(memo))
 
 
-def on_a_plain_connection(db):
+def on_a_plain_connection(db, memo):
     with closing(sqlite3.connect(db.path)) as connection:
-        connection.executescript(f"{ENTRIES}; {insert('Tea')}")
+        connection.executescript(f"{ENTRIES}; {insert(memo)}")
 
 
 @pytest.mark.parametrize("create", [in_block, on_first_use, on_a_plain_connection])
 def test_it_stays_empty_through_pairing_and_restarts_and_then_keeps_its_first_row(mesh, desk, create):
     here = desk.database(desk.home.path / "a.db")
-    create(here)
-    sql(here, "UPDATE entries SET memo = 'Bus'")
+    create(here, "Bus")
     signed(here)
     desk.add_table("prefs", {"name": "TEXT"}, {})
-    desk.put("prefs", {"name": "dark"})
+    desk.put("prefs", {"name": "dark"}, {})
     lap = mesh.add("lap", paired=False)
     path = lap.database(lap.home.path / "a.db").path
     lap.join(desk.invite().invite)
@@ -51,7 +50,7 @@ def test_it_stays_empty_through_pairing_and_restarts_and_then_keeps_its_first_ro
         assert [{"name": "dark"}] in results
     assert is_empty(there)
 
-    create(there)
+    create(there, "Tea")
     mesh.wait_synced()
     rows = "SELECT * FROM entries ORDER BY memo"
     assert sql(here, rows) == sql(there, rows)
@@ -65,7 +64,7 @@ def test_the_first_row_gets_an_id_from_this_devices_block(mesh, desk):
     mesh.partition(lap)
     files = [node.database(node.home.path / "a.db") for node in (desk, lap)]
     for db in files:
-        on_first_use(db)
+        on_first_use(db, "Tea")
     assert len({row for db in files for row in sql(db, "SELECT id FROM entries")}) == 2
 
 

@@ -230,6 +230,15 @@ def test_an_error_in_setup_is_raised_at_first_and_pauses_the_file_later(mesh, de
     assert sql(there, WORDS) == [("TEA",)]
 
 
+def test_a_row_for_which_a_triggers_function_fails_is_a_conflict(mesh, desk):
+    lap = mesh.add("lap")
+    here = start(desk, *INDEXED)
+    there = start(lap, *INDEXED, setup=lambda connection: connection.create_function("shout", 1, int))
+    sql(here, insert("Tea"), insert("7"))
+    until(lambda: lap.conflicts() and memos(there))
+    assert (memos(there), sql(there, WORDS), len(lap.conflicts())) == (["7"], [("7",)], 1)
+
+
 def test_a_small_id_block_keeps_ids_within_32_bits(mesh, desk):
     files = [node.database(node.home.path / "a.db", id_block=16) for node in (desk, mesh.add("lap"))]
     for db in files:
