@@ -33,6 +33,7 @@ _EARLIER_SAVES: Final = EarlierSaves()
 async def save(file: OwnFile, connect: Callable[[], Any], name: str, row: object, base: object) -> None:
     def write(rules: Mapping[str, MergeRule]) -> None:
         with closing(connect()) as db:
+            db.row_factory, db.text_factory = None, str  # the application's `setup` may have set others
             _save(db, name, row, base, rules)
 
     file.refuse_ended()

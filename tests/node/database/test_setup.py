@@ -200,6 +200,10 @@ def test_settings_reach_the_applications_connections_and_not_the_nodes(mesh, des
     assert memos(here) == ["Jam", "Tea"]
     assert sql(there, "SELECT memo FROM entries ORDER BY 1") == [{"memo": b"Jam"}, {"memo": b"Tea"}]
     assert there.query("SELECT max(memo) AS memo FROM entries") == [{"memo": "Tea"}]
+    (tea,) = there.query("SELECT * FROM entries WHERE memo = 'Tea'")
+    there.save("entries", {"memo": "Rum"}, base=tea)
+    mesh.wait_synced()
+    assert (memos(here), lap.conflicts()) == (["Jam", "Rum"], [])
     with pytest.raises(sqlite3.DatabaseError, match="not authorized"):
         sql(there, "DELETE FROM entries")
 
