@@ -29,6 +29,7 @@ from meshnode.node.database.change_count import ChangeCount, sqlite_total
 from meshnode.node.database.drops import run_alter, run_drop
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.database.statements import NO_BEGIN, READ, ROW_VERBS, Authorizer, Statement, Statements
+from meshnode.store.sqlite.application_setup import Setup, keep_file_shared
 from meshnode.store.sqlite.connection import flush_fully
 
 T = TypeVar("T")
@@ -64,11 +65,17 @@ class Connection(sqlite3.Connection):
         self._report_closed = self.file.add_connection(self)
         define_collations(self, self.file.for_reading().collations)
         if self.file.setup:
-            try:
-                self.file.setup(self)
-            except BaseException:
-                self.close()
-                raise
+            self._set_up(self.file.setup)
+
+    def _set_up(self, setup: Setup) -> None:
+        self.set_authorizer(keep_file_shared)
+        try:
+            setup(self)
+        except BaseException:
+            self.close()
+            raise
+        if self._statements.authorizer is keep_file_shared:  # `setup` has not set one of its own
+            self.set_authorizer(None)
 
     @property
     def total_changes(self) -> int:

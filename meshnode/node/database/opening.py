@@ -23,7 +23,7 @@ from meshnode.node.database.own_file import OwnFile
 from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.application_setup import Setup
+from meshnode.store.sqlite.application_setup import Setup, keep_file_shared
 from meshnode.store.sqlite.database import BUSY_MS, Tx
 from meshnode.store.tables import adopted_files
 from meshnode.util.sqlite_uri import sqlite_uri
@@ -79,6 +79,7 @@ def _try_setup(path: Path, setup: Setup) -> None:
     with app_file.store_errors(path):
         db = sqlite3.connect(sqlite_uri(path, "rw"), uri=True, timeout=BUSY_MS / 1000, isolation_level=None)
     with closing(db):
+        db.set_authorizer(keep_file_shared)
         setup(db)
 
 

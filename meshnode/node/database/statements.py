@@ -62,6 +62,11 @@ class Statements:
         self._application: Authorizer | None = None
         self._is_own = False  # the node's own statement is running
 
+    @property
+    def authorizer(self) -> Authorizer | None:
+        """The application's own."""
+        return self._application
+
     def describe(self, db: sqlite3.Connection, sql: str) -> Statement:
         """Return what a statement is about to do."""
         if self._is_schema_uncommitted and not db.in_transaction:

@@ -30,6 +30,7 @@ _PRAGMAS: Final = (
     "wal_autocheckpoint",
 )
 _ATTRIBUTES: Final = ("row_factory", "text_factory", "isolation_level", "autocommit")  # the last is from Python 3.12
+_SHARED_MODES: Final = {"journal_mode": "wal", "locking_mode": "normal"}
 
 _by_path: dict[str, Setup] = {}
 
@@ -53,7 +54,7 @@ def apply(db: sqlite3.Connection, setup: Setup) -> None:
     """
     pragmas = {name: value for name in _PRAGMAS for (value,) in db.execute(f"PRAGMA {name}").fetchall()}
     attributes = {name: getattr(db, name) for name in _ATTRIBUTES if hasattr(db, name)}
-    db.set_authorizer(_keep_file_shared)
+    db.set_authorizer(keep_file_shared)
     try:
         db.text_factory = str
         setup(db)
@@ -71,9 +72,9 @@ def apply(db: sqlite3.Connection, setup: Setup) -> None:
         db.execute(f"PRAGMA {name} = {value}").fetchall()
 
 
-def _keep_file_shared(action: int, name: Any, value: Any, database: str | None, _trigger: object) -> int:
-    """Skip the pragmas that would lock out the application's connections, which could not be undone afterwards."""
+def keep_file_shared(action: int, name: Any, value: Any, database: str | None, _trigger: object) -> int:
+    """Authorize the function's statements, but skip the pragmas with which it would lock out the other connections."""
     if action != sqlite3.SQLITE_PRAGMA or value is None or database not in (None, "main"):
         return sqlite3.SQLITE_OK
-    is_harmless = value.lower() == {"journal_mode": "wal", "locking_mode": "normal"}.get(name.lower(), value.lower())
-    return sqlite3.SQLITE_OK if is_harmless else sqlite3.SQLITE_IGNORE
+    required = _SHARED_MODES.get(name.lower())
+    return sqlite3.SQLITE_OK if required in (None, value.lower()) else sqlite3.SQLITE_IGNORE

@@ -186,7 +186,8 @@ def test_settings_reach_the_applications_connections_and_not_the_nodes(mesh, des
         connection.isolation_level = "DEFERRED"
         connection.execute("PRAGMA foreign_keys = ON")
         connection.execute("PRAGMA count_changes = ON")
-        connection.execute("PRAGMA journal_mode = WAL")
+        connection.execute("PRAGMA journal_mode = TRUNCATE")
+        connection.execute("PRAGMA locking_mode = EXCLUSIVE")
         connection.set_authorizer(lambda action, *_: sqlite3.SQLITE_DENY * (action == sqlite3.SQLITE_DELETE))
 
     lap = mesh.add("lap")
@@ -200,6 +201,7 @@ def test_settings_reach_the_applications_connections_and_not_the_nodes(mesh, des
     assert memos(here) == ["Jam", "Tea"]
     assert sql(there, "SELECT memo FROM entries ORDER BY 1") == [{"memo": b"Jam"}, {"memo": b"Tea"}]
     assert there.query("SELECT max(memo) AS memo FROM entries") == [{"memo": "Tea"}]
+    assert sql(there, "PRAGMA journal_mode") == [{"journal_mode": b"wal"}]
     (tea,) = there.query("SELECT * FROM entries WHERE memo = 'Tea'")
     there.save("entries", {"memo": "Rum"}, base=tea)
     mesh.wait_synced()
