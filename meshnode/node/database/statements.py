@@ -35,7 +35,8 @@ _CAPTURE_ACTIONS: Final = frozenset(  # what the node's triggers do, apart from 
         (sqlite3.SQLITE_FUNCTION, None, "typeof"),
     }
 )
-_VALUE: Final = re.compile(r"(?<=[(,=<>])\s*(?:'[^']*'|-?[0-9][0-9.]*)")  # never the name of a written table
+# A literal. It cannot cover the written table's name, which comes first or after the parenthesis that ends a WITH.
+_VALUE: Final = re.compile(r"(?<=[(,=<>])\s*(?:'[^')]*'|-?[0-9][0-9.]*)")
 _REMEMBERED: Final = 256  # statements
 
 
@@ -107,8 +108,8 @@ class Statements:
                 found = READ
             elif action == sqlite3.SQLITE_PRAGMA and verb == "PRAGMA":  # stop it, as many take effect when compiled
                 found = _pragma(str(name).lower(), value, schema)
-            elif action in _WRITE_ACTIONS and schema == "main" and name != "sqlite_master":  # as a virtual table opens
-                found = assumed
+            elif action in _WRITE_ACTIONS and schema == "main" and name != "sqlite_master":
+                found = assumed  # opening any virtual table compiles an update of `sqlite_master`
             is_first = False
             return found is not None
 
