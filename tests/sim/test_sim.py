@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import faulthandler
 import os
 import shlex
 import subprocess
@@ -43,8 +44,12 @@ def test_the_first_seeds_pass() -> None:
 
 
 @pytest.mark.full("variants")
-def test_the_fixed_seeds_pass() -> None:
-    outcomes = list(run_seeds(FIXED))
+def test_the_fixed_seeds_pass(pytestconfig) -> None:
+    outcomes, hang_s = [], float(pytestconfig.getini("faulthandler_timeout") or 0)
+    for outcome in run_seeds(FIXED):
+        outcomes.append(outcome)
+        if hang_s:  # all the seeds together may take longer than CI allows a test without progress
+            faulthandler.dump_traceback_later(hang_s, exit=True, file=sys.__stderr__)
     assert sorted(each.seed for each in outcomes) == sorted(FIXED)
     happened = sum((each.happened for each in outcomes), Counter[str]())
     failures = [each for each in outcomes if each.failure]
