@@ -26,6 +26,10 @@ class Peers(Protocol):
     def awaits_backlog(self) -> bool:
         """Whether a connected peer has yet to send all that it had when it connected."""
 
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a connected peer has yet to send that, or the rest of a large transfer."""
+
     def log_grew(self) -> None:
         """Offer new events to connected peers."""
 
@@ -61,7 +65,7 @@ class Offline:
     """No peers. Notifications can be dropped, because the next connection reads the changes from the database."""
 
     linked: frozenset[bytes] = frozenset()
-    recovering = awaits_backlog = False
+    recovering = awaits_backlog = is_receiving = False
 
     def log_grew(self) -> None: ...
     def hurry(self) -> None: ...

@@ -6,8 +6,9 @@
 | Between events, inferred or no longer derived | Within limits per remote site and in total; closed ones go first |
 | With a `Detail`: of an adopted file, or between origins | Until long after it is resolved: it may have the only copy |
 
-A conflict is *unlisted* (stored as 'agreed') while its values are equal or a merge rule has yet to be tried. Each row
-has the sequence number of its last change, from which a subscriber can resume.
+A conflict is *unlisted* (stored as 'agreed') while its values are equal, a merge has yet to be tried, or its hidden
+row waits for changes that are still arriving. Each row has the sequence number of its last change, from which a
+subscriber can resume.
 """
 
 from __future__ import annotations
@@ -111,10 +112,14 @@ def derived(tx: Queryable, table_no: int, key_bytes: bytes) -> list[EventConflic
 def end(tx: Tx, conflict: Conflict, status: Status, reason: str) -> None:
     """Stop watching a conflict and give it `status`, unless the user has acknowledged it. Delete an unlisted one."""
     if conflict.status is Status.UNLISTED:
-        tx.execute("DELETE FROM meshnode_conflicts WHERE id = ?", (conflict.id,))
+        remove(tx, conflict.id)
         return
     final_status = conflict.status if conflict.status is Status.ACKNOWLEDGED else status
     resolve(tx, conflict.id, reason, final_status)
+
+
+def remove(tx: Tx, conflict_id: bytes) -> None:
+    tx.execute("DELETE FROM meshnode_conflicts WHERE id = ?", (conflict_id,))
 
 
 def resolve(tx: Tx, conflict_id: bytes, reason: str, status: Status = Status.RESOLVED) -> None:

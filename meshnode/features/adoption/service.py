@@ -255,6 +255,8 @@ class AdoptionService:
                 reasons[str(follower.path)] = step.problem or "changes are still being signed or written to it"
             elif step.expects_watermark and self._runtime.peers.linked:  # only a connected peer can end this wait
                 reasons[str(follower.path)] = "restoring a deleted parent waits for the deleter's earlier changes"
+            elif step.expects_rows:
+                reasons[str(follower.path)] = "some rows wait for changes that have not arrived"
         return reasons
 
     async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:

@@ -259,6 +259,10 @@ class Network:
     def awaits_backlog(self) -> bool:
         return any(driver.session.awaits_backlog for driver in self._drivers.values())
 
+    @property
+    def is_receiving(self) -> bool:
+        return self.awaits_backlog or any(driver.session.incoming for driver in self._drivers.values())
+
     async def follow(self, config: Config) -> None:
         await self.finder.follow(config)
 

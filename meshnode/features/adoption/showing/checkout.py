@@ -22,6 +22,7 @@ from meshnode.features.adoption.row_identity import id_clashes
 from meshnode.features.adoption.row_identity.parents import parent_key
 from meshnode.features.adoption.showing import unconverted, unique_choices, visibility
 from meshnode.features.adoption.showing.affected_rows import AffectedRows
+from meshnode.features.adoption.showing.arrivals import Arrivals, awaiting_parents, end_wait
 from meshnode.features.adoption.showing.batches import next_batch, pages
 from meshnode.features.adoption.showing.created_tables import TableWaits
 from meshnode.features.adoption.showing.edits import EditPages, FileEdits
@@ -65,9 +66,11 @@ class Plan(msgspec.Struct):
 
     edits: EditPages = msgspec.field(default_factory=EditPages)
     more: bool = False  # further rows are ready
+    is_behind: bool = False  # that, or a peer is sending a backlog
     delayed: bool = False  # other rows wait for the rest of a changeset
     awaits_repair: bool = False  # this device has a row to repair, and cannot do it yet
     awaited_deletes: set[Rank] = set()  # deletes that it will undo once their authors' watermarks cover them
+    has_unlisted: bool = False  # hidden rows wait for changes that may still arrive, before they count as conflicts
     unmigrated: set[int] = set()  # tables with rows that wait until the file is migrated
     awaited: set[str] = set()  # the missing tables for which other rows wait
     hidden: list[RowId] = []  # the rows that it hides, and that were not hidden before
@@ -83,6 +86,7 @@ def plan(
     old: OldChanges,
     gap: CaptureGap | None,
     queue: QueueReader,
+    arrivals: Arrivals,
 ) -> Plan:
     """Move the base to the store's state for the next batch of rows, and return the edits that the file needs."""
     tx = workspace.tx
@@ -91,6 +95,7 @@ def plan(
         pending_rows.add(tx, file_conflicts.active_rows(tx))
         meta.write(tx, meta.VISIBILITY_RULES, visibility.RULES)
     batch = next_batch(workspace, tables, old, queue)
+    arrivals.observe(workspace, batch)
     former_keys.correct_copies(workspace, batch.rows)
     incoming = Incoming(workspace, rejected, old.conversions)
     postponed = [row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables]
@@ -98,9 +103,11 @@ def plan(
     others = (row for row in (*postponed, *id_clashes.hidden_neighbors(workspace, batch.rows)) if row not in old.rows)
     rows = list(dict.fromkeys([*batch.rows, *others]))
     result = Plan(more=batch.more, delayed=batch.delayed, unmigrated=incoming.unmigrated, awaited=tables.awaited)
+    result.is_behind = arrivals.is_behind
     remaining = pages(workspace, rows)
     while remaining:
         _plan_page(workspace, incoming, remaining, gap, result)
+    result.has_unlisted = arrivals.list_overdue(workspace)
     return result
 
 
@@ -139,6 +146,7 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Coll
     """Bring the conflicts of the decided rows up to date, and list the newly hidden ones in the plan."""
     tx = workspace.tx
     any_active = bool(affected.after) and file_conflicts.any_active(tx)
+    awaiting = awaiting_parents(workspace, affected)
     for row, base in affected.after.items():
         before, detail = affected.before[row], None
         # A shown row has a conflict too if the store's version is invalid, or has values from before a migration.
@@ -153,13 +161,17 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Coll
         if base is None and before is not None and before.hidden is not Hidden.INCOMPLETE:
             file_conflicts.keep_deleted_row(tx, row, before.values)  # its open conflicts may have to restore it
         if detail is not None or any_active:  # without a detail, this ends the row's conflict, if it has one
-            status = Status.OPEN
+            if detail is not None and row not in awaiting:
+                end_wait(tx, row)
+            status = Status.UNLISTED if result.is_behind or row in awaiting else Status.OPEN
             # A user has chosen this row over its rival, but it is still hidden, as after opposite choices.
             if unique_choices.is_disputed(workspace, row, base):
                 file_conflicts.reopen(tx, row)
             elif base is not None and _is_decided(workspace, row, base):
                 status = Status.RESOLVED
             file_conflicts.set_problem(tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in postponed)
+            if row in awaiting:
+                file_conflicts.set_awaits_parent(tx, row, awaits=True)
 
 
 def _is_decided(workspace: Workspace, row: RowId, base: BaseRow) -> bool:

@@ -6,7 +6,7 @@ The queries here leave out the conflicts between events. This module does not lo
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -17,9 +17,12 @@ from meshnode.engine.conflicts.records import Effect, RowConflict
 from meshnode.model.conflict import ID_BYTES, VALUE, Detail, Status, Version
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.pending_rows import OF_FILE, RowId
 
 __all__ = ["VALUE", "Detail", "Version"]
+
+_UNLISTED: Final = f"active AND status = '{Status.UNLISTED.value}'"  # see `showing/arrivals.py`
+_AWAITS_PARENT: Final = "awaits its parent"  # the `reason` of such a conflict
 
 
 def keep_value(
@@ -86,6 +89,9 @@ def set_problem(
         conflict = RowConflict.of(_id(tx, row, detail.kind, detail.rival), row, detail, status, now_ms, effect=effect)
         _update_problem(tx, known.pop(conflict.id, None), conflict)
     for each in known.values():  # that reason no longer holds
+        if each.status is Status.UNLISTED:
+            conflict_store.remove(tx, each.id)
+            continue
         conflict_store.put(tx, replace(each, status=Status.RESOLVED, effect=Effect.NONE, joined=None))
         conflict_store.release_repeats(tx, each.id)
     if known or detail is not None:
@@ -116,6 +122,31 @@ def _subject(conflict: RowConflict) -> bytes:
 def reopen(tx: Tx, row: RowId) -> None:
     for each in conflict_store.row_conflicts(tx, "table_no = ? AND key = ? AND active AND status = 'resolved'", *row):
         conflict_store.set_status(tx, each.id, Status.OPEN)
+
+
+def set_awaits_parent(tx: Tx, row: RowId, *, awaits: bool) -> None:
+    """Record whether a row with an unlisted conflict is hidden because a parent has not arrived."""
+    sql = f"UPDATE meshnode_conflicts SET reason = ? WHERE table_no = ? AND key = ? AND {_UNLISTED}"  # noqa: S608
+    tx.execute(sql, (_AWAITS_PARENT if awaits else "", *row))
+
+
+def awaits_parent(tx: Tx, row: RowId) -> bool:
+    return bool(conflict_store.select(tx, f"table_no = ? AND key = ? AND {_UNLISTED} AND reason <> ''", *row))
+
+
+def any_unlisted(tx: Tx, file_no: int) -> bool:
+    return bool(conflict_store.select(tx, f"{_UNLISTED} AND {OF_FILE} LIMIT 1", file_no))
+
+
+def list_unlisted(tx: Tx, file_no: int, now_ms: int, wait_ms: int | None) -> None:
+    """Open a file's unlisted conflicts. One that awaits a parent must be `wait_ms` old, and with None stays."""
+    # A conflict that is dated in the future counts as old, because the clock was set back.
+    where = (
+        f"{_UNLISTED} AND {OF_FILE} AND (reason = '' OR (?3 NOT NULL AND ?2 - recorded_ms NOT BETWEEN 0 AND ?3 - 1))"
+    )
+    for each in conflict_store.row_conflicts(tx, where, file_no, now_ms, wait_ms):
+        conflict_store.put(tx, replace(each, status=Status.OPEN))
+        repeats.join(tx, each.row)
 
 
 def remove_table(tx: Tx, table_no: int, *, keep_values: bool) -> None:

@@ -1,0 +1,107 @@
+"""A row that only waits for changes which are still arriving is no conflict."""
+
+import pytest
+from support.working_copies import adopted, sync
+
+from meshnode.engine.conflicts import conflict_store
+from meshnode.features.adoption.showing import arrivals, batches
+
+SCHEMA = """
+    CREATE TABLE shelves (id INTEGER PRIMARY KEY, name TEXT UNIQUE, floor);
+    CREATE TABLE books (id INTEGER PRIMARY KEY, shelf INTEGER REFERENCES shelves ON DELETE CASCADE);
+    CREATE TABLE notes (id INTEGER PRIMARY KEY, book INTEGER REFERENCES books ON DELETE CASCADE)"""
+BOOK = "INSERT INTO books (shelf) SELECT id FROM shelves; INSERT INTO notes (book) SELECT id FROM books"
+
+
+def kinds(device):
+    return [each.kind.value for each in device.conflicts()]
+
+
+def ever_listed(device):
+    return device.bench.read(lambda tx: conflict_store.changed_after(tx, 0, 9, listed=True))
+
+
+def write(device, script):
+    device.do(script)
+    device.settle()
+
+
+@pytest.fixture
+def overtaken(tmp_path):
+    """Return the author of a shelf, and a running device that has only received another's book and note on it."""
+    desk, lap, phone = adopted(tmp_path, SCHEMA, count=3)
+    write(desk, "INSERT INTO shelves (name) VALUES ('Poetry')")
+    sync(desk, lap)
+    write(lap, BOOK)
+    phone.copy.arrivals.is_running = True
+    phone.receive(lap)
+    phone.settle()
+    return desk, phone
+
+
+def test_children_that_overtake_their_parent_are_never_listed(overtaken):
+    desk, phone = overtaken
+    assert phone.copy.step().expects_rows
+    phone.receive(desk)
+    phone.settle()
+    assert phone.query("SELECT count(*) FROM notes") == [(1,)]
+    assert not ever_listed(phone)
+    assert not phone.copy.step().expects_rows
+
+
+@pytest.mark.parametrize("elapsed_ms", [arrivals.GRACE_MS, -3_600_000])
+def test_children_are_listed_if_their_parent_does_not_arrive(overtaken, elapsed_ms):
+    _, phone = overtaken
+    phone.time.now_ms += elapsed_ms
+    phone.settle()
+    assert kinds(phone) == ["orphan", "orphan"]
+
+
+def test_children_are_listed_as_soon_as_their_parent_turns_out_to_be_deleted(overtaken):
+    desk, phone = overtaken
+    write(desk, "DELETE FROM shelves")
+    phone.receive(desk)
+    phone.settle()
+    assert kinds(phone) == ["orphan", "orphan"]
+
+
+def test_children_wait_as_long_as_the_changeset_of_their_parent(tmp_path):
+    desk, lap, phone = adopted(tmp_path, SCHEMA, count=3)
+    write(desk, "INSERT INTO shelves (name) VALUES ('Poetry'), ('Prose')")
+    sync(desk, lap)
+    write(lap, BOOK)
+    phone.receive(desk, 1)
+    phone.receive(lap)
+    phone.settle()
+    phone.time.now_ms += 10 * arrivals.GRACE_MS
+    phone.restart()
+    phone.settle()
+    sync(desk, phone)
+    assert phone.query("SELECT count(*) FROM notes") == [(2,)]
+    assert not ever_listed(phone)
+
+
+def test_a_clash_that_a_later_batch_ends_is_never_listed(tmp_path, monkeypatch):
+    desk, lap = adopted(tmp_path, SCHEMA, "INSERT INTO shelves VALUES (1, 'Poetry', 1)")
+    write(desk, "INSERT INTO shelves VALUES (2, 'New', 2)")
+    write(desk, "UPDATE shelves SET name = 'Verse' WHERE id = 1")
+    write(desk, "UPDATE shelves SET name = 'Poetry' WHERE id = 2")
+    monkeypatch.setattr(batches, "BATCH_ROWS", 1)
+    sync(desk, lap)
+    assert lap.query("SELECT name FROM shelves ORDER BY id") == [("Verse",), ("Poetry",)]
+    assert not ever_listed(lap)
+
+
+@pytest.mark.parametrize("stalls", [False, True])
+def test_a_real_conflict_is_listed_when_a_backlog_ends_or_stalls(tmp_path, stalls):
+    desk, lap = adopted(tmp_path, SCHEMA, "INSERT INTO shelves VALUES (1, 'Poetry', 1)")
+    write(desk, "DELETE FROM shelves")
+    write(lap, BOOK)
+    desk.copy.arrivals.has_backlog = True
+    desk.receive(lap)
+    desk.settle()
+    assert not kinds(desk)
+    desk.copy.arrivals.has_backlog = stalls
+    desk.time.now_ms += arrivals.GRACE_MS * stalls
+    desk.settle()
+    assert kinds(desk) == ["orphan", "orphan"]
