@@ -209,7 +209,7 @@ class AncestryWriter:
         is_annotation = columns is None or (not columns and change.lost is not None)
         lost = change.lost or {}
         written = without_internal(lost) if is_annotation else written_cells(columns or {})
-        is_plain_upsert = not (is_annotation or view.stale or view.settles)
+        is_plain_upsert = not (is_annotation or view.stale or view.settles or view.repeats)
         claims = self._over_winners(row, written) if is_plain_upsert else None
         if not claims:
             claims = self._claims(row, change, view, written)
@@ -311,6 +311,8 @@ class AncestryWriter:
     ) -> None:
         """In each written column with a merge rule, name the writes that the value came from (`merge/edits.py`)."""
         view = change.view or self._default_view
+        for name in view.repeats.keys() & claims.keys():
+            claims[name] = replace(claims[name], parents=view.repeats[name], is_write_back=True)
         inserted = [] if row.state.exists else self._inserted_sums(row.table, change)
         for name in row.table.merged_columns.intersection([*(change.columns or ()), *(change.lost or ())]):
             if name in view.undoes and row.state.exists:

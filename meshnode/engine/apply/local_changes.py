@@ -24,6 +24,7 @@ class View(msgspec.Struct, frozen=True):
     sees_conflicts: bool = False  # the write ends the conflicts about the row, and about its columns without a rule
     settles: frozenset[bytes] = frozenset()  # the IDs of further conflicts that it ends
     merges: frozenset[bytes] = frozenset()  # in a write-back, the IDs of the conflicts whose edits it has applied
+    repeats: Mapping[str, tuple[bytes, ...]] = {}  # and for columns without a rule, the clocks of the edits it repeats
     edits: Collection[str] | None = ()  # the columns in which a user changed the value shown; None for all
     uncertain: Collection[str] = ()  # the sums that an insert or a migration has set, and that may hold an increment
     deliberate: Collection[str | None] = ()  # the columns in which it closes a cycle or decides; None: a chosen delete

@@ -15,13 +15,14 @@ a series of events that one author wrote in one period, each of which replaces t
 | Each new event had seen what it overwrites  | Devices taking turns   | Ancestry cells                         |
 | Anything else, or the row has saved ranks   | Concurrent edits       | The row's heads, or its whole history  |
 
-Only the last case, `_derive`, changes the conflict store. It keeps a conflict in a column with a merge rule unlisted,
-and queues the row for `features/conflicts/write_backs.py`, which merges the edits or lists the conflict.
+Only the last case, `_derive`, changes the conflict store. It keeps a conflict unlisted if its column has a merge rule
+or a side is outdated (`merge/equal_inserts.py`). It then queues the row for `features/conflicts/write_backs.py`, which
+merges the edits or lists the conflict.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from meshnode.engine.conflicts import conflict_store, repeats, revoked_shares
@@ -32,6 +33,7 @@ from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import HEADS_PER_ROW
+from meshnode.merge.equal_inserts import find_outdated, may_be_outdated
 from meshnode.merge.heads import KEY_ONLY, Clash, RowHeads
 from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.ancestry import Claims
@@ -197,9 +199,10 @@ class Derivation:
             )
             clashes = heads.clashes(self._table.listed_columns)
             self._save_ranks(key, state, saved_ranks, heads, clashes)
-            self._store_clashes(key, clashes, new)
+            mergeable = self._mergeable(key, state, heads, clashes)
+            self._store_clashes(key, clashes, mergeable, new)
             self._end_inferred(key, heads)
-            self._queue_for_merging(key, heads, clashes)
+            self._queue_for_merging(key, heads, mergeable)
         except (CorruptStateError, EnvelopeError) as error:  # must not block the events
             self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=self._entry.text)
 
@@ -217,14 +220,23 @@ class Derivation:
             if is_resolved and any(self._periods.start(rank) is None for rank in sides):
                 conflict_store.end(self._tx, conflict, *self._closing_status)
 
-    def _queue_for_merging(self, key: bytes, heads: RowHeads, clashes: Sequence[Clash]) -> None:
-        """Queue a row if a merge rule has work to do in it, and otherwise take it off the queue."""
-        context, rule_columns = self._context, self._table.merged_columns
+    def _mergeable(self, key: bytes, state: RowState, heads: RowHeads, clashes: Sequence[Clash]) -> set[bytes]:
+        """Return the IDs of the conflicts that a write-back may end."""
+        table = self._table
+        found = [each for each in clashes if each.column in table.merged_columns]
+        if any(may_be_outdated(heads, each) for each in clashes if each.column not in table.merged_columns):
+            history, columns = self._reader.of_history(key, state), table.listed_columns
+            found += [each for each in history.clashes(columns) if find_outdated(history, each, columns)]
+        return {id_of(self._entry, key, each) for each in found}
+
+    def _queue_for_merging(self, key: bytes, heads: RowHeads, mergeable: Collection[bytes]) -> None:
+        """Queue a row if it may need a write-back, and otherwise take it off the queue."""
+        context = self._context
         # If writing a merged value has brought back a deleted row, the row must be deleted again.
-        if any(each.column in rule_columns for each in clashes) or heads.revived_by_write_backs():
+        if mergeable or heads.revived_by_write_backs():
             merge_queue.add(self._tx, self._table.no, key, context.env.wall_ms(), context.next_position)
             context.pending.merges += 1
-        elif rule_columns:
+        elif self._table.merged_columns:
             merge_queue.remove(self._tx, self._table.no, key)
 
     def _save_ranks(
@@ -251,17 +263,23 @@ class Derivation:
         elif saved_ranks is not None:
             row_heads.remove(self._tx, self._table.no, key)
 
-    def _store_clashes(self, key: bytes, clashes: Sequence[Clash], new: Sequence[Event]) -> None:
+    def _store_clashes(
+        self, key: bytes, clashes: Sequence[Clash], mergeable: Collection[bytes], new: Sequence[Event]
+    ) -> None:
         """Store a row's current conflicts, and end the stored ones that are no longer among them."""
         tx = self._tx
         stored = {each.id: each for each in conflict_store.derived(tx, self._table.no, key)}
         for clash in clashes:
             conflict = self._conflict(key, clash)
+            if conflict.id in mergeable:
+                conflict = replace(conflict, status=Status.UNLISTED)
             known = stored.pop(conflict.id, None)
             if known is None or not conflict.cells.items() <= known.cells.items():
                 conflict_store.put(tx, conflict)  # new, or reopened: an earlier decision did not cover the added cells
             elif not known.watched:
                 continue  # the user has closed it on this device
+            elif known.status is Status.UNLISTED and conflict.is_open:
+                conflict_store.put(tx, conflict)  # a new write has made it a real conflict
             elif _events_of(known) != _events_of(conflict):
                 conflict_store.put(tx, replace(conflict, status=known.status, recorded_ms=known.recorded_ms))
             elif any(clash.column in (None, *(each.columns or ())) for each in new):
@@ -316,7 +334,7 @@ class Derivation:
             theirs,
             position=next(event_log.positions_of(self._tx, [ours.rank]), 0),
             their_no=context.sites.number(self._tx, theirs.site),
-            status=Status.UNLISTED if column in self._table.merged_columns else Status.OPEN,
+            status=Status.OPEN,
             watched=True,
             recorded_ms=context.env.wall_ms(),
             derived=True,

@@ -3,14 +3,16 @@
 The engine queues each row in which a column with a rule has a losing edit, and keeps that conflict unlisted. A row is
 then merged on another thread, and written if it has not changed in between. What cannot be merged is listed. Each
 write-back includes more edits than the value that it replaces, so the process ends.
+
+A column without a rule gets a write-back only if one side is outdated (`merge/equal_inserts.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 import msgspec
@@ -32,19 +34,24 @@ from meshnode.errors import (
     UsageError,
 )
 from meshnode.features.conflicts.conflict_queries import open_row
+from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.features.retention.maintenance import log_deferred
 from meshnode.limits import MERGE_CHARACTERS, MIB
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import CellHistory
+from meshnode.merge.equal_inserts import Outdated, find_outdated
 from meshnode.model.ancestry import Ranges
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell
+from meshnode.model.tokens import is_internal
 from meshnode.runtime.files import Files
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.blobs import content, large_values
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import merge_queue, queries
 from meshnode.store.tables.merge_queue import QueuedRow
 from meshnode.store.tables.whole_rows import WholeRows
@@ -120,18 +127,20 @@ def _fallback(refused: _Plan) -> _Plan:
     columns = refused.columns or {}
     # The first refusal is of all columns together. Later plans have one column, and keep the rest in `untried`.
     untried = dict(columns if len(columns) > 1 else refused.untried)
-    if not untried:
+    if not untried or refused.view is None or any(map(is_internal, untried)):  # a foreign key needs its parent cell
         return _Plan(refused.queued)
     name, value = untried.popitem()
-    return replace(refused, columns={name: value}, view=View(merges=refused.merged[name]), untried=untried)
+    return replace(
+        refused, columns={name: value}, view=replace(refused.view, merges=refused.merged[name]), untried=untried
+    )
 
 
 def _plan_page(tx: Tx) -> Iterator[_Plan]:
     """Yield plans for the next rows that are due. A damaged row gets an empty plan, so its conflicts are listed."""
-    size = 0
+    size, schema = 0, cache(partial(MeshSchema, tx))
     for queued in merge_queue.due(tx, wall_ms(), _PAGE_ROWS):
         try:
-            plan = _plan(tx, queued)
+            plan = _plan(tx, queued, schema)
         except (CorruptStateError, EnvelopeError):
             plan = _Plan(queued)
         yield plan
@@ -139,7 +148,7 @@ def _plan_page(tx: Tx) -> Iterator[_Plan]:
             return
 
 
-def _plan(tx: Tx, queued: QueuedRow) -> _Plan:
+def _plan(tx: Tx, queued: QueuedRow, schema: Callable[[], MeshSchema]) -> _Plan:
     """Apply each loser's edits to its cell's winner, and skip those that do not fit.
 
     If only merge results have brought a deleted row back, the plan deletes it again: a merge is not a user's edit.
@@ -161,11 +170,24 @@ def _plan(tx: Tx, queued: QueuedRow) -> _Plan:
     if WholeRows(tx, entry, table).is_incomplete(queued.key, state):  # its conflict with a delete comes first
         return plan
     columns, included = dict[str, Cell](), dict[str, Ranges]()
+    repeated = dict[str, tuple[bytes, ...]]()
     undecided = {each.id for each in conflict_store.derived(tx, table.no, queued.key) if not each.is_dismissed}
-    for clash in heads.clashes(table.merged_columns):
+    for clash in heads.clashes(table.listed_columns):
         name, conflict_id = clash.column, id_of(entry, queued.key, clash)
         # Skip clashes with a delete, and dismissed ones. A merge must know which edits the winner includes already.
         if name is None or conflict_id not in undecided or not ((winner := heads.winner(name)) and winner.claims):
+            continue
+        if name not in table.merged_columns:
+            found = None if name in columns else find_outdated(heads, clash, table.listed_columns)
+            if found is None or not _is_one_version(tx, schema(), entry, found):
+                continue
+            # An edit of a foreign key comes with the internal cell that identifies the parent.
+            cells = {each: value for each, value in found.edit.payload.items() if is_internal(each)}
+            cells = {each: value for each, value in cells.items() if state.columns.get(each) == found.write.rank}
+            if type(value := _load(tx, plan, found.edit.cells[name])) is not LargeValue:
+                columns |= {**cells, name: value}
+                repeated[name], plan.merged[name] = found.edit.latest_edits(name), frozenset([conflict_id])
+            plan.editors.update(clock[SITE_OF_RANK] for clock in found.edit.latest_edits(name))
             continue
         loser, seen = clash.heads[name], included.get(name, winner.included(name))
         plan.editors.update(clock[SITE_OF_RANK] for each in (winner, loser) for clock in each.latest_edits(name))
@@ -175,8 +197,19 @@ def _plan(tx: Tx, queued: QueuedRow) -> _Plan:
             included[name] = seen | loser.included(name)  # two losers may share an edit, which must count once
             plan.merged[name] = plan.merged.get(name, frozenset()) | {conflict_id}
     if columns:
-        plan.columns, plan.view = columns, View(merges=frozenset().union(*plan.merged.values()))
+        plan.columns, plan.view = columns, View(merges=frozenset().union(*plan.merged.values()), repeats=repeated)
     return plan
+
+
+def _is_one_version(tx: Tx, schema: MeshSchema, entry: TableEntry, found: Outdated) -> bool:
+    """Return whether an edit is a user's, and this device's file has the version of all the writes.
+
+    A write-back counts as a value of its author's version, so it would otherwise miss or repeat a conversion.
+    """
+    table = schema.table(entry.schema, entry.name)
+    versions = {period and period.version for period in (table.period(each.rank) for each in found)}
+    is_same = versions == {table.version_at(meta.read_bytes(tx, meta.SITE))}
+    return is_same and not table.came_with_migration(found.edit.rank)
 
 
 def _load(tx: Tx, plan: _Plan, value: Cell) -> Cell:

@@ -42,7 +42,7 @@ from meshnode.features.definitions.versions import Order
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
-from meshnode.model.schema_records import VersionChange
+from meshnode.model.schema_records import MergeRule, VersionChange
 from meshnode.model.tokens import is_internal, without_internal
 from meshnode.store.log import event_log
 from meshnode.store.tables import row_states, whole_rows
@@ -101,6 +101,8 @@ class Comparison:
             rank = self._stored.state.tombstone or self._stored.newest([])
         elif ours is Source.MIGRATED and theirs is Source.SHOWN and self._was_wrong_input(name, rank):
             outcome = decide(ours, Doubt.WRONG_INPUT, is_newer=False)
+        elif unsigned.action is Action.INSERT and theirs is Source.EDITED and self._repeats_insert(name, rank):
+            outcome = decide(Source.GENERATED, theirs, is_newer=False)
         elif self._is_computed_default(unsigned, name, value, rank):
             facts = self._migrations(unsigned, name, value, rank)
             outcome = rules.decide_migrations(Source.MIGRATED, facts._replace(is_their_filler=False))
@@ -196,6 +198,16 @@ class Comparison:
         """Return whether another device's migration has given a cell this value too."""
         writes = (each for each in self._writes_of(name, value) if each.site != self._site)
         return any(self._provenance.came_with_migration(each.rank) for each in writes)
+
+    def _repeats_insert(self, name: str, edit: Rank) -> bool:
+        """Return whether the file's new row equals the one that the store's began as, before this edit of a cell."""
+        if not self._history or self._stored.state.tombstone or self._history[0].rank >= edit:
+            return False
+        first, rules = self._history[0], self._workspace.merge_rules(self._table)
+        compared = self._table.app.columns.keys() - self._workspace.latest_columns(self._table)
+        is_equal = not differing(dict(first.columns or {}), self._base.mesh_row, compared)
+        is_one_version = all(self._provenance.order(x) in (Order.SAME, Order.UNKNOWN) for x in (first.rank, edit))
+        return is_equal and is_one_version and rules.get(name) is not MergeRule.SUM
 
     def _had_same_input(self, name: str, rank: Rank) -> bool:
         """Return whether the migration at `rank` had the file's input. Its result then differs from what was typed."""

@@ -10,6 +10,7 @@
 | Has the key of another parent's child | Its author              | Takes it out (`separating.py`)        |
 | Was renumbered without a write        | The write's author      | Repeats it (`missed_writes.py`)       |
 | Is merged into a row that differs     | Each value's author     | Carries it over (`merged_rows.py`)    |
+| Equals its rival but for an edit      | The edit's author       | Copies the edit (`equal_rows.py`)     |
 | Is a duplicate that no longer clashes | The edit's author       | Moves it onto its former stand-in     |
 | Has lost a value to a default         | The value's author      | Repeats it (`initial_values.py`)      |
 | Is invalid after two valid edits      | The later edit's author | Writes its own version of what broke  |
@@ -36,7 +37,7 @@ from meshnode.features.adoption.authoring.comparison import Comparison
 from meshnode.features.adoption.authoring.migration_results import Results
 from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.profiles import catalog
-from meshnode.features.adoption.repairing import moves, renumbering, separating, starter_folding
+from meshnode.features.adoption.repairing import equal_rows, moves, renumbering, separating, starter_folding
 from meshnode.features.adoption.row_identity import id_clashes
 from meshnode.features.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
 from meshnode.features.adoption.row_identity.starter_lists import StarterRows
@@ -74,6 +75,7 @@ class Repairs:
     ) -> None:
         self.postponed: set[RowId] = set()  # the rows whose repair is this device's task, but must wait
         self.awaited_deletes: set[Rank] = set()  # deletes to undo once their authors' watermarks cover them
+        self.expected: set[RowId] = set()  # hidden rows that another device is about to repair
         self.moved: list[RowId] = []  # the rows that have lost their keys
         self._workspace = workspace
         self._before = before
@@ -138,6 +140,7 @@ class Repairs:
                 self._changes.update(merged_rows.delete_remainder(self._workspace, row))
             if base.hidden is Hidden.DUPLICATE:
                 self._list_equal_sums(row, base)
+            self._copy_edits(row, base)
             if base.problem:
                 self._make_valid(row, base)
             self._finish_rename(row)
@@ -391,6 +394,15 @@ class Repairs:
                 for name in differing(edits, restored, [name for name in edits if name in restored]):
                     lost, shown = Version(write.rank, edits[name]), Version(delete.rank, restored[name])
                     file_conflicts.keep_value(tx, row, name, lost, shown, self._workspace.now_ms)
+
+    def _copy_edits(self, row: RowId, base: BaseRow) -> None:
+        """Write this device's edits to the other of two rows that were inserted equal."""
+        changes = equal_rows.own_edits(self._workspace, row, base)
+        if changes is None or file_conflicts.is_dismissed(self._workspace.tx, row):
+            return
+        self.expected.add(row)
+        if changes and changes.keys().isdisjoint({*self._repaired, *self._changes}) and self._can_repair(row):
+            self._changes.update(changes)
 
     def _list_equal_sums(self, row: RowId, base: BaseRow) -> None:
         """Record conflicts for a row that has just become a duplicate, if that may lose an increment to a sum."""

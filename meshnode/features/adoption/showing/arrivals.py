@@ -5,12 +5,13 @@ write can overtake a backlog, and a child can come by another route than its par
 
 So no new conflict is listed while the file is *behind*: another batch is ready, or a peer is sending a backlog. An
 orphan whose parent has not arrived also waits for incomplete changesets, and then for `GRACE_MS`, because the author
-may still be signing the parent.
+may still be signing the parent. So does a row that another device is about to merge (`repairing/equal_rows.py`).
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from typing import Final
 
 from meshnode.features.adoption.row_identity.parents import parent_key
@@ -59,17 +60,18 @@ class Arrivals:
         return file_conflicts.any_unlisted(tx, file_no)
 
 
-def awaiting_parents(workspace: Workspace, affected: AffectedRows) -> set[RowId]:
-    """Return the decided rows that are hidden because a parent, or an ancestor of it, has not arrived."""
-    tx, todo = workspace.tx, list[RowId]()
+def awaiting_rows(workspace: Workspace, affected: AffectedRows, expected: Iterable[RowId]) -> set[RowId]:
+    """Return the hidden rows that await a parent or an `expected` repair, and the orphans that descend from them."""
+    tx, verdicts = workspace.tx, affected.verdicts
+    todo = [row for row in expected if row in verdicts and verdicts[row].base.hidden is Hidden.UNIQUE]
     children = defaultdict[RowId, list[RowId]](list)
-    for row, (base, missing) in affected.verdicts.items():
+    for row, (base, missing) in verdicts.items():
         for reference in missing if base.hidden is Hidden.ORPHAN else ():
             key = parent_key(workspace, reference, base.mesh_row)
             if key is None:  # the parent cannot be looked up, but a row that was shown has had it
                 if (before := affected.before[row]) is None or before.hidden:
                     todo.append(row)
-            elif (parent := (workspace.parent_table(reference).no, key)) in affected.verdicts:
+            elif (parent := (workspace.parent_table(reference).no, key)) in verdicts:
                 children[parent].append(row)
             elif _is_outstanding(tx, parent):
                 todo.append(row)
@@ -85,12 +87,12 @@ def end_wait(tx: Tx, row: RowId) -> None:
     """Note that a hidden row awaits no parent. Nor do its descendants then, since they stay hidden with it."""
     todo = [row]
     while todo:
-        if file_conflicts.awaits_parent(tx, row := todo.pop()) and (base := base_rows.get(tx, row)):
-            file_conflicts.set_awaits_parent(tx, row, awaits=False)
+        if file_conflicts.is_awaiting(tx, row := todo.pop()) and (base := base_rows.get(tx, row)):
+            file_conflicts.set_awaiting(tx, row, awaits=False)
             todo += base_rows.linked_to_any(tx, row[0], base.claims, Role.CHILD, Role.CHILD)
 
 
 def _is_outstanding(tx: Tx, parent: RowId) -> bool:
     """Return whether a row is unknown, waits for the rest of its changeset, or awaits a parent itself."""
     is_unknown = row_states.get(tx, *parent) is None
-    return is_unknown or bool(pending_rows.changesets_of(tx, parent)) or file_conflicts.awaits_parent(tx, parent)
+    return is_unknown or bool(pending_rows.changesets_of(tx, parent)) or file_conflicts.is_awaiting(tx, parent)

@@ -7,7 +7,7 @@ that the file holds afterwards shows which of the two versions it has.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from itertools import chain
 from typing import Final
@@ -22,7 +22,7 @@ from meshnode.features.adoption.row_identity import id_clashes
 from meshnode.features.adoption.row_identity.parents import parent_key
 from meshnode.features.adoption.showing import unconverted, unique_choices, visibility
 from meshnode.features.adoption.showing.affected_rows import AffectedRows
-from meshnode.features.adoption.showing.arrivals import Arrivals, awaiting_parents, end_wait
+from meshnode.features.adoption.showing.arrivals import Arrivals, awaiting_rows, end_wait
 from meshnode.features.adoption.showing.batches import next_batch, pages
 from meshnode.features.adoption.showing.created_tables import TableWaits
 from meshnode.features.adoption.showing.edits import EditPages, FileEdits
@@ -133,7 +133,7 @@ def _plan_page(
     result.moved += repairs.moved
     undo = [(*row, (base := affected.before[row]) and base_rows.pack(base)) for row in edits.rows]
     tx.executemany("INSERT OR IGNORE INTO meshnode_undo VALUES (?, ?, ?)", undo)  # an earlier page may have the row
-    _record_hidden(workspace, affected, repairs.postponed, result)
+    _record_hidden(workspace, affected, repairs, result)
     _report_visibility(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
     cycles.record(workspace, affected.before, affected.after)
     if gap is not None:
@@ -142,11 +142,11 @@ def _plan_page(
         missed_deletes.record(workspace, gap, (row for row in shown if affected.before[row] is None))
 
 
-def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Collection[RowId], result: Plan) -> None:
+def _record_hidden(workspace: Workspace, affected: AffectedRows, repairs: Repairs, result: Plan) -> None:
     """Bring the conflicts of the decided rows up to date, and list the newly hidden ones in the plan."""
     tx = workspace.tx
     any_active = bool(affected.after) and file_conflicts.any_active(tx)
-    awaiting = awaiting_parents(workspace, affected)
+    awaiting = awaiting_rows(workspace, affected, repairs.expected)
     for row, base in affected.after.items():
         before, detail = affected.before[row], None
         # A shown row has a conflict too if the store's version is invalid, or has values from before a migration.
@@ -169,9 +169,10 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, postponed: Coll
                 file_conflicts.reopen(tx, row)
             elif base is not None and _is_decided(workspace, row, base):
                 status = Status.RESOLVED
-            file_conflicts.set_problem(tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in postponed)
+            awaits_repair = row in repairs.postponed
+            file_conflicts.set_problem(tx, row, detail, workspace.now_ms, status=status, awaits_repair=awaits_repair)
             if row in awaiting:
-                file_conflicts.set_awaits_parent(tx, row, awaits=True)
+                file_conflicts.set_awaiting(tx, row, awaits=True)
 
 
 def _is_decided(workspace: Workspace, row: RowId, base: BaseRow) -> bool:

@@ -14,7 +14,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.conflicts.conflict_store import encode_detail
 from meshnode.engine.conflicts.records import Effect, RowConflict
-from meshnode.model.conflict import ID_BYTES, VALUE, Detail, Status, Version
+from meshnode.model.conflict import ID_BYTES, VALUE, Detail, Kind, Status, Version
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.pending_rows import OF_FILE, RowId
@@ -22,7 +22,7 @@ from meshnode.store.tables.pending_rows import OF_FILE, RowId
 __all__ = ["VALUE", "Detail", "Version"]
 
 _UNLISTED: Final = f"active AND status = '{Status.UNLISTED.value}'"  # see `showing/arrivals.py`
-_AWAITS_PARENT: Final = "awaits its parent"  # the `reason` of such a conflict
+_AWAITING: Final = "awaits a parent or a repair"  # the `reason` of such a conflict
 
 
 def keep_value(
@@ -124,14 +124,19 @@ def reopen(tx: Tx, row: RowId) -> None:
         conflict_store.set_status(tx, each.id, Status.OPEN)
 
 
-def set_awaits_parent(tx: Tx, row: RowId, *, awaits: bool) -> None:
-    """Record whether a row with an unlisted conflict is hidden because a parent has not arrived."""
+def set_awaiting(tx: Tx, row: RowId, *, awaits: bool) -> None:
+    """Record whether a row with an unlisted conflict awaits a parent or another device's repair."""
     sql = f"UPDATE meshnode_conflicts SET reason = ? WHERE table_no = ? AND key = ? AND {_UNLISTED}"  # noqa: S608
-    tx.execute(sql, (_AWAITS_PARENT if awaits else "", *row))
+    tx.execute(sql, (_AWAITING if awaits else "", *row))
 
 
-def awaits_parent(tx: Tx, row: RowId) -> bool:
+def is_awaiting(tx: Tx, row: RowId) -> bool:
     return bool(conflict_store.select(tx, f"table_no = ? AND key = ? AND {_UNLISTED} AND reason <> ''", *row))
+
+
+def is_dismissed(tx: Tx, row: RowId) -> bool:
+    """Return whether a user has decided to leave a row hidden over a unique value."""
+    return any(x.active and x.is_dismissed and x.kind is Kind.UNIQUE for x in conflict_store.of_file_row(tx, row))
 
 
 def any_unlisted(tx: Tx, file_no: int) -> bool:
@@ -139,7 +144,7 @@ def any_unlisted(tx: Tx, file_no: int) -> bool:
 
 
 def list_unlisted(tx: Tx, file_no: int, now_ms: int, wait_ms: int | None) -> None:
-    """Open a file's unlisted conflicts. One that awaits a parent must be `wait_ms` old, and with None stays."""
+    """Open a file's unlisted conflicts. One that `is_awaiting` must be `wait_ms` old, and with None stays."""
     # A conflict that is dated in the future counts as old, because the clock was set back.
     where = (
         f"{_UNLISTED} AND {OF_FILE} AND (reason = '' OR (?3 NOT NULL AND ?2 - recorded_ms NOT BETWEEN 0 AND ?3 - 1))"

@@ -1,0 +1,75 @@
+"""Find the conflicts that exist only because two devices inserted equal rows (protocol §27.10).
+
+Suppose that `desk` and `lap` both download an episode with `heard = 0`, and `desk` then sets `heard = 1`. That edit is
+concurrent with `lap`'s insert, but has replaced an equal one. So `lap`'s value is *outdated*, whichever clock is later.
+
+A device ends the conflict by writing the edit's value again, as a write-back. That is outdated in turn if the edit has
+been replaced meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import NamedTuple
+
+from meshnode.merge.heads import Clash, Kind, RowHeads, Write
+
+
+class Outdated(NamedTuple):
+    write: Write
+    edit: Write  # the other side, which wins
+    original: Write  # the write that `edit` has replaced, and that `write` only repeats
+
+
+def may_be_outdated(heads: RowHeads, clash: Clash) -> bool:
+    """Return whether to read a row's whole history for `find_outdated`. This needs only its heads."""
+    column = clash.column or ""
+    return any(each.is_write_back(column) or _is_apart(each, other, column) for each, other in _pairs(heads, clash))
+
+
+def find_outdated(history: RowHeads, clash: Clash, columns: Container[str]) -> Outdated | None:
+    """Return the outdated side of a conflict, or None. Rows are compared in `columns`."""
+    column = clash.column or ""
+    for write, edit in _pairs(history, clash):
+        included = edit.included(column)
+        replaced = [each for each in history.history(column) if each is not edit and each.rank in included]
+        if write.is_write_back(column):
+            repeated = (each for each in replaced if each.rank.startswith(write.latest_edits(column)))
+            original = next((each for each in repeated if each.agrees_with(write, column)), None)
+        elif _is_apart(write, edit, column) and _is_insert(history, write, columns):
+            original = next((each for each in replaced if _is_insert(history, each, columns)), None)
+        else:
+            continue
+        if original is not None:
+            return Outdated(write, edit, original)
+    return None
+
+
+def _pairs(heads: RowHeads, clash: Clash) -> list[tuple[Write, Write]]:
+    """Return the winner and loser of a conflict about a cell in both orders, if their values and ancestry are known."""
+    winner = heads.winner(clash.column) if clash.column else None
+    if clash.column is None or winner is None or winner.kind is not Kind.UPSERT or winner.claims is None:
+        return []
+    return [(winner, clash.heads[clash.column]), (clash.heads[clash.column], winner)]
+
+
+def _is_apart(write: Write, edit: Write, column: str) -> bool:
+    """Return whether a write follows no other device's, and an edit follows none by that write's author."""
+    return _claims_nothing(write) and not edit.included(column).last_of(write.site)
+
+
+def _claims_nothing(write: Write) -> bool:
+    is_upsert = write.kind is Kind.UPSERT and write.claims is not None
+    return is_upsert and not any(claim.others.bounds for claim in (write.claims or {}).values())
+
+
+def _is_insert(history: RowHeads, write: Write, columns: Container[str]) -> bool:
+    """Return whether a write is its author's first in a row that was never deleted, and equals the very first."""
+    if not _claims_nothing(write) or history.history(None):
+        return False
+    if any(each.site == write.site and each.rank < write.rank for each in history.writes):
+        return False
+    first = history.writes[-1]
+    # An insert may leave out its nulls.
+    names = {name for each in (first, write) for name, value in each.cells.items() if value is not None}
+    return all(write.agrees_with(first, name) for name in names if name in columns)
