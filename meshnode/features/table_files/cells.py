@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections import defaultdict
-from collections.abc import Callable
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from meshnode.api.column_values import affinity, parse_column_value, take_key
@@ -13,7 +13,14 @@ from meshnode.api.json_values import INTEGER_HIGH, INTEGER_LOW, validate_values
 from meshnode.api.views.common import ColumnView, RowChange, TableView
 from meshnode.api.views.table_files import ImportOptions
 from meshnode.errors import UsageError
-from meshnode.features.table_files.cell_text import BOOLEANS, SIMPLE_INTEGER, SIMPLE_REAL, plain_number, whole_part
+from meshnode.features.table_files.cell_text import (
+    BOOLEANS,
+    SIMPLE_INTEGER,
+    SIMPLE_REAL,
+    has_currency,
+    plain_number,
+    whole_part,
+)
 from meshnode.features.table_files.columns import ColumnMatcher
 from meshnode.features.table_files.records import BadCell, MarkedText, RawRow, is_blank
 from meshnode.features.table_files.text_input import check_decoded
@@ -25,6 +32,7 @@ _NULL_WORDS: Final = frozenset({"null", "none", "na", "n/a", "#n/a", "nan", "\\n
 _CODE: Final = re.compile(r"[-+(]?0[0-9]|[0-9]+[eE][0-9]+$")  # postal codes, hex ids
 _LIKE_PHONE: Final = re.compile(r"[+＋(]|.*-$|.*[0-9] [0-9]")  # but amounts are written so too: +40, (3), 3-, 1 200
 _AMOUNT: Final = re.compile(r"[+-]?(?:0?\.[0-9]+|[0-9]+\.[0-9]{1,4})")  # +1.5550100 is a phone number
+_PROSE_CELLS: Final = 100  # after this many other texts, a column is no longer searched for a currency
 _TYPES: Final = {"integer": "INTEGER", "large": "INTEGER", "real": "REAL", "blob": "BLOB"}
 
 
@@ -138,6 +146,8 @@ class TypeInference:
         self._typed = False
         self._like_phones: dict[str, int] = {}  # by column, the first line with a number that may be a phone number
         self._amounts: set[str] = set()  # the columns with a number that no phone has
+        self._currencies: dict[str, int] = {}  # by column, the first line with an amount that names its currency
+        self._other_texts = Counter[str]()  # by column, the texts without one
 
     def add(self, row: RawRow) -> None:
         self._typed = row.typed
@@ -149,11 +159,24 @@ class TypeInference:
                 kinds.add(kind)
                 if kind in ("integer", "large", "real") and name not in self._amounts:
                     self._note_spelling(name, str(value).strip(), kind, row.line)
+            if "text" in kinds and name not in self._currencies and self._other_texts[name] < _PROSE_CELLS:
+                self._note_currency(name, value, row.line)
 
-    def doubtful(self) -> dict[str, int]:
-        """Return the columns that stay text only because they may hold phone numbers, each with a line of one."""
-        phones = self._like_phones.items()
-        return {name: line for name, line in phones if name not in self._amounts and "text" not in self._kinds[name]}
+    def warnings(self) -> Iterator[tuple[int, str]]:
+        """Yield a line and a message for each column that stays text, although it may be meant for numbers."""
+        for name, line in self._like_phones.items():
+            if name not in self._amounts and "text" not in self._kinds[name]:
+                advice = "to calculate with it, import into a table with a numeric column"
+                yield line, f"column {name!r} may hold phone numbers or codes, so it stays text: {advice}"
+        for name, line in self._currencies.items():  # a number would lose its currency
+            advice = "to calculate with it, remove the currency from the file or give it a column of its own"
+            yield line, f"column {name!r} has amounts with a currency, which stay text: {advice}"
+
+    def _note_currency(self, name: str, value: Any, line: int) -> None:
+        if isinstance(value, str) and has_currency(value):
+            self._currencies[name] = line
+        elif isinstance(value, str) and value.strip():
+            self._other_texts[name] += 1
 
     def _note_spelling(self, name: str, text: str, kind: str, line: int) -> None:
         """Note whether a number may be a phone number, or shows that its column holds amounts."""

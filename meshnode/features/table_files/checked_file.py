@@ -158,9 +158,8 @@ class CheckedFile:
                 self._report.checked = count
                 yield count
         self.table = inference.table(columns)
-        for name, line in inference.doubtful().items():
-            advice = "to calculate with it, import into a table with a numeric column"
-            self._report.warn(line, f"column {name!r} may hold phone numbers or codes, so it stays text: {advice}")
+        for line, message in inference.warnings():
+            self._report.warn(line, message)
 
 
 def _converted(row: RawRow | BadRow, converter: Converter) -> tuple[RowChange, int] | BadRow:

@@ -398,6 +398,22 @@ def test_numbers_that_may_be_phone_numbers_stay_text_with_a_warning(cells) -> No
     assert (warning.line, "column 'value' may hold phone numbers" in warning.message) == (2, True)
 
 
+@pytest.mark.parametrize(
+    "cell",
+    ["$300.00", "-$1,936.75", "($16.25)", "$(16.25)", "1.234,50\u00a0€", "R$ 5", "CHF 1’200.–", "12 kr", "₹5-", "$.50"],
+)
+def test_amounts_with_a_currency_stay_text_with_a_warning(cell) -> None:
+    cells = ["pending", "7", cell, "£2"]
+    found, (warning,) = created(cells)
+    assert found == cells
+    assert (warning.line, "column 'value' has amounts with a currency" in warning.message) == (4, True)
+
+
+def test_other_text_with_digits_gets_no_warning() -> None:
+    cells = ["ABC123", "5 kg", "$HOME", "costs $5 a day"]
+    assert created(cells) == (cells, [])
+
+
 def test_a_signed_amount_with_a_comma_asks_for_the_decimal_mark() -> None:
     with pytest.raises(UnreadableError, match="pass --decimal comma"):
         created(["+40,50"])
