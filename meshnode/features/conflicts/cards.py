@@ -19,7 +19,7 @@ from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.rows import base_of
 from meshnode.features.conflicts import moved_edits
-from meshnode.features.conflicts.causes import Group
+from meshnode.features.conflicts.causes import DELETED, Group
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
 from meshnode.features.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
 from meshnode.features.conflicts.value_display import brief
@@ -39,8 +39,8 @@ _EDITABLE: Final = 20_000  # characters of the longest text that a card offers f
 _REFUSALS: Final = (UsageError, NotFoundError, RegistrationError)
 _RECOVERABLE: Final = "Nothing is deleted: to choose again, include resolved conflicts in the list."
 _SUBJECTS: Final = {
-    Kind.DELETE: "deleted on one device, changed on another",
-    Kind.ORPHAN: "deleted, but something still belongs to it",
+    Kind.DELETE: "{removed} on one device, changed on another",
+    Kind.ORPHAN: "{removed}, but something still belongs to it",
     Kind.UNIQUE: "two with one unique value",
     Kind.DUPLICATE: "added twice",
     Kind.INVALID: "a change was refused",
@@ -94,6 +94,7 @@ class Card:
         self._lead = group.lead
         self._noun = scope.causes.noun(group.row)  # recipe
         self._phrase = scope.causes.phrase(group.row)  # the recipe “Bread”
+        self._removal = scope.causes.removal_in(group)
         # An orphan's card is normally about its missing parent. It is about the orphan if that parent is unknown.
         self._lacks_parent = group.lead.kind is Kind.ORPHAN and group.lead.row == group.row
 
@@ -151,11 +152,13 @@ class Card:
 
     def _title(self) -> str:
         lead, row = self._lead, self._group.row
-        subject = _SUBJECTS.get(lead.kind) or f"different values for {lead.column}"
+        subject = (
+            _SUBJECTS.get(lead.kind, "").format(removed=self._removal.state) or f"different values for {lead.column}"
+        )
         if self._lacks_parent:
             subject = "belongs to a missing row"
         elif self._new_key:
-            subject = "given another key on one device, changed on another"
+            subject = _SUBJECTS[Kind.DELETE].format(removed="given another key")
         elif lead.is_unconverted:
             subject = f"{lead.column} was not converted"
         elif lead.is_suspected_delete:
@@ -173,9 +176,13 @@ class Card:
         if len(entries) > _SENTENCES:
             yield f"The same cause led to {pluralize(len(entries) - _SENTENCES, 'more conflict')}."
         if self._new_key:
-            yield f"Only its old key was deleted: it now has the key {self._new_key}."
+            yield f"It now has the key {self._new_key}."
+        elif self._removal.new_key:
+            yield f"It was given the key {self._removal.new_key}."
         if kind is Kind.CELL and self._causes.is_missing(row):
-            yield f"The {self._noun} has since been deleted, hidden or given another key."
+            key = self._causes.removal(row).new_key
+            fate = f"given the key {key}" if key else "deleted, hidden or given another key"
+            yield f"The {self._noun} has since been {fate}."
         if kind is Kind.INVALID and self._causes.is_missing(row):
             earlier = "" if self._has_valid_version() else ", and no earlier version of it is available"
             yield f"Your application does not show it{earlier}."
@@ -333,6 +340,10 @@ class Card:
         if self._new_key:
             keep_label, delete_label = "Apply the edit", "Discard the edit"
             keep = delete = f"Keeps {self._phrase} under its new key"
+        elif self._removal is not DELETED:  # but the new key cannot take the edit
+            keep_label, delete_label = "Keep the old key", "Give up the old key"
+            keep = f"Shows {self._phrase} as a separate row under its old key"
+            delete = f"Leaves no row under the old key of {self._phrase}"
         else:
             keep_label, delete_label = f"Keep this {self._noun}", "Delete it"
             keep = f"{'Brings back' if gone else 'Keeps'} {self._phrase}"
@@ -441,7 +452,8 @@ class Card:
         lead = self._lead
         if lead.kind is Kind.CYCLE:
             return "each stays inside the other"
-        if lead.kind is Kind.CELL or self._new_key or not is_gone(self._causes, self._group):
+        is_moved = self._new_key or self._removal is not DELETED
+        if lead.kind is Kind.CELL or is_moved or not is_gone(self._causes, self._group):
             return "what is shown now stays"
         # If an orphan's parent is unknown, the card is about the orphan itself, which is only hidden.
         if lead.kind in (Kind.DELETE, Kind.ORPHAN) and not self._lacks_parent:

@@ -22,15 +22,17 @@ from meshnode.features.conflicts.value_display import brief
 from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.features.definitions.versions import AppVersion
 from meshnode.model.conflict import ID_BYTES, Kind, Side
+from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.row_names import row_name, row_noun
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.site import short_text
+from meshnode.model.tokens import without_internal
 from meshnode.runtime.site_lookup import named_sites
-from meshnode.store.log import event_log
+from meshnode.store.log import event_log, key_marks
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import TableNumbers
+from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import declared_rules, queries, row_states
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
@@ -45,6 +47,19 @@ class Batch(NamedTuple):
     schema: str
     version: AppVersion | None = None
     is_equal_counts: bool = False
+
+
+class Removal(NamedTuple):
+    """The words for what a delete did to a row. A key change replicates as a delete of the old key."""
+
+    verb: str = "deleted"  # desk ... the row
+    state: str = "deleted"  # the row was ...
+    new_key: str = ""  # if it is certain
+
+
+DELETED: Final = Removal()
+_MOVED: Final = Removal("changed the key of", "given another key")
+_UNKNOWN: Final = Removal("deleted or changed the key of", "deleted or given another key")
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -265,6 +280,32 @@ class Causes:
 
     # --- What happened
 
+    def removal(self, row: RowId, delete: Rank | None = None) -> Removal:
+        """Return what one of a row's deletes did, by default its last."""
+        if delete is None and (state := row_states.get(self.tx, *row)):
+            delete = state.tombstone
+        if delete is None:
+            return DELETED
+        entry = self._tables.numbered(self.tx, row[0])
+        try:
+            found = key_marks.read(self.tx, SiteNumbers(), (entry.schema, entry.name), row[1], delete)
+        except _UNREADABLE:
+            return DELETED
+        if found.written is None or found.written == row[1]:
+            return DELETED
+        if found.is_marked:
+            return _MOVED._replace(new_key=key_text(without_internal(queries.key_of(found.written))))
+        return DELETED if found.is_logged else _UNKNOWN
+
+    def removal_in(self, group: Group) -> Removal:
+        """Return what became of the row that a group's edits or orphans are in conflict with."""
+        is_removed = group.lead.kind in (Kind.DELETE, Kind.ORPHAN)
+        return (
+            self.removal(group.row, group.lead.delete.rank if group.lead.row == group.row else None)
+            if is_removed
+            else DELETED
+        )
+
     def summary(self, entry: Conflict) -> str:
         """Say in one sentence what the two devices did."""
         row, noun, (first, second) = entry.row, self.noun(entry.row), map(self.device, entry.sides)
@@ -281,10 +322,11 @@ class Causes:
                 # A side without an event ID is a row that a file still had, and not a write.
                 did = "edited" if any(entry.write.event_id) else "kept"
                 deleter, writer = self.device(entry.delete), self.device(entry.write)
+                removed = self.removal(row, entry.delete.rank).verb
                 text = (
-                    f"{deleter} both deleted and {did} {self.phrase(row)}"
+                    f"{deleter} both {removed} and {did} {self.phrase(row)}"
                     if deleter == writer
-                    else f"{deleter} deleted {self.phrase(row)} while {writer} {did} it"
+                    else f"{deleter} {removed} {self.phrase(row)} while {writer} {did} it"
                 )
             case Kind.ORPHAN:
                 text = f"{first} {self._verb(entry)} {self.phrase(row)}, which belongs to {self._absent_parent(entry)}"
@@ -336,7 +378,7 @@ class Causes:
             return "a row that was deleted, hidden or had not arrived"
         hiding = self._hiding_conflict(parent)
         if hiding is None or hiding.kind is Kind.DELETE:
-            return f"{self.phrase(parent)} that {self.device(entry.delete)} deleted"
+            return f"{self.phrase(parent)} that {self.device(entry.delete)} {self.removal(parent).verb}"
         return f"{self.phrase(parent)} that is hidden"
 
     def _clash(self, entry: Conflict) -> str:

@@ -19,7 +19,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
 from meshnode.features.conflicts import grouping, versions
-from meshnode.features.conflicts.causes import Causes
+from meshnode.features.conflicts.causes import DELETED, Causes
 from meshnode.features.tables.change_feed import check_sequence_number
 from meshnode.features.whole_files import conflicts as whole_conflicts
 from meshnode.limits import CONFLICT_LIST_BYTES, CONFLICT_VALUE_BYTES
@@ -171,6 +171,11 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[Confli
             side, left_out = _load_side(tx, sites, ancestor, each, budget)
             views[at] = replace(views[at], ancestor=_side_view(side, names, left_out=left_out))
     causes = Causes(tx, membership)
+    for at, each in enumerate(found):
+        if each.is_incomplete_row and (removal := causes.removal(each.row, each.delete.rank)) is not DELETED:
+            views[at] = replace(
+                views[at], detail=f"hidden: the row was edited on one device and {removal.state} on another"
+            )
     return [
         replace(view, row_name=causes.name(entry.row), summary=causes.summary(entry), group=card_id)
         for view, entry, card_id in zip(views, found, grouping.card_ids(causes, found), strict=True)

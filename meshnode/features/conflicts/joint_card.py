@@ -56,7 +56,8 @@ class JointCard(Card):
     def _title(self) -> str:
         columns = dict.fromkeys(each.lead.column or "" for each in self._groups)
         if "" in columns:
-            subject = "deleted on one device, changed on another"
+            removals = (each._removal.state for each in self._parts if each._lead.column is None)
+            subject = f"{' or '.join(dict.fromkeys(removals))} on one device, changed on another"
         else:
             subject = f"different values for {', '.join(islice(columns, _DESCRIBED))}"
             subject += ", …" if len(columns) > _DESCRIBED else ""

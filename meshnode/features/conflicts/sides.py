@@ -14,7 +14,7 @@ from meshnode.api.views.common import Values
 from meshnode.api.views.conflicts import CardField, CardSide, TextPart
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.features.conflicts import value_display
-from meshnode.features.conflicts.causes import Causes, Group
+from meshnode.features.conflicts.causes import DELETED, Causes, Group
 from meshnode.features.conflicts.conflict_queries import is_incomplete, shown_side
 from meshnode.model.conflict import Kind, Side, same_value
 from meshnode.model.formatting import pluralize
@@ -129,7 +129,8 @@ def transaction_side(causes: Causes, groups: Sequence[Group], author: Side) -> C
             shown.append(side.shown)
         else:
             deletes = any(each.delete.site == author.site for each in group.entries)
-            fields.append(CardField(column=name, note="deleted" if deletes else "changed", clashes=True))
+            note = causes.removal_in(group).state if deletes else "changed"
+            fields.append(CardField(column=name, note=note, clashes=True))
             shown.append(deletes is is_gone(causes, group))
     more = f"And {len(groups) - _COLUMNS:,} more." if len(groups) > _COLUMNS else ""
     heading = f"{causes.device(author)}'s changes"
@@ -165,7 +166,9 @@ def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
     if lead.kind is Kind.ORPHAN and lead.row == group.row:
         sides = []  # nothing is known about the parent
     else:
-        heading, note = f"Deleted on {causes.device(lead.delete)}", "" if gone else "This delete is not in effect."
+        removal = causes.removal_in(group)
+        heading = f"{removal.state.capitalize()} on {causes.device(lead.delete)}"
+        note = "" if gone else "This delete is not in effect." if removal is DELETED else "The old key is in use again."
         sides = [CardSide(heading=heading, written_ms=_time(lead.delete), shown=gone, note=note)]
     for entry in group.described[:_ROWS]:
         write = load_side(causes.tx, SiteNumbers(), entry.write, None)

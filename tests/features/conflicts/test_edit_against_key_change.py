@@ -3,6 +3,11 @@
 import pytest
 from support.working_copies import agreed, listed, open_conflicts, sync, with_profile
 
+from meshnode.engine.conflicts import conflict_store
+from meshnode.features.conflicts.causes import Causes
+from meshnode.features.conflicts.joint_card import card_for
+from meshnode.features.conflicts.plans import Scope
+
 pytestmark = pytest.mark.slow
 
 
@@ -78,3 +83,31 @@ def test_a_chosen_edit_of_a_hidden_duplicate_follows_the_key_change(tmp_path, se
         a.resolve(entry, first=entry.sides[0].is_write)
         assert agreed(members, "SELECT * FROM tags") == [(9, "job", "blue")]
     assert (listed(members), a.query("SELECT color FROM tags")) == ([], [("blue",)])
+
+
+@pytest.mark.parametrize("then", ["", "DELETE FROM tags WHERE name = 'new'"], ids=["shown", "new key gone"])
+@pytest.mark.parametrize("edit_is_later", [False, True])
+@pytest.mark.parametrize("edited", ["name = 'old'", "true"], ids=["one row", "two rows"])
+def test_a_card_does_not_call_a_key_change_a_delete(tmp_path, edit_is_later, then, edited):
+    schema = "CREATE TABLE tags (name TEXT PRIMARY KEY, color, size)"
+    members = a, b = with_profile(tmp_path, schema, None, "INSERT INTO tags VALUES ('old', 'red', 1), ('x', 'red', 1)")
+    writes = [
+        (b, f"UPDATE tags SET color = 'blue' WHERE {edited}"),
+        (a, "UPDATE tags SET name = iif(name = 'old', 'new', 'y')"),
+    ]
+    for device, sql in [*(reversed(writes) if edit_is_later else writes), (a, then)]:
+        device.do(sql)
+        device.settle()
+    sync(a, b)
+
+    def texts(workspace):
+        causes = Causes(workspace.tx, workspace.context.membership)
+        entries = conflict_store.about_rows(workspace.tx)
+        card = card_for(Scope(workspace.context, causes, workspace), causes.groups(entries)).view()
+        choices = [text for each in card.choices for text in (each.label, each.effect)]
+        return [card.title, card.summary, repr(card.sides), *choices, *map(causes.summary, entries)]
+
+    for device in members:
+        found = device.copy.session.run(texts)
+        assert "given another key on one device" in found[0]
+        assert [each for each in found if "delet" in each.lower()] == []

@@ -13,7 +13,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.features.adoption.row_identity import starter_lists
 from meshnode.features.adoption.state import base_rows, store_rows
@@ -24,11 +23,9 @@ from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.app_file import KeyChange
 from meshnode.features.app_files.limits import is_valid_key
 from meshnode.features.app_files.tables import differing
-from meshnode.model.changeset import mark_of
 from meshnode.model.conflict import SITE_OF_RANK
-from meshnode.model.event import Event
-from meshnode.model.hlc import Rank, hlc_of_rank
-from meshnode.store.log import event_log
+from meshnode.model.hlc import Rank
+from meshnode.store.log import key_marks
 from meshnode.store.tables import row_states
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
@@ -161,19 +158,14 @@ def load_renumbered(workspace: Workspace, table: BoundTable, stored: StoreRow | 
 
 def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Rank) -> bytes | Fate:
     """Return the new key if a tombstone ends the sequence delete, write, delete. Otherwise return the row's fate."""
-    before = _events_before(workspace, tombstone, 2)
-    found = _events_before(workspace, tombstone, 1) if before is None else before  # compaction takes the first delete
-    if found and all((each.schema, each.table) == (table.schema, table.name) for each in found):
-        write, *first = found
-        is_marked = any(each.columns is None and cbor.encode(each.key) == key for each in first)
-        if write.columns is not None and (is_marked or _has_same_birth(table, write.key_bytes, key)):
-            new_key = cbor.encode(write.key)
-            return Fate.DELETED if new_key == key else new_key
+    found = key_marks.read(workspace.tx, workspace.context.sites, (table.schema, table.name), key, tombstone)
+    if found.written is not None and (found.is_marked or _has_same_birth(table, found.written, key)):
+        return Fate.DELETED if found.written == key else found.written
     # A missing mark proves a plain delete only if its author writes marks, and the events are still in the log.
     definition = workspace.mesh.table(table.schema, table.name).by_site.get(tombstone[SITE_OF_RANK])
     # `file` is None if the author has not adopted the table. Its deletes then count as plain ones.
     marks_changes = definition is not None and (definition.file is None or definition.file.marks_key_changes)
-    return Fate.DELETED if before is not None and marks_changes else Fate.UNKNOWN
+    return Fate.DELETED if found.is_logged and marks_changes else Fate.UNKNOWN
 
 
 def _has_same_birth(table: BoundTable, one: bytes, other: bytes) -> bool:
@@ -182,14 +174,3 @@ def _has_same_birth(table: BoundTable, one: bytes, other: bytes) -> bool:
         return False
     token = key_of(one)[table.token]
     return token == key_of(other)[table.token] and born_ms(int(token)) > 0
-
-
-def _events_before(workspace: Workspace, rank: Rank, count: int) -> list[Event] | None:
-    """Return the events just before one in its changeset, latest first; [] if it has fewer, None if one is gone."""
-    site, hlc = rank[SITE_OF_RANK], hlc_of_rank(rank)
-    own = mark_of(site, hlc)  # the event's changeset and its place in that, or None
-    if own is None or own.place < count:
-        return []
-    events = event_log.latest_below(workspace.tx, workspace.context.sites.number(workspace.tx, site), hlc, count)
-    places = [mark and (mark.changeset, mark.place) for mark in (mark_of(site, each.hlc) for each in events)]
-    return events if places == [(own.changeset, own.place - 1 - step) for step in range(count)] else None
