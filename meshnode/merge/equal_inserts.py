@@ -18,7 +18,7 @@ from meshnode.merge.heads import Clash, Kind, RowHeads, Write
 class Outdated(NamedTuple):
     write: Write
     edit: Write  # the other side, which wins
-    original: Write  # the write that `edit` has replaced, and that `write` only repeats
+    original: Write  # the equal insert that `edit` has replaced, or else `write`
 
 
 def may_be_outdated(heads: RowHeads, clash: Clash) -> bool:
@@ -31,17 +31,12 @@ def find_outdated(history: RowHeads, clash: Clash, columns: Container[str]) -> O
     """Return the outdated side of a conflict, or None. Rows are compared in `columns`."""
     column = clash.column or ""
     for write, edit in _pairs(history, clash):
-        included = edit.included(column)
-        replaced = [each for each in history.history(column) if each is not edit and each.rank in included]
-        if write.is_write_back(column):
-            repeated = (each for each in replaced if each.rank.startswith(write.latest_edits(column)))
-            original = next((each for each in repeated if each.agrees_with(write, column)), None)
-        elif _is_apart(write, edit, column) and _is_insert(history, write, columns):
-            original = next((each for each in replaced if _is_insert(history, each, columns)), None)
-        else:
-            continue
-        if original is not None:
-            return Outdated(write, edit, original)
+        if write.is_write_back(column) and (write.adds_nothing_to(edit, column) or write.agrees_with(edit, column)):
+            return Outdated(write, edit, write)
+        if _is_apart(write, edit, column) and _is_insert(history, write, columns):
+            for each in history.history(column):
+                if each is not edit and each.rank in edit.included(column) and _is_insert(history, each, columns):
+                    return Outdated(write, edit, each)
     return None
 
 

@@ -311,7 +311,7 @@ class AncestryWriter:
     ) -> None:
         """In each written column with a merge rule, name the writes that the value came from (`merge/edits.py`)."""
         view = change.view or self._default_view
-        for name in view.repeats.keys() & claims.keys():
+        for name in view.repeats.keys() & (change.columns or {}).keys():
             claims[name] = replace(claims[name], parents=view.repeats[name], is_write_back=True)
         inserted = [] if row.state.exists else self._inserted_sums(row.table, change)
         for name in row.table.merged_columns.intersection([*(change.columns or ()), *(change.lost or ())]):

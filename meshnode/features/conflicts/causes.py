@@ -299,12 +299,10 @@ class Causes:
 
     def removal_in(self, group: Group) -> Removal:
         """Return what became of the row that a group's edits or orphans are in conflict with."""
-        is_removed = group.lead.kind in (Kind.DELETE, Kind.ORPHAN)
-        return (
-            self.removal(group.row, group.lead.delete.rank if group.lead.row == group.row else None)
-            if is_removed
-            else DELETED
-        )
+        lead = group.lead
+        if lead.kind not in (Kind.DELETE, Kind.ORPHAN):
+            return DELETED
+        return self.removal(group.row, lead.delete.rank if lead.row == group.row else None)
 
     def summary(self, entry: Conflict) -> str:
         """Say in one sentence what the two devices did."""

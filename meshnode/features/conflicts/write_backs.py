@@ -40,6 +40,7 @@ from meshnode.limits import MERGE_CHARACTERS, MIB
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import CellHistory
 from meshnode.merge.equal_inserts import Outdated, find_outdated
+from meshnode.merge.rows import RowState
 from meshnode.model.ancestry import Ranges
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
@@ -130,9 +131,8 @@ def _fallback(refused: _Plan) -> _Plan:
     if not untried or refused.view is None or any(map(is_internal, untried)):  # a foreign key needs its parent cell
         return _Plan(refused.queued)
     name, value = untried.popitem()
-    return replace(
-        refused, columns={name: value}, view=replace(refused.view, merges=refused.merged[name]), untried=untried
-    )
+    view = replace(refused.view, merges=refused.merged[name])
+    return replace(refused, columns={name: value}, view=view, untried=untried)
 
 
 def _plan_page(tx: Tx) -> Iterator[_Plan]:
@@ -179,15 +179,11 @@ def _plan(tx: Tx, queued: QueuedRow, schema: Callable[[], MeshSchema]) -> _Plan:
             continue
         if name not in table.merged_columns:
             found = None if name in columns else find_outdated(heads, clash, table.listed_columns)
-            if found is None or not _is_one_version(tx, schema(), entry, found):
-                continue
-            # An edit of a foreign key comes with the internal cell that identifies the parent.
-            cells = {each: value for each, value in found.edit.payload.items() if is_internal(each)}
-            cells = {each: value for each, value in cells.items() if state.columns.get(each) == found.write.rank}
-            if type(value := _load(tx, plan, found.edit.cells[name])) is not LargeValue:
-                columns |= {**cells, name: value}
-                repeated[name], plan.merged[name] = found.edit.latest_edits(name), frozenset([conflict_id])
-            plan.editors.update(clock[SITE_OF_RANK] for clock in found.edit.latest_edits(name))
+            if found and _is_one_version(tx, schema(), entry, found):
+                repeated[name] = found.edit.latest_edits(name)
+                plan.editors.update(clock[SITE_OF_RANK] for clock in repeated[name])
+                columns |= _repeated_cells(tx, plan, state, found, name)
+                plan.merged[name] = frozenset([conflict_id] if name in columns else ())
             continue
         loser, seen = clash.heads[name], included.get(name, winner.included(name))
         plan.editors.update(clock[SITE_OF_RANK] for each in (winner, loser) for clock in each.latest_edits(name))
@@ -199,6 +195,14 @@ def _plan(tx: Tx, queued: QueuedRow, schema: Callable[[], MeshSchema]) -> _Plan:
     if columns:
         plan.columns, plan.view = columns, View(merges=frozenset().union(*plan.merged.values()), repeats=repeated)
     return plan
+
+
+def _repeated_cells(tx: Tx, plan: _Plan, state: RowState, found: Outdated, name: str) -> dict[str, Cell]:
+    """Return the edit's value with any internal cell that identifies its parent, or nothing if it is unavailable."""
+    value = _load(tx, plan, found.edit.cells[name])
+    internal = {each: cell for each, cell in found.edit.payload.items() if is_internal(each)}
+    overwritten = {each: cell for each, cell in internal.items() if state.columns.get(each) == found.write.rank}
+    return {} if type(value) is LargeValue else {**overwritten, name: value}
 
 
 def _is_one_version(tx: Tx, schema: MeshSchema, entry: TableEntry, found: Outdated) -> bool:

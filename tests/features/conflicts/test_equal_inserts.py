@@ -43,6 +43,20 @@ async def test_other_devices_apply_the_edit_of_an_absent_author_and_yield_to_its
     await expect(mesh, "new", views=2)
 
 
+@history("api", rules={}, devices=3)
+async def test_a_repeated_edit_does_not_conflict_with_an_equal_one(mesh, a, b, c):
+    for device in (a, b):
+        await insert(mesh, device)
+    await mesh.connect([b, c])
+    await asyncio.sleep(5)
+    mesh.cut(b)
+    for device in (a, b):
+        await edit(mesh, device, "new", views=1)
+    await mesh.connect([a, c])
+    await asyncio.sleep(5)
+    await expect(mesh, "new", views=1)
+
+
 @history("api", rules={})
 async def test_two_edits_and_unequal_inserts_stay_conflicts(mesh, a, b):
     for device, views in ((a, 1), (b, 2)):
