@@ -172,3 +172,27 @@ async def test_each_device_runs_a_tortoise_migration_and_it_counts_once(devices,
     for each in desk, lap:
         assert await each.titles() == ["a!", "b", "c"]
         assert len(await each.db.query("SELECT * FROM tortoise_migrations")) == 2
+
+
+@pytest.mark.parametrize("recipe", ["tortoise"], indirect=True)
+async def test_tortoise_reports_its_own_ids_and_counts_outside_a_transaction(devices):
+    mesh, desk, lap = devices
+
+    async def add_and_rename(title):
+        note = await desk.recipe.Note.create(title="new")
+        assert await desk.recipe.Note.filter(id=note.id).update(title=title) == 1
+
+    for each, title in (desk, "a"), (lap, "b"):
+        await each.run(add_and_rename(title))
+        await mesh.wait_synced()
+    await lap.db.undo()
+    assert await lap.titles() == ["a", "new"]
+
+
+@pytest.mark.parametrize("recipe", ["tortoise"], indirect=True)
+async def test_a_tortoise_transaction_takes_the_lock_before_it_reads(recipe):
+    async with LocalMesh("desk") as (node,), recipe.open_notes(node, node.home.path / "notes.db") as db:
+        with closing(sqlite3.connect(db.path, timeout=0)) as other:
+            async with recipe.in_transaction():
+                with pytest.raises(sqlite3.OperationalError, match="locked"):
+                    other.execute("BEGIN IMMEDIATE")
