@@ -146,9 +146,9 @@ def any_unlisted(tx: Tx, file_no: int) -> bool:
 def list_unlisted(tx: Tx, file_no: int, now_ms: int, wait_ms: int | None) -> None:
     """Open a file's unlisted conflicts. One that `is_awaiting` must be `wait_ms` old, and with None stays."""
     # A conflict that is dated in the future counts as old, because the clock was set back.
-    is_due = "reason = '' OR ?2 - recorded_ms NOT BETWEEN 0 AND ?3 - 1 AND ?3 NOT NULL"
+    is_due = "reason = '' OR (? AND ? - recorded_ms NOT BETWEEN 0 AND ? - 1)"
     where = f"{_UNLISTED} AND {OF_FILE} AND ({is_due})"
-    for each in conflict_store.row_conflicts(tx, where, file_no, now_ms, wait_ms):
+    for each in conflict_store.row_conflicts(tx, where, file_no, wait_ms is not None, now_ms, wait_ms):
         conflict_store.put(tx, replace(each, status=Status.OPEN))
         repeats.join(tx, each.row)
 
