@@ -11,15 +11,17 @@ may still be signing the parent. So does a row that another device is about to m
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from meshnode.features.adoption.row_identity.parents import parent_key
 from meshnode.features.adoption.showing.affected_rows import AffectedRows
 from meshnode.features.adoption.showing.batches import Batch
-from meshnode.features.adoption.state import base_rows, file_conflicts
+from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.features.adoption.state.base_rows import Hidden, Role
 from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files.tables import Reference
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows, row_states
 from meshnode.store.tables.pending_rows import RowId
@@ -60,7 +62,7 @@ class Arrivals:
         return file_conflicts.any_unlisted(tx, file_no)
 
 
-def awaiting_rows(workspace: Workspace, affected: AffectedRows, expected: Iterable[RowId]) -> set[RowId]:
+def awaiting_rows(workspace: Workspace, affected: AffectedRows, expected: Collection[RowId]) -> set[RowId]:
     """Return the hidden rows that await a parent or an `expected` repair, and the orphans that descend from them."""
     tx, verdicts = workspace.tx, affected.verdicts
     todo = [row for row in expected if row in verdicts and verdicts[row].base.hidden is Hidden.UNIQUE]
@@ -75,6 +77,8 @@ def awaiting_rows(workspace: Workspace, affected: AffectedRows, expected: Iterab
                 children[parent].append(row)
             elif _is_outstanding(tx, parent):
                 todo.append(row)
+    # A reference that this device wrote has not overtaken its parent.
+    todo = [row for row in todo if row in expected or not _is_own(workspace, row, verdicts[row].missing)]
     found = set[RowId]()
     while todo:
         if (row := todo.pop()) not in found:
@@ -90,6 +94,12 @@ def end_wait(tx: Tx, row: RowId) -> None:
         if file_conflicts.is_awaiting(tx, row := todo.pop()) and (base := base_rows.get(tx, row)):
             file_conflicts.set_awaiting(tx, row, awaits=False)
             todo += base_rows.linked_to_any(tx, row[0], base.claims, Role.CHILD, Role.CHILD)
+
+
+def _is_own(workspace: Workspace, row: RowId, missing: Iterable[Reference]) -> bool:
+    stored = store_rows.load(workspace.tx, workspace.tables[row[0]], row[1])
+    names = [name for each in missing for name in each.columns]
+    return stored is not None and stored.newest(names)[SITE_OF_RANK] == workspace.context.site
 
 
 def _is_outstanding(tx: Tx, parent: RowId) -> bool:
