@@ -12,7 +12,6 @@ from msgspec import Struct
 # The codes of an adopted file's problems on which the node itself acts
 LACKS_ROWS: Final = "lacks-rows"  # it has lost a table, and its other tables still sync
 WRONG_ORDER: Final = "wrong-order"  # a profile's stand-in for a collation does not fit an index
-AWAITS_SETUP: Final = "awaits-setup"  # its program has yet to pass `setup` to `node.database`
 
 
 class Remedy(Struct, frozen=True):

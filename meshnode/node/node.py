@@ -226,7 +226,7 @@ class Node(LocalNode):
         `setup` is called with each connection to the file, the node's too, and on any thread. It defines the functions
         and collations that the schema uses, or loads extensions. Such a file syncs only after this call.
 
-        `id_block` is the number of integer ids that a device takes at a time. Pass 1024 if ids must fit 32 bits.
+        `id_block` is the number of integer ids that a device takes at a time. Pass 1024 or less for 32-bit ids.
 
         `profile` is as for `adopt_file`, which has the other options. It is applied when it differs from the last one
         that this device passed, so that an older version of the application does not undo a newer one's.
