@@ -10,16 +10,18 @@ import os
 import sqlite3
 from contextlib import closing
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal
 
 from meshnode.errors import REPAIR_ADVICE, BusyError, DamagedError, StoreError, UsageError, unreadable_file
+from meshnode.home import application_setup
 from meshnode.home.app_home import default_home
 from meshnode.home.directory import Home
 from meshnode.home.sqlcipher import sqlcipher
 from meshnode.model.collations import Collation, define_collations
-from meshnode.store.sqlite import application_setup, connection, migrations
+from meshnode.store.sqlite import connection, migrations
 from meshnode.store.sqlite.connection import connect, unreadable_error
 from meshnode.store.sqlite.database import BUSY_MS, Database, Timing
 from meshnode.store.sqlite.reader import Reader
@@ -49,8 +51,17 @@ class DatabaseFile:
     def writer(self, timing: Timing | None = None) -> Database:
         return Database(self.path, sqlite=self.sqlite, key=self.key, timing=timing or Timing(), lock_files=lock_files)
 
-    def reader(self, *, immutable: bool = False) -> Reader:
-        return Reader(self.path, sqlite=self.sqlite, key=self.key, immutable=immutable, collations=self.collations)
+    def reader(self, *, immutable: bool = False, mode: Literal["ro", "rw"] = "ro") -> Reader:
+        setup = application_setup.of_file(self.path)
+        return Reader(
+            self.path,
+            sqlite=self.sqlite,
+            key=self.key,
+            immutable=immutable,
+            mode=mode,
+            collations=self.collations,
+            prepare=partial(application_setup.apply, setup=setup) if setup else None,
+        )
 
     @property
     def is_immutable(self) -> bool:

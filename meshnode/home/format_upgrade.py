@@ -34,7 +34,7 @@ def is_older(file: DatabaseFile) -> bool:
 
 
 class _OlderFile(DatabaseFile):
-    def reader(self, *, immutable: bool = False) -> Reader:
+    def reader(self, *, immutable: bool = False, mode: str = "ro") -> Reader:
         return _MigratingReader(self, immutable=immutable or self.is_immutable)
 
 

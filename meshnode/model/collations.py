@@ -1,12 +1,16 @@
-"""How collations compare texts: SQLite's own, and the built-in stand-ins for an application's."""
+"""How collations compare texts: SQLite's own, an application's, and the built-in stand-ins for those."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import unicodedata
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 BUILT_IN: Final = ("BINARY", "NOCASE", "RTRIM")
+
+Compare: TypeAlias = Callable[[str, str], int]
 
 
 _ASCII_LOWER: Final = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
@@ -45,3 +49,29 @@ def define_collations(connection: Any, stand_ins: Mapping[str, Collation]) -> No
     for name, stand_in in stand_ins.items():
         if name.upper() not in BUILT_IN:
             connection.create_collation(name, stand_in.compare)
+
+
+def _without_accents(text: str) -> str:
+    return "".join(each for each in unicodedata.normalize("NFKD", text) if not unicodedata.combining(each))
+
+
+_SIMPLIFICATIONS: Final[tuple[Callable[[str], str], ...]] = (
+    lambda text: unicodedata.normalize("NFC", text),
+    _without_accents,
+    str.lower,
+    str.casefold,
+    str.rstrip,
+    str.lstrip,
+)
+
+
+def simplest_equal(text: str, compare: Compare) -> str:
+    """Return a text without the case, accents and outer spaces that a collation ignores.
+
+    Texts with one result are equal in the collation. If it ignores more than that, the file itself refuses a duplicate.
+    """
+    for simplify in _SIMPLIFICATIONS:
+        with suppress(Exception):  # the application's function may raise anything
+            if (simpler := simplify(text)) != text and compare(simpler, text) == 0:
+                text = simpler
+    return text

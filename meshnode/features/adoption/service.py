@@ -28,14 +28,14 @@ from meshnode.features.adoption.rounds.follower import Follower, LoopHost, Share
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.row_checks import RowChecks
+from meshnode.home import application_setup
+from meshnode.home.application_setup import Setup
 from meshnode.home.database_file import DatabaseFile, adopted_database, database_of
 from meshnode.model.declarations import Declarations
 from meshnode.model.formatting import quoted
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
-from meshnode.store.sqlite import application_setup
-from meshnode.store.sqlite.application_setup import Setup
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, Missing

@@ -6,13 +6,11 @@ Constraints are evaluated in an empty copy of a table. `setup` itself cannot run
 from __future__ import annotations
 
 import sqlite3
-import unicodedata
 from collections.abc import Callable
-from contextlib import suppress
 from operator import methodcaller
-from typing import Any, Final, TypeAlias
+from typing import Any
 
-Compare: TypeAlias = Callable[[str, str], int]
+from meshnode.model.collations import Compare
 
 
 class OwnCode:
@@ -21,10 +19,6 @@ class OwnCode:
     def __init__(self) -> None:
         self.calls: list[Callable[[sqlite3.Connection], object]] = []
         self.collations: dict[str, Compare] = {}  # by their names in upper case
-
-    def define(self, db: sqlite3.Connection) -> None:
-        for call in self.calls:
-            call(db)
 
 
 class RecordingConnection(sqlite3.Connection):
@@ -57,29 +51,3 @@ class RecordingConnection(sqlite3.Connection):
 def of_connection(db: sqlite3.Connection) -> OwnCode | None:
     """Return a connection's definitions, or None if its file has no `setup`."""
     return db.code if isinstance(db, RecordingConnection) else None
-
-
-def _without_accents(text: str) -> str:
-    return "".join(each for each in unicodedata.normalize("NFKD", text) if not unicodedata.combining(each))
-
-
-_SIMPLIFICATIONS: Final[tuple[Callable[[str], str], ...]] = (
-    lambda text: unicodedata.normalize("NFC", text),
-    _without_accents,
-    str.lower,
-    str.casefold,
-    str.rstrip,
-    str.lstrip,
-)
-
-
-def simplest_equal(text: str, compare: Compare) -> str:
-    """Return a text without the case, accents and outer spaces that a collation ignores.
-
-    Texts with one result are equal in the collation. If it ignores more than that, the file itself refuses a duplicate.
-    """
-    for simplify in _SIMPLIFICATIONS:
-        with suppress(Exception):  # the application's function may raise anything
-            if (simpler := simplify(text)) != text and compare(simpler, text) == 0:
-                text = simpler
-    return text

@@ -127,8 +127,8 @@ class RowChecks:
         define_collations(db, self._table.stand_ins)
         for name in newer_sqlite.misread_functions(db, self._table.sql):
             db.create_function(name, -1, _unavailable, deterministic=True)
-        if self._table.code:
-            self._table.code.define(db)
+        for define in self._table.definitions:
+            define(db)
         while True:
             try:
                 db.execute(self._table.sql)

@@ -197,7 +197,7 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
         needs_evaluation=bool(checked or strict or generated_columns),
         has_nullable_key=not (declared_key or all(stored[column].not_null for column in key.columns)),
         stand_ins=stand_ins,
-        code=own_code.of_connection(db),
+        definitions=code.calls if (code := own_code.of_connection(db)) else (),
         local=local,
         rowid=rowid,
         has_loose_key=len(other_uniques) == len(uniques),  # the key is none of the indexes

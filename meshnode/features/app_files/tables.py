@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final, TypeAlias
@@ -16,9 +16,8 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from meshnode.codec.digest import blake3_256
-from meshnode.features.app_files.own_code import Compare, OwnCode, simplest_equal
 from meshnode.features.app_files.paths import Paths
-from meshnode.model.collations import BUILT_IN, Collation, comparable_text, fold_case
+from meshnode.model.collations import BUILT_IN, Collation, Compare, comparable_text, fold_case, simplest_equal
 from meshnode.model.profiles import OnClash
 from meshnode.model.tokens import parent_name
 from meshnode.store.tables.affinity import Affinity, reads_as_number
@@ -174,7 +173,8 @@ class AppTable:
     references: tuple[Reference, ...] = ()
     has_moving_key: bool = False  # a rule renumbers its key, or that of a parent which its key includes
     stand_ins: dict[str, Collation] = field(default_factory=dict)  # the node's versions of custom collations
-    code: OwnCode | None = field(default=None, repr=False, compare=False)  # from the application's `setup`
+    # Each gives a connection one of the definitions from the application's `setup`.
+    definitions: Sequence[Callable[[Any], object]] = field(default=(), repr=False, compare=False)
     local: dict[str, Column] = field(default_factory=dict)  # the columns that do not sync
     paths: Paths = field(default_factory=Paths)
     rowid: str = ""  # a name for the rowid, if the profile states the key

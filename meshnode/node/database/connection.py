@@ -23,13 +23,13 @@ from weakref import WeakSet, proxy
 from meshnode.errors import MeshError
 from meshnode.features.app_files import sql_text
 from meshnode.features.app_files.commits import Recorder, restore_changes
+from meshnode.home.application_setup import Setup, keep_file_shared
 from meshnode.model.collations import define_collations
 from meshnode.node.database import blobs
 from meshnode.node.database.change_count import ChangeCount, sqlite_total
 from meshnode.node.database.drops import run_alter, run_drop
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.database.statements import NO_BEGIN, READ, ROW_VERBS, Authorizer, Statement, Statements
-from meshnode.store.sqlite.application_setup import Setup, keep_file_shared
 from meshnode.store.sqlite.connection import flush_fully
 
 T = TypeVar("T")

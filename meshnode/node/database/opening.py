@@ -15,6 +15,7 @@ from meshnode.errors import NotFoundError
 from meshnode.features.adoption.embedding import arguments
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.app_files import app_file
+from meshnode.home.application_setup import Setup, keep_file_shared
 from meshnode.home.database_file import create_private
 from meshnode.model.declarations import Declarations
 from meshnode.model.profiles import Profile
@@ -23,7 +24,6 @@ from meshnode.node.database.own_file import OwnFile
 from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.application_setup import Setup, keep_file_shared
 from meshnode.store.sqlite.database import BUSY_MS, Tx
 from meshnode.store.tables import adopted_files
 from meshnode.util.sqlite_uri import sqlite_uri

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
@@ -50,8 +49,7 @@ class Readers:
         try:
             reader = idle.pop()
         except IndexError:
-            file = self._file()
-            reader = Reader(file.path, sqlite=sqlite3, mode="rw", collations=file.collations)
+            reader = self._file().reader(mode="rw")
             asyncio.run_coroutine_threadsafe(self._close_soon(), self._loop)
         try:
             reader.abort_when(is_over)

@@ -10,7 +10,6 @@ from typing import Any, Literal
 
 from meshnode.errors import NoRoomError, NotAllowedError, NotFoundError, StoreError
 from meshnode.model.collations import Collation, define_collations
-from meshnode.store.sqlite import application_setup
 from meshnode.store.sqlite.connection import copy_pages, map_sqlite_error, unreadable_error
 from meshnode.store.sqlite.database import Tx, no_fault, open_connection
 from meshnode.util.sqlite_uri import sqlite_uri
@@ -61,7 +60,7 @@ class Reader:
     """A read-only connection for one thread at a time. Raises StoreError if the file cannot be read.
 
     Pass `immutable` for a standalone file with no writers, to bypass the WAL. With the `mode` "rw", it empties the WAL
-    if it is the last connection to close.
+    if it is the last connection to close. `prepare` is called with the new connection.
     """
 
     def __init__(
@@ -73,6 +72,7 @@ class Reader:
         immutable: bool = False,
         mode: Literal["ro", "rw"] = "ro",
         collations: Mapping[str, Collation] | None = None,
+        prepare: Callable[[Any], None] | None = None,
     ) -> None:
         if not path.exists():
             raise NotFoundError(f"there is no database {path}")
@@ -83,16 +83,16 @@ class Reader:
             uri = sqlite_uri(path, mode, immutable=immutable)
             self._connection = open_connection(sqlite, uri, key, uri=True, cached_statements=STATEMENT_CACHE)
             define_collations(self._connection, collations or {})
-            if setup := application_setup.of_file(path):
-                self._set_up(setup)
+            if prepare:
+                self._prepare(prepare)
             self._connection.execute("PRAGMA query_only = ON")
         except sqlite.DatabaseError as error:
             raise unreadable_error(path, error, key) from error
         self._snapshot = _Snapshot(self._connection, path, sqlite)
 
-    def _set_up(self, setup: application_setup.Setup) -> None:
+    def _prepare(self, prepare: Callable[[Any], None]) -> None:
         try:
-            application_setup.apply(self._connection, setup)
+            prepare(self._connection)
         except BaseException:
             self.close()
             raise
