@@ -351,6 +351,8 @@ class _Cursor(sqlite3.Cursor):
             db._changes.rewind(db)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
+        before_last_run: int
+
         def in_one_transaction() -> Generator[Any]:
             nonlocal before_last_run
             for each in rows:
