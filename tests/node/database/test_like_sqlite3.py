@@ -87,6 +87,13 @@ def with_blob(db, data, write):
         return db.execute("SELECT changes(), last_insert_rowid()").fetchall(), db.execute(write).fetchall(), blob.read()
 
 
+def in_transaction_with_blob(db, data, write):
+    """Outside a transaction, a commit with a writable blob has no boundary, and could not be undone alone."""
+    if data and not db.in_transaction:
+        db.execute("BEGIN")
+    return with_blob(db, data, write)
+
+
 def random_step(rng):
     """Return a description, and a function of a connection and a cursor."""
     write = rng.choice(rng.choices([WRITES, ELSEWHERE], [3, 1])[0])
@@ -109,7 +116,7 @@ def random_step(rng):
             lambda db, _cursor: db.executemany("REPLACE INTO lids VALUES (?, ?)", iter(lids)).rowcount,
         ),
         (2, f"deferred: {write}", lambda db, _cursor: deferred(db, pragma, write)),
-        (2, f"blob {data}: {write}", lambda db, _cursor: with_blob(db, data, write)),
+        (2, f"blob {data}: {write}", lambda db, _cursor: in_transaction_with_blob(db, data, write)),
         (1, "next", lambda _db, cursor: next(cursor, "end")),
         (1, "fetchmany", lambda _db, cursor: cursor.fetchmany(2)),
         (1, "fetchall", lambda _db, cursor: cursor.fetchall()),
@@ -157,6 +164,10 @@ def run_on_sqlite3(path, mode, program):
 def test_a_random_program(desk, tmp_path, mode, number):
     rng = random.Random(f"{SEED} {mode} {number}")
     program = [(rng.randrange(3), random_step(rng)) for _ in range(STEPS)]
+    program += [
+        (0, ("ROLLBACK", lambda db, _cursor: db.execute("ROLLBACK").fetchall())),
+        (0, ("last blob", lambda db, _cursor: with_blob(db, b"end", "REPLACE INTO lids VALUES ('last', NULL)"))),
+    ]
     expected, states = run_on_sqlite3(tmp_path / "plain.db", mode, program)
 
     db = desk.database(tmp_path / "a.db")
