@@ -4,6 +4,7 @@ import json
 from datetime import UTC, datetime
 from pathlib import Path
 
+import pytest
 from support.histories.django_project import LATEST, DjangoProject
 from support.histories.rollout import assert_ends_like_a_plain_file
 
@@ -57,6 +58,8 @@ class Wagtail(DjangoProject):
             ).delete()
 
 
+# One profile serves all releases here, and the first two call that table `wagtailcore_pagerevision`.
+@pytest.mark.filterwarnings("ignore:The profile does not fit .* no table 'wagtailcore_revision'")
 def test_history_ends_like_a_plain_file(tmp_path):
     required = ["wagtail", "taggit", "django.contrib.auth", "django.contrib.contenttypes"]
     project = Wagtail(INSTALLED_APPS=[*(f"wagtail.{name}" for name in APPS), *required], STATIC_URL="/static/")
