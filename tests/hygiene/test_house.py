@@ -14,6 +14,8 @@ ROOT = Path(__file__).parents[2]
 MODULES = sorted((ROOT / "meshnode").rglob("*.py"))
 PRIVATE_MODULE = ROOT / "meshnode" / "net" / "quic" / "aioquic_private.py"
 ALLOWED = re.compile("__|hiddenimports$")  # PyInstaller reads `hiddenimports` from a hook
+# An application's `setup` belongs to a file, not to a node, and no code may open that file without it.
+PROCESS_WIDE = ["application_setup.py:_by_path"]
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ""}
 LOCAL_PATH = re.compile(rf"(?<![\w./~-]){re.escape(ROOT.as_posix())}/")  # wherever this checkout is
 
@@ -40,7 +42,7 @@ def test_no_module_has_mutable_global_state(trees) -> None:
                 names = [target.id for target in targets if isinstance(target, ast.Name)]
                 kept += [f"{module.name}:{name}" for name in names if not (name.isupper() or ALLOWED.match(name))]
         kept += [f"{module.name}: global" for node in ast.walk(tree) if isinstance(node, ast.Global)]
-    assert kept == []
+    assert kept == PROCESS_WIDE
 
 
 def test_private_names_of_aioquic_stay_in_one_module(trees) -> None:
