@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Container
 from typing import NamedTuple
 
+from meshnode.merge.edits import latest_edits
 from meshnode.merge.heads import Clash, Kind, RowHeads, Write
 
 
@@ -31,13 +32,28 @@ def find_outdated(history: RowHeads, clash: Clash, columns: Container[str]) -> O
     """Return the outdated side of a conflict, or None. Rows are compared in `columns`."""
     column = clash.column or ""
     for write, edit in _pairs(history, clash):
-        if write.is_write_back(column) and (write.adds_nothing_to(edit, column) or write.agrees_with(edit, column)):
-            return Outdated(write, edit, write)
-        if _is_apart(write, edit, column) and _is_insert(history, write, columns):
-            for each in history.history(column):
-                if each is not edit and each.rank in edit.included(column) and _is_insert(history, each, columns):
-                    return Outdated(write, edit, each)
+        # A conflict also stands for the other heads with its values, and one of those may be a user's edit.
+        alike = (each for each in history.heads(column) if each.adds_nothing_to(write, column))
+        dropped = [write, *(each for each in alike if not each.adds_nothing_to(edit, column))]
+        originals = [_original(history, each, edit, column, columns) for each in dropped]
+        if originals[0] and all(originals):
+            return Outdated(write, edit, originals[0])
     return None
+
+
+def repeated_edits(history: RowHeads, edit: Write, column: str) -> tuple[bytes, ...]:
+    """Return the parents of an edit's write-back. It includes equal edits too, so it must stand for them."""
+    return latest_edits([edit, *(each for each in history.heads(column) if each.agrees_with(edit, column))], column)
+
+
+def _original(history: RowHeads, write: Write, edit: Write, column: str, columns: Container[str]) -> Write | None:
+    """Return `Outdated.original` if an edit makes a write outdated, and otherwise None."""
+    if write.is_write_back(column) and (write.adds_nothing_to(edit, column) or write.agrees_with(edit, column)):
+        return write
+    if not (_is_apart(write, edit, column) and _is_insert(history, write, columns)):
+        return None
+    replaced = (each for each in history.history(column) if each is not edit and each.rank in edit.included(column))
+    return next((each for each in replaced if _is_insert(history, each, columns)), None)
 
 
 def _pairs(heads: RowHeads, clash: Clash) -> list[tuple[Write, Write]]:

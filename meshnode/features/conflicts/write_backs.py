@@ -39,7 +39,7 @@ from meshnode.features.retention.maintenance import log_deferred
 from meshnode.limits import MERGE_CHARACTERS, MIB
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import CellHistory
-from meshnode.merge.equal_inserts import Outdated, find_outdated
+from meshnode.merge.equal_inserts import Outdated, find_outdated, repeated_edits
 from meshnode.merge.rows import RowState
 from meshnode.model.ancestry import Ranges
 from meshnode.model.blobs import LargeValue
@@ -180,7 +180,7 @@ def _plan(tx: Tx, queued: QueuedRow, schema: Callable[[], MeshSchema]) -> _Plan:
         if name not in table.merged_columns:
             found = None if name in columns else find_outdated(heads, clash, table.listed_columns)
             if found and _is_one_version(tx, schema(), entry, found):
-                repeated[name] = found.edit.latest_edits(name)
+                repeated[name] = repeated_edits(heads, found.edit, name)
                 plan.editors.update(clock[SITE_OF_RANK] for clock in repeated[name])
                 columns |= _repeated_cells(tx, plan, state, found, name)
                 plan.merged[name] = frozenset([conflict_id] if name in columns else ())
