@@ -105,3 +105,14 @@ def test_a_real_conflict_is_listed_when_a_backlog_ends_or_stalls(tmp_path, stall
     desk.time.now_ms += arrivals.GRACE_MS * stalls
     desk.settle()
     assert kinds(desk) == ["orphan", "orphan"]
+
+
+def test_a_waiting_row_is_listed_if_a_migration_changes_its_primary_key(overtaken):
+    _, phone = overtaken
+    columns = "id INTEGER, book INTEGER REFERENCES books ON DELETE CASCADE, PRIMARY KEY (id, book)"
+    rebuild = f"CREATE TABLE new ({columns}); INSERT INTO new SELECT * FROM notes; DROP TABLE notes"
+    phone.do(f"BEGIN; {rebuild}; ALTER TABLE new RENAME TO notes; PRAGMA user_version = 1; COMMIT")
+    phone.settle()
+    phone.time.now_ms += arrivals.GRACE_MS
+    phone.settle()
+    assert sorted(each.detail.is_left_out for each in phone.conflicts()) == [False, True]  # the book, and its note

@@ -71,8 +71,8 @@ def keep_hidden_rows(tx: Tx, table_no: int, successor_no: int, now_ms: int) -> N
 
     `successor_no` is the replicated table with that key, which may be the same.
     """
-    for each in conflict_store.row_conflicts(tx, "table_no = ? AND active AND status = 'open'", table_no):
-        if each.column is None:
+    for each in conflict_store.row_conflicts(tx, "table_no = ? AND active", table_no):
+        if each.column is None and not each.is_dismissed:
             left_out = Version.local(meta.read_bytes(tx, meta.SITE), now_ms, None)
             text = "hidden when a migration changed the primary key"
             detail = Detail(VALUE, each.detail.first, left_out, text=text, is_left_out=True)
