@@ -89,7 +89,8 @@ class Derivation:
         has_claims = len(plain_ranks) < sum(map(len, events.values()))
         if not events or self._continue_sole_run([] if has_claims else plain_ranks):
             return
-        if self._table.merged_columns:
+        has_retired = any(each.cutoff is not None for each in self._context.membership.by_site.values())
+        if self._table.merged_columns or has_retired:  # any column can have a write-back
             revoked_shares.check_events(self._context, self._tx, self._table, self._reader, events)
         saved_ranks = row_heads.load(self._tx, self._table.no, list(before))
         # None of the events has ancestry, so `detection.py` infers their conflicts instead.

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 from meshnode.codec import cbor
 from meshnode.engine.core.context import Context
 from meshnode.merge.rows import RowState
-from meshnode.model.ancestry import NOTHING
+from meshnode.model.ancestry import NOTHING, Claim
 from meshnode.model.event import Event
 from meshnode.model.formatting import key_text, pluralize
 from meshnode.model.hlc import Rank
@@ -44,10 +44,15 @@ def check_events(
         for write in (reader.write_of(event) for _, event in ranked if event.ancestry is not None):
             if context.membership.is_revoked(write.rank):
                 continue  # this device wrote it after its retirement
-            for name in table.merged_columns.intersection(write.cells):
+            for name in (each for each in write.cells if each in table.merged_columns or write.is_write_back(each)):
                 parents = claim.parents if (claim := write.claim(name)) else None
                 suspects += [(key, name, clock) for clock in parents or () if context.membership.is_revoked(clock)]
     update(context, tx, table, reader, suspects, events)
+
+
+def repeated(claim: Claim) -> tuple[bytes, ...]:
+    """Return the edits that a write repeats in a column without a merge rule (protocol §27.10)."""
+    return (claim.parents or ()) if claim.is_write_back else ()
 
 
 def update(
@@ -83,7 +88,9 @@ def _remains(tx: Tx, table: ReplicatedTable, reader: HeadReader, share: Share) -
     heads = reader.of_history(key, row_states.get(tx, table.no, key) or RowState())
     if any(clock in (each.undoes(column) or NOTHING) for each in heads.history(column)):
         return False
-    return any(column in each.cells and clock in each.included(column) for each in heads.heads(column))
+    holders = [each for each in heads.heads(column) if column in each.cells and clock in each.included(column)]
+    # Without a merge rule, any other write replaces the whole value.
+    return any(column in table.merged_columns or each.is_write_back(column) for each in holders)
 
 
 def _text(shares: Collection[Share]) -> str:

@@ -174,20 +174,22 @@ class _Purge:
     def _search_some(self, tx: Tx, entry: TableEntry, after: bytes) -> bool:
         """Report the next rows' merged values that include a revoked write. Return whether more remain."""
         context, table = self._context, self._context.destination(tx, entry)
-        if table is None or not (columns := table.merged_columns):
+        if table is None:
             return False
-        reader = HeadReader(tx, context.sites, table, periods(context, tx))
+        reader, columns = HeadReader(tx, context.sites, table, periods(context, tx)), table.merged_columns
         page = row_states.page(tx, table.no, after, ROWS_LOOKED_AT)
-        winners = [
-            (key, name, state.columns[name]) for key, state, _ in page for name in columns & state.columns.keys()
-        ]
+        winners = [(key, name, rank) for key, state, _ in page for name, rank in state.columns.items()]
         cells = event_log.ancestry_cells(tx, {rank for _, _, rank in winners})
         suspects: list[revoked_shares.Share] = []
         for key, name, rank in winners:
+            is_merged = name in columns
+            if not (is_merged or cells.get(rank)):
+                continue
             is_only_here = context.membership.is_revoked(rank)  # this device wrote it after its retirement
             if not is_only_here and (claims := reader.claims(rank, cells.get(rank))):
-                last_included = claims.get(name, claims[None]).of(rank).last_clocks(self._sites)
-                suspects += [(key, name, clock) for clock in last_included if context.membership.is_revoked(clock)]
+                claim = claims.get(name, claims[None])
+                sources = claim.of(rank).last_clocks(self._sites) if is_merged else revoked_shares.repeated(claim)
+                suspects += [(key, name, clock) for clock in sources if context.membership.is_revoked(clock)]
         revoked_shares.update(context, tx, table, reader, suspects)
         self._searched_to = page[-1][0] if page else after
         return len(page) == ROWS_LOOKED_AT

@@ -262,3 +262,19 @@ async def test_a_merge_of_a_revoked_edit_that_arrives_later_is_named(mesh, a, b,
     for device in (a, b):
         (notice,) = await notices(device)
         assert notice.endswith('views of id="k"')
+
+
+@history("api", devices=3, rules={})
+async def test_a_revoked_edit_that_was_repeated_over_an_equal_insert_is_named(mesh, a, b, stolen):
+    for device in (stolen, b):
+        await mesh.notes.insert(device, "new", title="Bees", views=0)
+    await asyncio.sleep(2)
+    theft = mesh.now_ms - 1000
+    await edit(mesh, stolen, "new", views=15)
+    await send_bundle(mesh, stolen, b)
+    await asyncio.sleep(10)
+    await retire(mesh, a, theft)
+    await expect(mesh, "new", views=15)
+    for device in (a, b):
+        (notice,) = await notices(device)
+        assert notice.endswith('views of id="new"')
