@@ -7,6 +7,7 @@ own import of the same package could fail at that moment.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import gc
 import os
 import platform
@@ -172,6 +173,7 @@ class Node(LocalNode):
             raise
         if self._freeze and not gc.get_freeze_count():  # a later node would freeze earlier nodes' garbage
             gc.freeze()
+            atexit.register(gc.unfreeze)  # or the program's open files and connections would never be flushed
         return self
 
     async def __aexit__(

@@ -6,6 +6,8 @@ import asyncio
 import gc
 import os
 import sqlite3
+import subprocess
+import sys
 import threading
 from contextlib import closing
 from pathlib import Path
@@ -93,6 +95,22 @@ async def test_gc_is_frozen_once_unless_disabled(tmp_path: Path, monkeypatch: py
     for freeze, count in ((False, 0), (True, 1), (True, 1)):
         await _enter(Node.open(tmp_path / "n", freeze=freeze, **alone()))
         assert len(frozen) == count
+
+
+LEAVES_A_FILE_OPEN = """
+import sys, meshnode
+log = open(sys.argv[1], "w")
+def note(text):  # the function and the module's variables form a cycle
+    log.write(text)
+with meshnode.BlockingNode.open(sys.argv[2], enabled=False):
+    note("kept")
+"""
+
+
+@pytest.mark.slow
+def test_a_file_that_the_program_leaves_open_is_flushed_at_its_exit(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, "-c", LEAVES_A_FILE_OPEN, tmp_path / "log", tmp_path / "n"], check=True)
+    assert (tmp_path / "log").read_text() == "kept"
 
 
 async def test_overrides_are_validated_and_last_for_one_run(tmp_path: Path) -> None:
