@@ -1,10 +1,12 @@
 """A row that only waits for changes which are still arriving is no conflict."""
 
 import pytest
-from support.working_copies import adopted, sync
+from support.working_copies import adopted, open_conflicts, sync, with_profile
 
 from meshnode.engine.conflicts import conflict_store
+from meshnode.features.adoption.repairing import moves
 from meshnode.features.adoption.showing import arrivals, batches
+from meshnode.features.adoption.state import base_rows, file_conflicts
 
 SCHEMA = """
     CREATE TABLE shelves (id INTEGER PRIMARY KEY, name TEXT UNIQUE, floor);
@@ -116,3 +118,31 @@ def test_a_waiting_row_is_listed_if_a_migration_changes_its_primary_key(overtake
     phone.time.now_ms += arrivals.GRACE_MS
     phone.settle()
     assert sorted(each.detail.is_left_out for each in phone.conflicts()) == [False, True]  # the book, and its note
+
+
+def test_a_waiting_row_can_be_given_a_new_id(overtaken):
+    def new_keys(workspace):
+        (row,) = (each for each in file_conflicts.active_rows(workspace.tx) if each[0] == max(workspace.tables))
+        return moves.move_if_safe(workspace, {row: {"id": 7}})
+
+    assert overtaken[1].copy.session.run(new_keys)
+
+
+def test_a_row_is_not_moved_while_its_edit_has_yet_to_win_over_an_equal_insert(tmp_path):
+    desk, lap = with_profile(tmp_path, "CREATE TABLE episodes (url TEXT PRIMARY KEY NOT NULL, heard)", None)
+    write(desk, "INSERT INTO episodes VALUES ('a', 0)")
+    write(desk, "UPDATE episodes SET heard = 1")
+    lap.time.now_ms = desk.time.now_ms + 1000
+    write(lap, "INSERT INTO episodes VALUES ('a', 0)")
+    desk.receive(lap)
+    desk.settle()
+
+    def new_keys(workspace):
+        (table_no,) = workspace.tables
+        ((key, _),) = base_rows.page(workspace.tx, table_no, b"", 9)
+        wanted = {(table_no, key): {"url": "b"}}
+        assert moves.move(workspace, wanted)
+        return moves.move_if_safe(workspace, wanted)
+
+    assert (desk.query("SELECT heard FROM episodes"), open_conflicts(desk)) == ([(0,)], [])
+    assert not desk.copy.session.run(new_keys)

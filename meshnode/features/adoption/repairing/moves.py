@@ -26,11 +26,11 @@ from meshnode.features.adoption.row_identity.parents import pointing_to
 from meshnode.features.adoption.state import base_rows, references, store_rows
 from meshnode.features.adoption.state.base_rows import Hidden, Role
 from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.initial_values import is_contested
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits
 from meshnode.features.app_files.tables import Reference, Values, differing
-from meshnode.model.conflict import Status
 from meshnode.store.tables.pending_rows import RowId
 
 
@@ -159,11 +159,11 @@ def _has_conflict(workspace: Workspace, row: RowId) -> bool:
     # A duplicate leaves nothing to decide: an equal or merged row stands for it.
     found = (each for each in conflict_store.of_file_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
     # An open conflict that hides the row does not count, because the move is what ends it.
-    return any((each.status is Status.OPEN) != each.active for each in found)
+    return any(each.is_dismissed == each.active for each in found)
 
 
 def _open_conflicts(workspace: Workspace, row: RowId) -> list[Conflict]:
-    return [each for each in conflict_store.watched(workspace.tx, *row) if each.is_open]
+    return [each for each in conflict_store.watched(workspace.tx, *row) if is_contested(workspace, each)]
 
 
 def _is_repeat(workspace: Workspace, conflict: Conflict) -> bool:
