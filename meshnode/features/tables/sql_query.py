@@ -156,7 +156,8 @@ class SqlQuery:
                 if not type(error).__module__.startswith(("sqlite3", "sqlcipher3")):
                     raise
                 if not plan.add_aliases(str(error)):
-                    what = "only a SELECT can be run here" if "not authorized" in str(error) else str(error)
+                    is_refused = "not authorized" in str(error) or "readonly database" in str(error)
+                    what = "only a SELECT can be run here" if is_refused else str(error)
                     raise UsageError(f"{short_sql(self._sql)}: {what}") from error
             else:
                 self.columns, self.reads = statement.columns, statement.reads
