@@ -2,7 +2,7 @@
 
 import shutil
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 from msgspec.structs import replace
@@ -296,10 +296,12 @@ async def test_evicted_writes_are_reissued_from_their_rows(device):
 
 @pytest.mark.parametrize("role", ["member", "authority"])
 async def test_changes_that_depend_on_a_future_role_survive_any_order_of_repairs(device, tmp_path, role):
-    async with device("a") as a, device("b") as b:
-        if role == "member":
-            await a.set_role("b", "reader")
-        with clock_shifted(YEAR_S):
+    # The clocks stay ahead until both have stopped. Otherwise `b` may learn that its clock is wrong, and not vouch.
+    with ExitStack() as shift:
+        async with device("a") as a, device("b") as b:
+            if role == "member":
+                await a.set_role("b", "reader")
+            shift.enter_context(clock_shifted(YEAR_S))
             await a.set_role("b", role)
             await put(a, row="a")
             await converged(b, row="a")
