@@ -100,17 +100,18 @@ class Statements:
             self._is_schema_uncommitted = False
 
     def _compile(self, db: sqlite3.Connection, verb: str, sql: str, key: str) -> Statement:
-        assumed, found, is_first = _by_keyword(verb, sql), None, True
+        assumed, found = _by_keyword(verb, sql), None
+        may_be_read = verb == "WITH"  # without that, a newer SQLite compiles an INSERT's list of VALUES first
 
         def is_settled(action: int, name: str | None, value: str | None, schema: str | None) -> bool:
-            nonlocal found, is_first
-            if action == sqlite3.SQLITE_SELECT and is_first:
+            nonlocal found, may_be_read
+            if action == sqlite3.SQLITE_SELECT and may_be_read:
                 found = READ
             elif action == sqlite3.SQLITE_PRAGMA and verb == "PRAGMA":  # stop it, as many take effect when compiled
                 found = _pragma(str(name).lower(), value, schema)
             elif action in _WRITE_ACTIONS and schema == "main" and name != "sqlite_master":
                 found = assumed  # opening any virtual table compiles an update of `sqlite_master`
-            is_first = False
+            may_be_read = False
             return found is not None
 
         with suppress(sqlite3.Error), self.stopping_when(db, is_settled):
