@@ -94,7 +94,10 @@ class WholeFile:
 
         async def holds():
             listed = await self.node.conflicts()
-            cards = await self.node.explain_conflicts([each.id for each in listed])
+            try:
+                cards = await self.node.explain_conflicts([each.id for each in listed])
+            except NotFoundError:  # a side has arrived in between, which gives the conflict another id
+                return []
             return [each for each in cards if [choice.unavailable for choice in each.choices] == [""] * sides]
 
         (card,) = await eventually(holds)
