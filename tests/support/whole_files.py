@@ -8,6 +8,7 @@ import subprocess
 import sys
 from contextlib import closing
 
+from meshnode.errors import NotFoundError
 from support.nodes import PATIENCE_S
 from support.waiting import eventually
 
