@@ -80,8 +80,10 @@ class ChecksumExchange:
 
     async def compare(self, driver: SessionDriver) -> RowComparison:
         """Run one round with a peer. Cancelling this leaves the round running, so that its scans are not wasted."""
+        if driver.link.closed:
+            return RowComparison(pending="the connection closed before rows were compared")
         # A peer that cannot receive large values shows earlier ones on purpose.
-        if not {FEATURE_CHECKSUMS, FEATURE_BLOBS} <= driver.offered.features or driver.link.closed:
+        if not {FEATURE_CHECKSUMS, FEATURE_BLOBS} <= driver.offered.features:
             return RowComparison()
         peer = self._peers.setdefault(driver, _Peer())
         if peer.round is not None and not peer.round.done():  # it began too early to cover the caller's writes

@@ -468,7 +468,7 @@ class Network:
         if not any(other.peer == driver.peer for other in self.open_drivers()):
             state = replace(self._peer_states[driver.peer], linked=False, links=frozenset(), note=ending.why)
             state = replace(state, has_failed=ending.local and ending.code is CloseCode.INTERNAL)
-            if state.awaits_backlog and ending.code is CloseCode.DUPLICATE:
+            if ending.code is CloseCode.DUPLICATE:
                 state = replace(state, offered=None)  # `wait_synced` must hear from the connection that takes over
             self._peer_states[driver.peer] = state
             # A peer that has dialed this address for another site, such as our former one, has not refused us.

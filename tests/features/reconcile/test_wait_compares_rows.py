@@ -10,6 +10,7 @@ from support.damage import execute
 from support.nodes import PATIENCE_S, TABLE, add_notes, note
 
 from meshnode import BehindError
+from meshnode.errors import CloseCode
 from meshnode.features.replication import network
 from meshnode.features.retention.erasure import remove_row
 from meshnode.features.status.wait import CHANGING_ROUNDS
@@ -113,6 +114,22 @@ async def test_a_write_that_a_horizon_keeps_out_ends_the_wait_until_the_table_is
     await a.rehydrate(TABLE)
     await mesh.wait_synced()
     assert await a.digest() == await b.digest()
+
+
+async def test_a_connection_that_closes_just_before_the_comparison_confirms_nothing(mesh, monkeypatch):
+    a, b = mesh
+    await a.put(TABLE, KEY, {"title": "lost"})
+    await mesh.wait_synced()
+    await lose_last_write(b)
+    deleted_rows = a._network.comparisons._deleted_rows
+
+    async def replace_connection(driver):
+        monkeypatch.undo()
+        driver.link.close(CloseCode.DUPLICATE, "replaced")
+
+    monkeypatch.setattr(deleted_rows, "fetch", replace_connection)
+    await a.wait_synced(timeout_s=PATIENCE_S)
+    assert await b.get(TABLE, KEY) is not None
 
 
 async def test_a_forgotten_row_is_only_a_warning(mesh, scans):
