@@ -245,7 +245,7 @@ class _Planner:
         for (table, reference, cascades), claim in self._given_up(row, old, state) if depth < _CASCADE_DEPTH else ():
             cells = _cells_for(reference, state.values)
             for child in list(self._children.get(claim, ())) if None not in cells.values() else ():
-                if child.table is table and child.now.parents.get(reference.cell) == claim:
+                if child.table.name == table.name and child.now.parents.get(reference.cell) == claim:
                     followed = self._state(table, {**(child.now.values or {}), **cells})
                     if self._is_free(child, followed):
                         self._write(child, followed, cascade if cascades else followers, depth + 1)
@@ -307,7 +307,7 @@ class _Planner:
             new = _claim_for(reference, row.goal)
             for child in list(self._children.get(claim, ())):
                 follows = new and child.goal.parents.get(reference.cell) == new
-                if child.table is table and child.now.parents.get(reference.cell) == claim and not follows:
+                if child.table.name == table.name and child.now.parents.get(reference.cell) == claim and not follows:
                     yield _Wait(_Role.CHILD, row, child, claim)
 
     def _finish(self, row: _Row) -> None:

@@ -68,6 +68,29 @@ def test_a_kept_connection_follows_a_new_trigger(mesh, pair):
     assert memos(here) == memos(there) == ["after", "before", "own"]
 
 
+def test_children_follow_a_new_key_before_the_triggers_run_after_the_tables_were_bound_again(mesh, desk, tmp_path):
+    here, there = (
+        node.database(tmp_path / name, local=["moved"]) for node, name in ((desk, "a"), (mesh.add("lap"), "b"))
+    )
+    for db in here, there:
+        sql(
+            db,
+            "CREATE TABLE feeds (url TEXT PRIMARY KEY)",
+            "CREATE TABLE posts (id TEXT PRIMARY KEY, feed TEXT REFERENCES feeds ON UPDATE CASCADE)",
+            "CREATE TABLE moved (post TEXT)",
+            "CREATE TRIGGER on_move AFTER UPDATE OF url ON feeds"
+            " BEGIN INSERT INTO moved SELECT id FROM posts WHERE feed = new.url; END",
+        )
+    mesh.wait_synced()
+    with closing(there.connect()):
+        sql(here, "INSERT INTO feeds VALUES ('old')", "INSERT INTO posts VALUES ('plums', 'old')")
+        mesh.wait_synced()
+        there.connection_class.file.follower.copy._preparation._prepared = None  # as when a member's options arrive
+        sql(here, "PRAGMA foreign_keys = ON", "UPDATE feeds SET url = 'new'")
+        mesh.wait_synced()
+    assert sql(there, "SELECT post FROM moved") == sql(here, "SELECT post FROM moved") == [("plums",)]
+
+
 @pytest.mark.parametrize("is_dropped", [False, True])
 def test_the_file_can_be_copied_once_the_application_has_no_connection(mesh, pair, tmp_path, is_dropped):
     here, there = pair
