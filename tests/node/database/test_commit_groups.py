@@ -13,7 +13,7 @@ from support.own_database import held_back, signed, sql, until
 
 from meshnode import BlockingNode, StoreError
 from meshnode.features.adoption.authoring import signing
-from meshnode.features.adoption.rounds import commit_groups, working_copy
+from meshnode.features.adoption.rounds import actions, commit_groups
 from meshnode.features.adoption.rounds.follower import LoopHost
 from meshnode.features.app_files import app_file, commits
 
@@ -276,7 +276,7 @@ def test_steady_saving_does_not_make_a_small_checkout_start_over_and_over(mesh, 
             sql(here, f"INSERT INTO seats (id) VALUES ({next(numbers)})")
         return result
 
-    monkeypatch.setattr(working_copy, "_STEADY_MS", 60_000)
+    monkeypatch.setattr(actions, "_STEADY_MS", 60_000)
     monkeypatch.setattr(copy, "_plan", spoiled)
     sql(there, "INSERT INTO seats VALUES ('a', 'Ann')")
     until(lambda: sql(here, "SELECT 1 FROM seats WHERE guest = 'Ann'"))

@@ -9,7 +9,7 @@ import pytest
 from support.own_database import ENTRIES, LEGS, held_back, insert, memos, sql
 
 from meshnode import NotFoundError, UsageError
-from meshnode.features.adoption.rounds import working_copy
+from meshnode.features.adoption.rounds import actions
 from meshnode.features.app_files import commits
 
 pytestmark = pytest.mark.slow
@@ -72,7 +72,7 @@ def test_commits_without_images_join_only_those_that_overlap_them(desk, db, monk
 
 
 def test_the_oldest_commits_of_a_long_backlog_are_joined(desk, db, monkeypatch):
-    monkeypatch.setattr(working_copy, "_PARTS", 3)
+    monkeypatch.setattr(actions, "_PARTS", 3)
     with held_back(desk, db):
         for each in insert("a"), *map(rename, "abcd", "bcde"):
             sql(db, each)
