@@ -25,7 +25,7 @@ from meshnode.engine.apply.validation import APPLIED
 from meshnode.engine.core.ancestry_periods import by_own_range
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
-from meshnode.errors import MembershipError, NotFoundError, UsageError
+from meshnode.errors import BusyError, MembershipError, NotFoundError, UsageError
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
 from meshnode.model.blobs import LargeValue, blob_of
@@ -42,9 +42,9 @@ from meshnode.store.blobs import content, large_values
 from meshnode.store.blobs import settings as blob_settings
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import row_states, withholding
+from meshnode.store.tables import adopted_files, row_states, withholding
 from meshnode.store.tables.definition import ReplicatedTable
-from meshnode.store.tables.token_keys import birth_token, complete_key
+from meshnode.store.tables.token_keys import birth_token, complete_key, shows_deleted_row
 
 Store: TypeAlias = Callable[[str | bytes], LargeValue]
 
@@ -66,6 +66,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     destinations = [tables[name][1] for name in names]
     # Two devices can assign the same automatic id, so such a key also gets a token that tells the rows apart.
     if any(destination.has_token for _, destination in tables.values()):
+        _check_ids(tx, changes, destinations)
         changes = _with_tokens(context, tx, changes, [tables[name] for name in names])
     for change, destination in zip(changes, destinations, strict=True):
         _check_change(change, destination)
@@ -221,6 +222,17 @@ def _draft_changeset(
         yield _draft(change, hlc, store)
         if is_last:
             clock = None
+
+
+def _check_ids(tx: Tx, changes: Sequence[LocalChange], tables: Sequence[ReplicatedTable]) -> None:
+    """Raise BusyError if an id means one row in a file that awaits a migration, and another or none in the store."""
+    waiting = {no for file in adopted_files.read_all(tx) for no in file.state.waiting}
+    for change, table in zip(changes, tables, strict=True):
+        if table.no in waiting and shows_deleted_row(tx, table, change.key):
+            raise BusyError(
+                f"a newer version of the application has deleted row {key_text(change.key)} of table {table.text!r}, "
+                "which the file still shows: change it in the application, or upgrade that first"
+            )
 
 
 def _with_tokens(

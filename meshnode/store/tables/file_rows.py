@@ -74,6 +74,12 @@ def is_hidden(tx: Tx, table_no: int, key: bytes) -> bool:
     return bool(tx.execute(f"SELECT 1 {_hidden_rows(tx, table_no)} AND f.key = ?", (key,)).fetchall())
 
 
+def is_shown(tx: Tx, table_no: int, key: bytes) -> bool:
+    """Return whether a file has a row. One that waits for a migration is neither shown nor hidden."""
+    found = tx.execute("SELECT row FROM meshnode_base WHERE table_no = ? AND key = ?", (table_no, key)).fetchone()
+    return found is not None and (stored_bases.is_short(found[0]) or not _decode(found[0]).hidden)
+
+
 def count_hidden(tx: Tx, table_no: int) -> int:
     return int(tx.execute(f"SELECT count(DISTINCT f.key) {_hidden_rows(tx, table_no)}").fetchone()[0])
 

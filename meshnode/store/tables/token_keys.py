@@ -67,8 +67,16 @@ def complete_key(
     rows, column = rows_with_key(tx, table.no, key), table.key[-1].name
     live = [{**key, column: token} for token, state in rows if state.exists]
     if len(live) > 1:
-        return min(live, key=lambda each: file_rows.is_hidden(tx, table.no, cbor.encode(each)))
+        shown = [each for each in live if file_rows.is_shown(tx, table.no, cbor.encode(each))]
+        return min(shown or live, key=lambda each: file_rows.is_hidden(tx, table.no, cbor.encode(each)))
     return live[0] if live else {**key, column: rows[0][0] if rows and new_token is None else new_token or 0}
+
+
+def shows_deleted_row(tx: Tx, table: ReplicatedTable, key: Mapping[str, KeyValue]) -> bool:
+    """Return whether a file still has a deleted row under a plain key, which `complete_key` takes for another row's."""
+    rows = rows_with_key(tx, table.no, key) if is_plain_key(table, key) else []
+    deleted = ({**key, table.key[-1].name: token} for token, state in rows if not state.exists)
+    return any(file_rows.is_shown(tx, table.no, cbor.encode(each)) for each in deleted)
 
 
 def is_plain_key(table: ReplicatedTable, key: Mapping[str, KeyValue]) -> bool:

@@ -19,7 +19,9 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python tests/sim/apps", description=__doc__)
     parser.add_argument("--seed", type=int, default=1, help="the first seed")
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds")
-    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="how many at once (default: one per core)")
+    parser.add_argument(
+        "--jobs", type=int, default=os.cpu_count() or 1, help="how many at once (default: one per core)"
+    )
     parser.add_argument("--results", type=Path, metavar="FILE", help="add each result to FILE, and skip those it has")
     parser.add_argument("--tier", choices=TRANSACTIONS, default=EVERYDAY, help="which kind of run")
     parser.add_argument("--features", nargs="*", choices=FEATURES, help="use these instead of the seed's choice")

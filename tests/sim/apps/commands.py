@@ -8,7 +8,7 @@ from typing import Any
 
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.api.views.history import CellChange
-from meshnode.errors import NotFoundError
+from meshnode.errors import BusyError, NotFoundError
 from sim.apps.cells import EXISTS, Cell, Missing, Row, row_of
 from sim.apps.device import Device
 from sim.apps.history import Kind
@@ -16,12 +16,17 @@ from sim.apps.mesh import Mesh
 
 
 async def put(mesh: Mesh, device: Device, table: str, key: Any, column: str, value: Any) -> bool:
-    """Write one cell. Return False if the row has just left the file."""
+    """Write one cell. Return False if the row has just left the file, or a newer version has deleted it."""
     async with mesh.deciding(device), mesh.overruling(device):
         for row in (each for each in mesh.rows(device)[table] if each["id"] == key and column in each):
             # `put` replaces what `get` returns, which is ahead of a file that awaits a migration.
             stored = await device.node.get(table, {"id": key})
-            await device.node.put(table, {"id": key}, {column: value})
+            try:
+                await device.node.put(table, {"id": key}, {column: value})
+            except BusyError as error:
+                if "newer version" not in str(error) or mesh.version(device) == mesh.newest_version:
+                    raise
+                return False
             for each in [row] if stored is None else [row, {**row, "tag": None, column: None, **stored.columns}]:
                 change = CellChange(column=column, old=each[column], new=value)
                 _record_changes(mesh, device, row_of(table, each), [change])

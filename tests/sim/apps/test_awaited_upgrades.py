@@ -1,0 +1,67 @@
+"""Writes on a device whose file has yet to be migrated."""
+
+import asyncio
+
+import pytest
+
+from meshnode.errors import BusyError
+from sim.apps import commands
+from sim.apps.scenarios import act, play
+from sim.apps.schema import Schema, Table
+
+pytestmark = pytest.mark.slow
+
+RENAME = Schema([Table("rowid", ("t0", "t0"))] * 2, [("rename", "t0")])
+
+
+def test_put_reaches_the_shown_row_and_not_an_older_one_that_waits_under_its_id():
+    async def script(mesh):
+        a, b = mesh.members
+        await act(mesh, a, "cut", "migrate")
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v1')")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (3, 'v2')")
+        await act(mesh, a, "connect", "sync")
+        assert await commands.put(mesh, b, "t0", 3, "b", mesh.history.issue("v3"))
+        assert [(row["tag"], row["b"]) for row in mesh.rows(b)["t0"]] == [("v2", "v3")]
+
+    assert play(script, "migrations", schema=RENAME).findings == []
+
+
+@pytest.mark.parametrize("is_id_reused", [False, True])
+def test_put_refuses_the_id_of_a_shown_row_that_a_newer_version_has_deleted(is_id_reused):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v1'), (4, 'v2')")
+        await act(mesh, a, "sync", "migrate")
+        await mesh.execute(a, "DELETE FROM t0 WHERE id = 3")
+        await act(mesh, a, "sync")
+        if is_id_reused:
+            await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v3')")
+            await act(mesh, a, "sync")
+            with pytest.raises(BusyError, match="newer version"):
+                await b.node.remove("t0", {"id": 3})
+        with pytest.raises(BusyError, match="newer version"):
+            await b.node.put("t0", {"id": 3}, {"b": "refused"})
+        assert await commands.put(mesh, b, "t0", 4, "b", mesh.history.issue("v4"))
+
+    assert play(script, "migrations", schema=RENAME).findings == []
+
+
+def test_setting_a_value_back_under_its_former_name_conflicts_with_an_edit_under_the_new_one():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')")
+        await act(mesh, a, "sync", "migrate")
+        await mesh.execute(a, "UPDATE t0 SET title = 'v3'")
+        await act(mesh, a, "sync")
+        before_ms = mesh.now_ms
+        await asyncio.sleep(1)
+        await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
+        assert await commands.revert(mesh, b, table="t0", key={"id": 1}, to_ms=before_ms)
+        await asyncio.sleep(3)
+        await act(mesh, b, "migrate", "sync")
+        (conflict,) = await a.node.conflicts()
+        assert {conflict.ours.value, conflict.theirs.value} == {"v2", "v3"}
+
+    assert play(script, "migrations", schema=RENAME).findings == []
