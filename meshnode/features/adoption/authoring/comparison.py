@@ -177,9 +177,10 @@ class Comparison:
             return Source.EDITED
         if unsigned.action is Action.FOUND:
             return Source.FOUND
-        if self._repeats_migration(name, value):
+        former = self._copied_from(unsigned, name, value)
+        if self._repeats_migration(name, value) and not (former and self._was_set_back(former, name, value)):
             return Source.GENERATED
-        if former := self._copied_from(unsigned, name, value):
+        if former:
             # If the write that it copies has been replaced, that author will copy its own, unless it has migrated.
             rank = self._stored.state.columns.get(former)
             is_needed = rank and (self._is_shown(former, rank) or self._provenance.order(rank) is not Order.OLDER)
@@ -198,6 +199,12 @@ class Comparison:
         """Return whether another device's migration has given a cell this value too."""
         writes = (each for each in self._writes_of(name, value) if each.site != self._site)
         return any(self._provenance.came_with_migration(each.rank) for each in writes)
+
+    def _was_set_back(self, former: str, name: str, value: Any) -> bool:
+        """Return whether a value has been replaced under its former name since it was moved, and so is an edit now."""
+        moved = self._writes_of(name, value)[-1].rank
+        later = (each.columns or {} for each in self._history if each.rank > moved)
+        return any(not same_value(each.get(former, value), value) for each in later)
 
     def _repeats_insert(self, name: str, edit: Rank) -> bool:
         """Return whether the file's new row equals the one that the store's began as, before this edit of a cell."""
