@@ -19,6 +19,7 @@ from meshnode.features.app_files.app_file import needs_application_code
 from meshnode.features.app_files.foreign_keys import ForeignKey
 from meshnode.features.app_files.tables import AppTable, Values, differing
 from meshnode.features.app_files.writer import Edit, unused_value
+from meshnode.model import sql_tokens
 from meshnode.model.collations import fold_case
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.definition import quote
@@ -84,7 +85,7 @@ class Link:
         """Whether a trigger inserts children."""
         found = self._db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
         steps = (step for (sql,) in found if isinstance(sql, str) for step in sql_text.split_trigger(sql).steps)
-        return any(table == fold_case(self.key.table) and sql_text.has_keyword(sql, "INTO") for table, sql in steps)
+        return any(table == fold_case(self.key.table) and sql_tokens.has_keyword(sql, "INTO") for table, sql in steps)
 
     def _values(self, parent: Values) -> list[Any]:
         return [*map(parent.get, self.parent_columns)]

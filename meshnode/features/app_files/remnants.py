@@ -13,6 +13,7 @@ from types import ModuleType
 from typing import Final, NamedTuple
 
 from meshnode.features.app_files import sql_text
+from meshnode.model import sql_tokens
 from meshnode.model.collations import fold_case
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import search_index
@@ -85,7 +86,7 @@ def _reached(db: Tx | sqlite3.Connection, table: str, event: str | None = None) 
 
     With `event`, only the triggers for that kind of statement count.
     """
-    triggers = [each for each in _triggers(db) if event is None or sql_text.has_keyword(each.header, event)]
+    triggers = [each for each in _triggers(db) if event is None or sql_tokens.has_keyword(each.header, event)]
     reached, sources = dict[str, set[bool]](), [fold_case(table)]
     for source in sources:  # the list grows
         for written, step in (step for each in triggers if each.table == source for step in each.steps):

@@ -15,6 +15,7 @@ from meshnode.features.app_files.paths import Paths
 from meshnode.features.app_files.row_checks import RowChecks
 from meshnode.features.app_files.tables import AppTable, Reference, Rule, Unique
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
+from meshnode.model import sql_tokens
 from meshnode.model.collations import BUILT_IN, Collation, define_collations, fold_case
 from meshnode.model.origin_keys import ORIGIN
 from meshnode.model.profiles import Ids, OnClash, Profile, TableProfile, UniqueRule
@@ -83,7 +84,7 @@ def unfilled_virtual_tables(db: sqlite3.Connection) -> list[str]:
     """List the virtual tables that store rows, and that no trigger fills."""
     found = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
     triggers = (sql_text.split_trigger(sql) for (sql,) in found if isinstance(sql, str))
-    filled = {table for each in triggers if sql_text.has_keyword(each.header, "INSERT") for table, _ in each.steps}
+    filled = {table for each in triggers if sql_tokens.has_keyword(each.header, "INSERT") for table, _ in each.steps}
     # One that stores rows has ordinary tables that are named after it.
     storing = db.execute(
         "SELECT DISTINCT v.name FROM main.sqlite_master AS v, main.sqlite_master AS part WHERE v.type = 'table'"

@@ -24,6 +24,7 @@ from typing import Any, Final
 from meshnode.errors import BusyError, StoreError
 from meshnode.features.app_files import app_file, migration_record, roots, schema, sql_text
 from meshnode.features.app_files.tables import AppTable, table_number
+from meshnode.model import sql_tokens
 from meshnode.model.collations import fold_case
 from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.tables.adopted_files import is_capture_trigger
@@ -69,7 +70,7 @@ def is_watched(catalog: Catalog, table: AppTable) -> bool:
     earlier = _running_earlier(catalog, table)  # the application's triggers that run before ours
     # FAIL ends the whole statement, from however deep in the triggers and constraints that follow from it.
     definitions = (sql for sql in catalog.values() if earlier and isinstance(sql, str) and "FAIL" in sql.upper())
-    can_fail = any(sql_text.has_keyword(sql, "FAIL") for sql in definitions)
+    can_fail = any(sql_tokens.has_keyword(sql, "FAIL") for sql in definitions)
     return not (can_fail or any("IGNORE" in sql_text.raises(sql) for sql in earlier))
 
 
@@ -103,7 +104,7 @@ def is_installed(catalog: Catalog, tables: Sequence[AppTable], numbered: Collect
 
 def lacks_autoincrement(table: AppTable) -> bool:
     """Return whether SQLite ignores `sqlite_sequence` when it numbers the table's rows."""
-    return not sql_text.has_keyword(table.sql, "AUTOINCREMENT")
+    return not sql_tokens.has_keyword(table.sql, "AUTOINCREMENT")
 
 
 def reuses_ids(table: AppTable) -> bool:
@@ -200,7 +201,7 @@ def _remove_all_autoincrement(db: sqlite3.Connection) -> None:
     with _editing_schema(db):
         db.execute("UPDATE sqlite_master SET sql = replace(sql, ?, '') WHERE instr(sql, ?)", (AUTOINCREMENT,) * 2)
     definitions = db.execute("SELECT sql FROM sqlite_master WHERE type = 'table'").fetchall()
-    if all(isinstance(sql, str) and not sql_text.has_keyword(sql, "AUTOINCREMENT") for (sql,) in definitions):
+    if all(isinstance(sql, str) and not sql_tokens.has_keyword(sql, "AUTOINCREMENT") for (sql,) in definitions):
         with _editing_schema(db):  # SQLite refuses to drop this table under its own name
             db.execute(
                 "UPDATE sqlite_master SET name = 'meshnode_sequence', tbl_name = 'meshnode_sequence',"

@@ -6,7 +6,6 @@ such as DESC, BEGIN and RAISE, can also be names, so only a reserved word means 
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -14,24 +13,10 @@ from functools import lru_cache
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from meshnode.model.collations import fold_case
+from meshnode.model.sql_tokens import Token, closing_index, scan, split_tokens, text_of, tokenize, unquoted
 
-_TOKEN: Final = re.compile(
-    r"""(?P<skip>[\s\ufeff]+|--[^\n]*|/\*.*?(?:\*/|\Z))
-    |'(?:[^']|'')*'|"(?:[^"]|"")*"|`(?:[^`]|``)*`|\[[^]]*\]
-    |[\w$\x80-\U0010ffff]+|.""",
-    re.ASCII | re.DOTALL | re.VERBOSE,  # to SQLite, all other characters are letters, even spaces
-)
 _CACHED: Final = 1024  # statements, which every checkout reads again
 _CONFLICT_CLAUSE: Final = 3  # tokens in `ON CONFLICT IGNORE`
-
-
-class Token(NamedTuple):
-    word: str  # upper case and still quoted, so that only a keyword equals a keyword
-    name: str  # unquoted and folded
-    start: int
-    end: int
-    depth: int  # a parenthesis has the depth of its surroundings
 
 
 class Trigger(NamedTuple):
@@ -43,11 +28,6 @@ class Trigger(NamedTuple):
     steps: list[tuple[str | None, str]]  # the folded name of the table that each writes, if any, and its SQL
 
 
-def has_keyword(sql: str, keyword: str) -> bool:
-    """Return whether a word occurs outside strings, comments and quoted names."""
-    return any(token.word == keyword for token in tokenize(sql))
-
-
 def names_in(sql: str) -> set[str]:
     """Return the folded words of an expression, which include the columns that it reads."""
     return {token.name for token in tokenize(sql)}
@@ -55,13 +35,13 @@ def names_in(sql: str) -> set[str]:
 
 def verb(statement: str) -> str:
     """Return the first keyword of a statement in upper case, or an empty string."""
-    return next((each[0].upper() for each in _TOKEN.finditer(statement) if not each["skip"] and each[0] != ";"), "")
+    return next((each[0].upper() for each in scan(statement) if each[0] != ";"), "")
 
 
 def split_script(script: str) -> Iterator[str]:
     """Yield a script's statements. The last one may be empty."""
     start = 0
-    for token in _TOKEN.finditer(script):
+    for token in scan(script):
         if token[0] == ";" and sqlite3.complete_statement(script[start : token.end()]):  # not so within a trigger
             yield script[start : token.end()]
             start = token.end()
@@ -69,7 +49,7 @@ def split_script(script: str) -> Iterator[str]:
 
 
 def strings_in(sql: str) -> list[str]:
-    return [_unquoted(sql[token.start : token.end]) for token in tokenize(sql) if token.word[0] == "'"]
+    return [unquoted(sql[token.start : token.end]) for token in tokenize(sql) if token.word[0] == "'"]
 
 
 def expression_names(create_table: str, keyword: str) -> list[set[str]]:
@@ -134,7 +114,7 @@ def updated_columns(create_trigger: str) -> list[str]:
     tokens = tokenize(create_trigger)
     words = [token.word for token in tokens]
     return [
-        _unquoted(create_trigger[each.start : each.end])
+        unquoted(create_trigger[each.start : each.end])
         for each in tokens[words.index("OF") + 1 : words.index("ON") : 2]
     ]
 
@@ -235,18 +215,6 @@ def autoincrement_offset(create_table: str) -> int:
     return tokens[at].end
 
 
-def tokenize(sql: str) -> list[Token]:
-    tokens, depth = [], 0
-    for match in _TOKEN.finditer(sql):
-        if match["skip"] is None:  # not whitespace or a comment
-            text = match[0]
-            word = text.upper() if text.isascii() else text
-            depth -= text == ")"
-            tokens.append(Token(word, fold_case(_unquoted(text)), match.start(), match.end(), depth))
-            depth += text == "("
-    return tokens
-
-
 def _raises(sql: str) -> list[tuple[str, int, int]]:
     tokens = tokenize(sql) if "RAISE" in sql.upper() else []
     return [
@@ -266,37 +234,10 @@ def _is_expression(sql: str) -> bool:
     return True
 
 
-def _unquoted(text: str) -> str:
-    """Remove any of SQLite's four kinds of quotes. Only square brackets have no escape by doubling."""
-    if text[0] in "'\"`":
-        return text[1:-1].replace(text[0] * 2, text[0])
-    return text[1:-1] if text[0] == "[" else text
-
-
 def _definitions(tokens: Sequence[Token]) -> Iterator[list[Token]]:
     """Yield what the commas separate within a statement's first parentheses."""
     start = next((at for at, token in enumerate(tokens) if token.word == "("), None)
     return split_tokens([] if start is None else tokens[start + 1 : closing_index(tokens, start)], ",", 1)
-
-
-def closing_index(tokens: Sequence[Token], opening: int) -> int:
-    return next(at for at in range(opening + 1, len(tokens)) if tokens[at].depth == tokens[opening].depth)
-
-
-def split_tokens(tokens: Sequence[Token], separator: str, depth: int) -> Iterator[list[Token]]:
-    part: list[Token] = []
-    for token in tokens:
-        if token.word == separator and token.depth == depth:
-            yield part
-            part = []
-        else:
-            part.append(token)
-    if part:
-        yield part
-
-
-def text_of(sql: str, tokens: Sequence[Token]) -> str:
-    return sql[tokens[0].start : tokens[-1].end]
 
 
 def _written_table(step: Sequence[Token]) -> str | None:

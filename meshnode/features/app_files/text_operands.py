@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final
 
-from meshnode.features.app_files.sql_text import Token, closing_index, split_tokens, text_of, tokenize
+from meshnode.model.sql_tokens import Token, closing_index, split_tokens, text_of, tokenize
 from meshnode.store.tables.affinity import Affinity, affinity_of
 
 _PATTERNS: Final = frozenset(("LIKE", "GLOB", "REGEXP", "MATCH"))

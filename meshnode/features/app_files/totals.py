@@ -11,9 +11,10 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from meshnode.features.app_files import schema, sql_text
-from meshnode.features.app_files.sql_text import Token
 from meshnode.features.app_files.tables import AppTable
+from meshnode.model import sql_tokens
 from meshnode.model.collations import fold_case
+from meshnode.model.sql_tokens import Token
 
 _AGGREGATES: Final = ("COUNT", "SUM", "TOTAL", "AVG", "MIN", "MAX", "GROUP_CONCAT", "STRING_AGG")
 _OTHER_ROWS: Final = ("new", "old", "excluded")
@@ -31,7 +32,7 @@ def find(db: sqlite3.Connection, tables: Sequence[AppTable]) -> list[tuple[str, 
         for name, step in trigger.steps if trigger.table in synced else ():
             if name == trigger.table or (table := synced.get(name or "")) is None:
                 continue
-            tokens = sql_text.tokenize(step)
+            tokens = sql_tokens.tokenize(step)
             assignments = list(_updated(tokens))
             # A plain INSERT adds a row, as to a log, and changes no total.
             replaces = assignments or name in emptied or "REPLACE" in (token.word for token in tokens[:3])
@@ -56,9 +57,9 @@ def _inserted(tokens: Sequence[Token], all_columns: Sequence[str]) -> Iterator[_
     listed = next((at for at, token in enumerate(tokens[:start]) if token.word in ("(", "WITH")), None)
     columns = list(map(fold_case, all_columns))
     if listed is not None and tokens[listed].word == "(":
-        columns = [token.name for token in tokens[listed + 1 : sql_text.closing_index(tokens, listed) : 2]]
+        columns = [token.name for token in tokens[listed + 1 : sql_tokens.closing_index(tokens, listed) : 2]]
     if tokens[start].word == "VALUES":
-        values = sql_text.split_tokens(tokens[start + 2 : sql_text.closing_index(tokens, start + 1)], ",", 1)
+        values = sql_tokens.split_tokens(tokens[start + 2 : sql_tokens.closing_index(tokens, start + 1)], ",", 1)
     else:
         values = _terms(tokens[start + 1 :])
     return zip(columns, values, strict=False)
@@ -68,13 +69,13 @@ def _terms(tokens: Sequence[Token]) -> Iterator[list[Token]]:
     """Yield what the commas separate, up to the statement's next clause."""
     clauses = (at for at, token in enumerate(tokens) if token.word in _CLAUSES and not token.depth)
     end = next((at for at in clauses if tokens[at - 1].word != "DISTINCT"), len(tokens))  # not IS DISTINCT FROM
-    return sql_text.split_tokens(tokens[:end], ",", 0)
+    return sql_tokens.split_tokens(tokens[:end], ",", 0)
 
 
 def _has_aggregate(value: Sequence[Token]) -> bool:
     for at, token in enumerate(value[:-1]):
         if token.word in _AGGREGATES and value[at + 1].word == "(":
-            inside = value[at + 2 : sql_text.closing_index(value, at + 1)]
+            inside = value[at + 2 : sql_tokens.closing_index(value, at + 1)]
             has_several = any(each.word == "," and each.depth == token.depth + 1 for each in inside)
             if not (has_several and token.word in ("MIN", "MAX")):  # those compare their arguments
                 return True

@@ -10,9 +10,10 @@ from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from meshnode.features.app_files import newer_sqlite, sql_text
+from meshnode.features.app_files import newer_sqlite
 from meshnode.features.app_files.app_file import placeholder
 from meshnode.features.app_files.tables import AppTable, Values, differing
+from meshnode.model import sql_tokens
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.table_writer import is_row_level
@@ -52,7 +53,7 @@ class Rowids:
         self._last: dict[str, int] = {}
         tables = {each.table.name: each.table for each in edits if each.table.rowid in (each.local or ())}
         for table in tables.values():
-            if not sql_text.has_keyword(table.sql, "AUTOINCREMENT"):
+            if not sql_tokens.has_keyword(table.sql, "AUTOINCREMENT"):
                 sql = f"SELECT max({quote(table.rowid)}) FROM {table.quoted}"  # noqa: S608
                 self._last[table.name] = db.execute(sql).fetchall()[0][0] or 0
 

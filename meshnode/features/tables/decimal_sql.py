@@ -12,18 +12,17 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
+from meshnode.model.sql_tokens import FLAGS, GAP, NAME, STRING, WORD
+
 COLLATION: Final = "meshnode_decimal"
 
 _BEFORE, _AFTER = " CAST(/*decimal*/", f" AS TEXT) COLLATE {COLLATION} "
 _COLLATE: Final = f" COLLATE {COLLATION} "
 # SQLite trims the spaces at the ends of a column's name.
 _MARKS: Final = re.compile(rf" ?CAST\(/\*decimal\*/|(?: AS TEXT\))? COLLATE {COLLATION} ?")
-_NAME: Final = r"""(?:(?:"[^"]*")+|(?:`[^`]*`)+|\[[^]]*]|[\w$]+)"""
-# The groups are the preceding space and comments, the token, and the last part of a name such as `items.price`.
-_TOKEN: Final = re.compile(
-    rf"((?:\s|--[^\n]*|/\*.*?\*/)*+)('[^']*'|\?\d{{0,9}}|[:@$]\w+|(?:{_NAME}\.)*({_NAME})|.|$)", re.DOTALL
-)
-_IN_MAIN: Final = re.compile(rf"""["`[]?main["`\]]?\.({_NAME})""", re.IGNORECASE)
+# The groups are the preceding space and comments, the term, and the last part of a name such as `items.price`.
+_TERM: Final = re.compile(rf"({GAP}*+)({STRING}|\?\d{{0,9}}|[:@$]{WORD}|(?:{NAME}\.)*({NAME})|.|$)", FLAGS)
+_IN_MAIN: Final = re.compile(rf"""["`[]?main["`\]]?\.({NAME})""", FLAGS | re.IGNORECASE)
 # The functions that return one of their arguments.
 _COMPARING: Final = frozenset({"min", "max", "nullif"})
 _CHOOSING: Final = _COMPARING | {"coalesce", "ifnull", "iif", "lag", "lead", "first_value", "last_value", "nth_value"}
@@ -176,7 +175,7 @@ def _with_windows(terms: list[_Term]) -> list[_Term]:
 
 
 def _tokens(sql: str) -> Iterator[_Term]:
-    return (_Term(gap, text, _bare(name)) for gap, text, name in _TOKEN.findall(sql))
+    return (_Term(gap, text, _bare(name)) for gap, text, name in _TERM.findall(sql))
 
 
 def _bare(name: str) -> str:

@@ -32,6 +32,7 @@ from meshnode.features.tables.typed_sql import (
     mentions,
 )
 from meshnode.limits import MIB
+from meshnode.model import sql_tokens
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.reader import select
 from meshnode.store.tables.definition import ReplicatedTable, quote
@@ -40,13 +41,15 @@ from meshnode.store.tables.queries import presentable
 LIVE_ROWS: Final = 100_000  # limit per result, which stays in memory while the query runs
 RESULT_VALUES: Final = 5_000_000  # under a size limit, which counts only text and blobs
 _SHOWN_CHARACTERS: Final = 80
-_GAP: Final = r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+"
+_GAP: Final = rf"(?:;|{sql_tokens.GAP})*+"
 # The start of a SELECT, up to where a common table expression can be added.
 _START: Final = re.compile(
     rf"({_GAP}(?:explain{_GAP}(?:query{_GAP}plan{_GAP})?)?)(?:(with\b{_GAP}(?:recursive\b)?)|(?=select|values))",
-    re.IGNORECASE | re.DOTALL,
+    sql_tokens.FLAGS | re.IGNORECASE,
 )
-_VIEW: Final = re.compile(rf"CREATE VIEW (.+?)\bAS\b({_GAP}(?:select|with|values)\b.*)", re.IGNORECASE | re.DOTALL)
+_VIEW: Final = re.compile(
+    rf"CREATE VIEW (.+?)\bAS\b({_GAP}(?:select|with|values)\b.*)", sql_tokens.FLAGS | re.IGNORECASE
+)
 
 Params: TypeAlias = Sequence[Any] | Mapping[str, Any]
 

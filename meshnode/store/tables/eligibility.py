@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from msgspec.structs import replace
 
 from meshnode.errors import RegistrationError
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
+from meshnode.model.sql_tokens import has_keyword
 from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -17,11 +17,6 @@ from meshnode.store.tables import declared_rules, renames, shapes
 from meshnode.store.tables.affinity import affinity_of
 from meshnode.store.tables.conversion import convert_default
 from meshnode.store.tables.definition import Column, ReplicatedTable, quote
-
-_AUTOINCREMENT: Final = re.compile(r"\bAUTOINCREMENT\b", re.IGNORECASE)
-_QUOTED: Final = re.compile(
-    r"'(?:[^']|'')*'|\"(?:[^\"]|\"\")*\"|`(?:[^`]|``)*`|\[[^]]*\]|--[^\n]*|/\*.*?\*/", re.DOTALL
-)
 
 
 class _ColumnInfo(NamedTuple):
@@ -205,7 +200,7 @@ def _numbering_fault(tx: Tx, entry: TableEntry, column: str) -> str:
         "SELECT sql FROM main.sqlite_master WHERE type = 'table' AND name = ?", (entry.text,)
     ).fetchone()
     text = sql.decode(errors="replace") if isinstance(sql, UnreadableText) else sql
-    kind = "AUTOINCREMENT" if _AUTOINCREMENT.search(_QUOTED.sub("", text)) else "a bare INTEGER PRIMARY KEY"
+    kind = "AUTOINCREMENT" if has_keyword(text, "AUTOINCREMENT") else "a bare INTEGER PRIMARY KEY"
     return (
         f"key column {column!r} of table {entry.text!r} is {kind}, numbered by SQLite: two devices would give "
         "different rows the same number, and those rows would merge; pass `--own-numbers` (`own_numbers=True`) only "

@@ -8,6 +8,7 @@ from support.seeded import GENERATOR
 from support.working_copies import adopted, agreed
 
 from meshnode.features.app_files import schema, sql_text
+from meshnode.model import sql_tokens
 from meshnode.model.collations import fold_case
 from meshnode.model.profiles import Profile
 from meshnode.store.tables.definition import quote
@@ -96,7 +97,7 @@ def check_table(spell, name, columns):
     """With AUTOINCREMENT added and ON CONFLICT removed, it must have a sequence and refuse a duplicate."""
     with connect() as db:
         sql = sql_text.without_on_conflict(create(db, f"CREATE TABLE t ({columns})", spell, name))
-        assert not sql_text.has_keyword(sql, "AUTOINCREMENT"), sql
+        assert not sql_tokens.has_keyword(sql, "AUTOINCREMENT"), sql
         assert any(fold_case(name) in each for each in sql_text.expression_names(sql, "CHECK")), sql
         at = sql_text.autoincrement_offset(sql)
         db.executescript(f"DROP TABLE t; {sql[:at]} AUTOINCREMENT{sql[at:]}")
