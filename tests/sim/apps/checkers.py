@@ -316,8 +316,22 @@ async def same_conflicts(state: State) -> Findings:
     per_file = ("value", "cycle") if state.mesh.has("eviction") else ("value",)
     for one, other in () if state.mesh.has("upgrade") else permutations(listed, 2):
         for each in listed[one].values():
-            if each.kind not in per_file and each.id not in listed[other]:
+            if each.kind in per_file or each.id in listed[other]:
+                continue
+            if _is_needless_by_dropped_history(state, each, other):
+                state.excuse("only the whole history shows that a migration's result was deleted knowingly")
+            else:
                 yield Finding(f"{other.name} does not list {one.name}'s {describe(each)}")
+
+
+def _is_needless_by_dropped_history(state: State, conflict: ConflictView, other: Device) -> bool:
+    """Return whether another device has ended a delete's conflict with a result that compaction leaves open here.
+
+    docs/reference/conflicts.md has this among the conflicts that not every device lists.
+    """
+    has_compacted = any(state.mesh.happened[each] for each in ("compacts", "sleeps for days"))
+    ended = {each.id for each in state.conflicts[other] if each.reason == "one of the values came from a migration"}
+    return has_compacted and (conflict.kind, conflict.column) == ("write", None) and conflict.id in ended
 
 
 async def listed_once(state: State) -> Findings:

@@ -27,6 +27,7 @@ EVERYDAY_EXCUSES = {
     "another conflict hides the chosen side",
     "the parent's conflict comes first",
     "the user must choose the parent",
+    "only the whole history shows that a migration's result was deleted knowingly",
     "a newer version has rewritten the rest of the transaction",
 }
 
