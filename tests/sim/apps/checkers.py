@@ -132,7 +132,11 @@ async def conflicts_are_concurrent(state: State) -> Findings:
         if conflict.detail.startswith("not converted"):  # it has one write, which a migration must have missed
             state.mesh.happened["unconverted values"] += 1
             is_due = conflict.column == "price" and ("convert", conflict.table) in state.mesh.schema.migrations
-            if not is_due or conflict.ours.value % CONVERSION:
+            if is_due and not conflict.ours.value % CONVERSION:
+                continue
+            if state.mesh.may_seem_converted(conflict.table, conflict.column):
+                state.excuse("an edit around an undeclared migration has made its column seem converted")
+            else:
                 yield Finding(f"no migration has missed the value in the {describe(conflict)}")
         elif conflict.ours.kept and conflict.theirs.kept:
             state.mesh.happened["conflicts between values"] += 1

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from meshnode import Node
 from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
+from sim.apps.migration_windows import MigrationWindows
 from sim.apps.sandbox import Sandbox
 from sim.apps.udp import HOST
 
@@ -38,6 +39,7 @@ class Device:
         self.node: Node
         self.program: Program | None = None  # the application, if it embeds the node and uses `node.database`
         self.on_ready: Callable[[], None] = lambda: None  # called whenever the node has started and has its tables
+        self.migration_windows = MigrationWindows(sandbox.loop.time)
         self._is_installed = False
         self._background: list[asyncio.Task[None]] = []
         self._sandbox, self._wal = sandbox, Path(f"{self.file}-wal")
@@ -56,6 +58,7 @@ class Device:
             self._sandbox.date_files()
             self.node = await Node.open(self.home, invite=invite, freeze=False).__aenter__()
             self.is_running = True
+            self.migration_windows.node_starts()
             if self.program:
                 await self.program.start()
             if self._is_installed:
@@ -72,6 +75,7 @@ class Device:
     async def stop(self) -> None:
         if self.is_running:
             self.is_running = False
+            self.migration_windows.node_stops()
             while self._background:
                 self._background.pop().cancel()
             if self.program:

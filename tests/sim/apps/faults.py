@@ -18,7 +18,7 @@ from meshnode.features.adoption.migrations import blocks
 from meshnode.features.adoption.rounds.working_copy import WorkingCopy
 from meshnode.features.adoption.row_identity.originals import UsersData
 from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.adoption.showing import checkout
+from meshnode.features.adoption.showing import checkout, unconverted
 from meshnode.features.adoption.state import base_rows, file_conflicts, references
 from meshnode.features.adoption.state.base_rows import Action, Unsigned
 from meshnode.features.adoption.state.views import FileView
@@ -217,6 +217,11 @@ def checksums_count_as_generated() -> Patch:
 def computed_defaults_unsigned() -> Patch:
     """A default that a migration's UPDATE wrote, such as position 0, is not signed."""
     return patch.object(Capture, "_may_have_computed", return_value=False)
+
+
+def columns_count_as_converted() -> Patch:
+    """Every migration counts as having converted the column `b`."""
+    return patch.object(unconverted, "_converted_columns", return_value=({"b"}, set()))
 
 
 def background_task_raises() -> Patch:

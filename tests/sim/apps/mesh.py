@@ -18,7 +18,7 @@ from meshnode.errors import BusyError
 from meshnode.home.directory import Home
 from sim.apps import pages, starter_rows, tasks
 from sim.apps.application import Statement
-from sim.apps.cells import Rows
+from sim.apps.cells import Missing, Rows
 from sim.apps.device import Device
 from sim.apps.history import History, Kind, Write
 from sim.apps.notes import Notes
@@ -74,6 +74,7 @@ class Mesh:
         self.horizon_ms = 0  # the latest that a device has set
         self.newest_version = 0  # rows that were written at it wait, even if every file is older again
         self.step_times_ms: list[int] = []
+        self._commits: list[tuple[Device, float, list[Write]]] = []  # the application's, with their times
         self._by_port = {device.port: device for device in self.devices}
         sandbox.network.reaches = self._reaches
 
@@ -286,8 +287,10 @@ class Mesh:
         except sqlite3.IntegrityError:  # a deferred foreign key
             db.execute("ROLLBACK")
             return
+        first = len(self.history.writes)
         for before, after in pairwise(states):
             self.history.record(device.name, before, after)
+        self._commits.append((device, self.sandbox.loop.now_s, self.history.writes[first:]))
         self.history.record_broken_rules(states[0], states[-1])
         if self.plain_file:
             self.plain_file.repeat(done)
@@ -311,6 +314,7 @@ class Mesh:
             await device.until_unlocked()
             with device.connect() as db:
                 self.run_migration(device, db)
+                device.migration_windows.migrates(version_of(db))
             await asyncio.sleep(3)  # docs/reference/migrations.md: typing at once can be mistaken for the migration
         return True
 
@@ -320,6 +324,13 @@ class Mesh:
         self.history.record(device.name, before, self.history.rows(db), Kind.MIGRATION)
         self.newest_version = max(self.newest_version, version_of(db))
         self.did(device, "migrates", script[:80])
+
+    def may_seem_converted(self, table: str, column: str) -> bool:
+        """Return whether an edit of a column may count as part of an undeclared migration."""
+        mixed = (writes for device, at_s, writes in self._commits if device.migration_windows.version_of(at_s))
+        edited = (each.cell for writes in mixed for each in writes if each.seen is not Missing.ROW)
+        cells = (each for each in edited if each.value is not Missing.ROW)
+        return any((each.row.table, each.column) == (table, self.schema.columns[column]) for each in cells)
 
     def version(self, device: Device) -> int:
         with device.connect() as db:

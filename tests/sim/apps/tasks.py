@@ -50,6 +50,7 @@ class Origin(NamedTuple):
 class Transaction:
     device: str
     version: int  # of its device's file
+    at_s: float
     inserted: list[str]
     edited: list[str]
     deleted: list[str]
@@ -103,7 +104,8 @@ class Tasks:
         is_private: bool = False,
     ) -> list[str]:
         """Run one transaction, and return the keys that it inserted."""
-        transaction = Transaction(device.name, self._mesh.version(device), [], list(edited), list(deleted))
+        version, now_s = self._mesh.version(device), self._mesh.sandbox.loop.now_s
+        transaction = Transaction(device.name, version, now_s, [], list(edited), list(deleted))
         for number in range(len(self._origins), len(self._origins) + inserts):
             transaction.inserted.append(key := f"k{number:03}")
             self._origins[key] = Origin(TABLES[number % 2], device.name, len(self._transactions), is_private)
@@ -155,8 +157,10 @@ class Tasks:
         return self._incomplete(range(len(self._transactions)), shown)
 
     def newest_version(self, key: str) -> int:
-        """Return the newest version of the application that has written a row."""
-        return max(each.version for each in self._transactions if key in (*each.inserted, *each.edited, *each.deleted))
+        """Return the newest version of the application that has written a row, or that a write may count as."""
+        windows = {each.name: each.migration_windows for each in self._mesh.devices}
+        writing = (each for each in self._transactions if key in (*each.inserted, *each.edited, *each.deleted))
+        return max(max(each.version, windows[each.device].version_of(each.at_s)) for each in writing)
 
     def _incomplete(self, numbers: Iterable[int], shown: list[Task]) -> Iterator[tuple[Transaction, list[str]]]:
         by_key = {task.id: task for task in shown}

@@ -28,6 +28,7 @@ EVERYDAY_EXCUSES = {
     "the parent's conflict comes first",
     "the user must choose the parent",
     "only the whole history shows that a migration's result was deleted knowingly",
+    "an edit around an undeclared migration has made its column seem converted",
     "a newer version has rewritten the rest of the transaction",
 }
 

@@ -1,9 +1,11 @@
 """The checkers excuse the limits that the manual states, and still catch the same findings outside them."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
+from meshnode.features.adoption.migrations import migration
 from sim.apps import faults
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
@@ -36,3 +38,54 @@ def test_a_device_that_has_compacted_may_keep_a_conflict_with_a_migrations_resul
     assert excuses(outcome) == {"only the whole history shows that a migration's result was deleted knowingly"}
     with faults.conflicts_only_at_the_loser():
         assert play(*history, schema=DERIVE).failed == {"same_conflicts"}
+
+
+def edit_before_a_migration(seconds):
+    async def script(mesh):
+        a, _ = mesh.members
+        await act(mesh, a, "cut")
+        keys = await mesh.tasks.write(a, inserts=2)
+        await asyncio.sleep(5)
+        await mesh.tasks.write(a, edited=keys[:1])
+        await asyncio.sleep(seconds)
+        await act(mesh, a, "migrate", "sync")
+
+    return play(script, "observer", "tasks", "migrations", schema=DERIVE)
+
+
+def test_only_an_edit_in_the_two_seconds_before_a_migration_may_split_a_transaction():
+    outcome = edit_before_a_migration(0.5)
+    assert outcome.findings == []
+    assert excuses(outcome) == {"a newer version has rewritten the rest of the transaction"}
+    with patch.object(migration, "RECENT_MS", 4000):
+        assert edit_before_a_migration(2.5).failed == {"transactions_are_whole"}
+
+
+def hidden_row_and_edits(*, is_stopped):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1'), (2, 'v2')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET u = 'x' WHERE id = 1")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "INSERT INTO t0 (id, tag, b, u) VALUES (3, 'v3', 'v4', 'x')")
+        await act(mesh, a, "sync")
+        await asyncio.sleep(5)
+        if is_stopped:
+            await a.stop()
+        await mesh.execute(a, "UPDATE t0 SET b = 'v5' WHERE id = 1", "UPDATE t0 SET b = 'v6' WHERE id = 2")
+        await asyncio.sleep(5)
+        await act(mesh, a, "migrate", "sync")
+        await act(mesh, b, "migrate", "sync")
+        await mesh.execute(a, "UPDATE t0 SET u = NULL")
+
+    schema = Schema([Table("rowid", ("t0", "t0"), uniques=("(u)",))] * 2, [("add", "t1")])
+    return play(script, "migrations", schema=schema)
+
+
+def test_only_edits_that_are_read_with_a_migration_may_make_their_column_seem_converted():
+    outcome = hidden_row_and_edits(is_stopped=True)
+    assert outcome.findings == []
+    assert excuses(outcome) == {"an edit around an undeclared migration has made its column seem converted"}
+    with faults.columns_count_as_converted():
+        assert hidden_row_and_edits(is_stopped=False).failed == {"conflicts_are_concurrent"}

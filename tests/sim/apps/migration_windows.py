@@ -1,0 +1,47 @@
+"""The times at which a device's edits may count as part of an undeclared migration (docs/reference/migrations.md).
+
+That is so in the two seconds before it, and for the edits that a stopped node first reads together with it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
+
+BEFORE_S: Final = 2
+
+
+@dataclass
+class _Window:
+    start_s: float
+    end_s: float
+    version: int  # after the migration
+
+
+class MigrationWindows:
+    def __init__(self, now_s: Callable[[], float]) -> None:
+        self._now_s = now_s
+        self._windows: list[_Window] = []
+        self._started_s = math.inf  # of the node, while it runs
+        self._start_at_stop_s = 0.0  # where a window would have started when the node last stopped
+
+    def node_starts(self) -> None:
+        self._started_s = self._now_s()
+        for each in self._windows:
+            each.end_s = min(each.end_s, self._started_s)
+
+    def node_stops(self) -> None:
+        self._start_at_stop_s, self._started_s = self._start_s(), math.inf
+
+    def migrates(self, version: int) -> None:
+        self._windows.append(_Window(self._start_s(), max(self._now_s(), self._started_s), version))
+
+    def version_of(self, edited_s: float) -> int:
+        """Return the version of the last migration that an edit may count as part of, or 0 if there is none."""
+        return max((each.version for each in self._windows if each.start_s <= edited_s <= each.end_s), default=0)
+
+    def _start_s(self) -> float:
+        start_s = self._now_s() - BEFORE_S
+        return start_s if self._started_s <= start_s else self._start_at_stop_s
