@@ -68,3 +68,22 @@ def test_a_reader_that_is_installed_offline_gets_the_starter_rows_of_the_mesh():
         assert result.complete, result.reason
 
     assert play(script, "reader", "late_join", "database", "starter_rows").findings == []
+
+
+def test_a_migrated_row_gets_updates_although_its_dangling_reference_has_got_a_parent():
+    async def script(mesh):
+        a, reader = mesh.members
+        await mesh.execute(a, "INSERT INTO t1 (id, tag, a, r0) VALUES (1, 'v1', 'v2', 7)")
+        await act(mesh, a, "sync")
+        async with mesh.deciding(a):  # unlike the application's insert, this leaves the child as it is
+            await a.node.put("t0", {"id": 7}, {"w": 1})
+        await act(mesh, a, "sync", "migrate")
+        await mesh.execute(a, "UPDATE t1 SET a = 'v3'")
+        await act(mesh, a, "sync")
+        await act(mesh, reader, "migrate")
+        await mesh.execute(a, "UPDATE t1 SET b = 'v4'")
+        await mesh.wait()
+        assert [(row["a"], row["b"]) for row in mesh.rows(reader)["t1"]] == [("v3", "v4")]
+
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("derive", "t1")])
+    assert play(script, "reader", "database", "migrations", "dangling", schema=schema).findings == []

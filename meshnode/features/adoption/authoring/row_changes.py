@@ -165,8 +165,10 @@ def _edit(change: CapturedChange, unsigned: Unsigned, stored: StoreRow, parents:
     for name in captured:
         if name not in decided and name not in change.decision.postponed and name in stored.values:
             values[name] = stored.values[name]
-    parent_cells.add_to_edit(change, unsigned, stored, parents, values, payload)
-    payload.update(exemptions.to_sign(workspace, change.row, base, whole=False))
+    # A reader cannot sign internal cells either, so they alone would hold up a row that it has only migrated.
+    if payload or unsigned.written or unsigned.action is not Action.UPDATE or is_writer(workspace.context):
+        parent_cells.add_to_edit(change, unsigned, stored, parents, values, payload)
+        payload.update(exemptions.to_sign(workspace, change.row, base, whole=False))
     values.update(payload)
     if payload:
         _add_edits(change, values, payload)
