@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -39,6 +39,7 @@ from meshnode.model.changeset import mark_of, mark_of_rank, state_mark
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, Rank
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.delivery import catch_ups, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.backlog import count_undelivered
 from meshnode.store.delivery.catch_ups import Sending
@@ -423,20 +424,23 @@ class StateScan:
             self.positions.add(position)
         if len(page) < GATHER_ROWS:
             # Events that arrived during the scan may have changed rows that were already read.
-            for position in range(self._first_new_position, context.next_position):
-                self.positions.add(position)
-            if not self.is_divisible:
-                self._add_latest_events(context, tx)
+            arrived = range(self._first_new_position, context.next_position)
+            # An unmerged event is in no row's state, so the peer would show it without what it waits for here.
+            unmerged = set(event_log.positions_of(tx, waiting_rows.all_ranks(tx)))
+            for position in chain(arrived, () if self.is_divisible else _latest_events(context, tx)):
+                if position not in unmerged:
+                    self.positions.add(position)
             self.is_complete = True
 
-    def _add_latest_events(self, context: Context, tx: Tx) -> None:
-        """Add each other author's latest event, even if it was overwritten.
 
-        The peer could not otherwise tell that this node has all of that author's changesets, and would wait.
-        """
-        for site in context.membership.by_site.keys() - {context.site}:
-            if (site_no := context.sites.find(tx, site)) is not None and (hlc := event_log.newest(tx, site_no)):
-                self.positions.add(event_log.position_up_to(tx, site_no, hlc) or 0)
+def _latest_events(context: Context, tx: Tx) -> Iterator[int]:
+    """Yield the position of each other author's latest event, even if it was overwritten.
+
+    The peer could not otherwise tell that this node has all of that author's changesets, and would wait.
+    """
+    for site in context.membership.by_site.keys() - {context.site}:
+        if (site_no := context.sites.find(tx, site)) is not None and (hlc := event_log.newest(tx, site_no)):
+            yield event_log.position_up_to(tx, site_no, hlc) or 0
 
 
 def _stand_alone(ranks: set[Rank]) -> bool:

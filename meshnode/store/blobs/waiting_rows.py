@@ -32,6 +32,10 @@ def ranks(tx: Tx, table_no: int, key: bytes) -> list[Rank]:
     return [rank for (rank,) in tx.execute(sql, (table_no, key))]
 
 
+def all_ranks(tx: Tx) -> list[Rank]:
+    return [rank for (rank,) in tx.execute("SELECT rank FROM meshnode_waiting")]
+
+
 def of_rows(tx: Tx, table_no: int, row_keys: Sequence[bytes] | None = None) -> dict[bytes, dict[Rank, int | None]]:
     """Return the waiting events of these rows, or of all, in the order of their arrival.
 

@@ -108,6 +108,29 @@ def test_a_compacted_transaction_appears_with_the_writes_that_replaced_its_rest(
     assert observe(compacted_transaction, features, devices=3, batch_events=1).findings == []
 
 
+async def relay_whose_last_event_waits_for_a_large_value(mesh):
+    """c has no room for a row's value, so neither its insert nor the edit after that is among c's current rows."""
+    a, b, c = mesh.members
+    await b.stop()
+    await act(mesh, c, "fill_quota")
+    keys = await mesh.tasks.write(a, inserts=2)
+    for _ in range(12):
+        await mesh.tasks.write(a, edited=keys)
+        await asyncio.sleep(0.5)
+    for sql in ("INSERT INTO t0 (id, tag, b) VALUES (1, 'v1', zeroblob(7000))", "UPDATE t0 SET a = 'v2'"):
+        await mesh.execute(a, sql)
+        await asyncio.sleep(3)
+    await a.stop()
+    await b.start()
+    await asyncio.sleep(10)
+    assert len(await mesh.tasks.shown(b)) == 2
+
+
+def test_a_catch_up_leaves_out_an_edit_whose_row_waits_at_the_sender():
+    history = relay_whose_last_event_waits_for_a_large_value
+    assert observe(history, ("tasks", "blobs"), devices=3, catch_up_backlog=10).findings == []
+
+
 async def failed_upgrade(mesh):
     a, b = mesh.members
     a.program.release = 1
