@@ -17,14 +17,14 @@ from meshnode.errors import MeshError
 def test_bootstrap_is_retried_for_a_limited_time(tmp_path, monkeypatch):
     monkeypatch.setattr(installer, "_RETRY_S", 0)
     service, manager = Service(("python",), "/home", usual=True), Launchd(tmp_path, 501)
-    codes = iter([5, 37, 0])
+    menu, codes = tmp_path / "meshnode.app", iter([5, 37, 0])
 
     def launchctl(command):
         return ToolResult(next(codes, 5) if "bootstrap" in command else 0)
 
-    assert "bootstrap" in installer.install(service, manager, launchctl, now=True).did[-1]
+    assert "bootstrap" in installer.install(service, manager, launchctl, menu, now=True).did[-1]
     with pytest.raises(MeshError, match="did not start"):
-        installer.install(service, manager, launchctl, now=True)
+        installer.install(service, manager, launchctl, menu, now=True)
 
 
 @pytest.mark.parametrize("codes", [[0], [2], [1, 70, 0], [1] * supervisor.MAX_FAILURES], ids=str)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import html
 import sys
+from pathlib import Path
 
 from meshnode.cli import connect
 from meshnode.cli.arguments import flag
@@ -28,8 +29,8 @@ def run_dashboard(options: argparse.Namespace) -> None:
         print_one(view, options.output)
     else:
         print(view.url, flush=True)
-    if not options.no_browser:
-        _browse(options, view)
+    if not options.no_browser and not browse(connect.home_path(options).absolute(), login_page(view.url)):
+        print("Could not open a browser. Open the URL yourself.", file=sys.stderr)
 
 
 async def _open(options: argparse.Namespace) -> DashboardView:
@@ -45,17 +46,16 @@ async def _open(options: argparse.Namespace) -> DashboardView:
             ) from error
 
 
-def _browse(options: argparse.Namespace, view: DashboardView) -> None:
-    """Open the dashboard through a private file, so that its login URL stays out of the browser's arguments."""
+def browse(home: Path, page: str) -> bool:
+    """Show a page through a private file, which keeps a login URL out of argv. Return whether a browser opened."""
     import webbrowser
 
-    page = login_page_path(connect.home_path(options).absolute())
-    write_private(page, _page(view.url).encode())
-    if not webbrowser.open(page.as_uri()):
-        print("Could not open a browser. Open the URL yourself.", file=sys.stderr)
+    file = login_page_path(home)
+    write_private(file, page.encode())
+    return webbrowser.open(file.as_uri())
 
 
-def _page(url: str) -> str:
+def login_page(url: str) -> str:
     address = html.escape(url, quote=True)
     return (
         '<!doctype html><html lang="en"><head><meta charset="utf-8"><title>meshnode</title>'

@@ -15,7 +15,8 @@ from meshnode.cli.logs import LEVELS
 from meshnode.cli.output import print_note, print_one, print_result, printable
 from meshnode.cli.service.installer import Done, ServiceStatus, inspect, install, remove
 from meshnode.cli.service.manager import Manager, Service, inherited_environment, program_command, run_tool
-from meshnode.errors import BusyError, MeshError, NotFoundError, UsageError
+from meshnode.cli.service.menu import menu_path
+from meshnode.errors import BusyError, MeshError, UsageError
 from meshnode.home.app_home import platform_home
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
@@ -27,10 +28,11 @@ from meshnode.util.private_files import read_private
 
 RUNS, NOT_RUNNING, NOT_INSTALLED = 0, 3, 4  # LSB init script exit codes
 _PASSPHRASE_BYTES = 4096
+SYSTEM_MANAGER = {"darwin": "launchd", "win32": "windows"}.get(sys.platform, "systemd")
 _MANAGER = argument(
     "--manager",
     choices=("systemd", "launchd", "windows"),
-    default={"darwin": "launchd", "win32": "windows"}.get(sys.platform, "systemd"),
+    default=SYSTEM_MANAGER,
     help="service manager (default: this system's)",
 )
 
@@ -39,15 +41,15 @@ _MANAGER = argument(
 def run_service(options: argparse.Namespace) -> None:
     """Run this node as a service that starts at login and restarts on failure.
 
-    `install` writes a systemd user unit, a launchd agent or a Windows scheduled task, enables it and starts it. Run it
-    again to change options, after an upgrade, or after moving the virtual environment. `remove` stops the service and
-    deletes its file, but keeps the node's home. `status` shows whether it is installed, enabled, running and up to
-    date.
+    `install` writes a systemd user unit, a launchd agent or a Windows scheduled task, enables it and starts it. It also
+    adds an entry to the desktop's menu, which opens the dashboard and starts the node if needed. Run it again to change
+    options, after an upgrade, or after moving the virtual environment. `remove` stops the service and deletes its file
+    and the entry, but keeps the node's home. `status` shows whether it is installed, enabled, running and up to date.
 
     Each home can have its own service. A service cannot prompt for a passphrase: store it in the system keyring
     (`meshnode identity protect --keyring`) or use `--passphrase-file`.
 
-    Tested on systemd only. The launchd and Windows files follow their documentation but are untested on those systems.
+    Tested on systemd only. The macOS and Windows files follow their documentation but are untested on those systems.
     """
 
 
@@ -62,7 +64,7 @@ def run_service(options: argparse.Namespace) -> None:
 )
 @_MANAGER
 def _install(options: argparse.Namespace) -> None:
-    """Install or update the service, enable it at login, and start it."""
+    """Install or update the service and its menu entry, enable it at login, and start it."""
     manager = manager_of(options.manager)
     file = None if options.passphrase_file is None else str(Path(options.passphrase_file).expanduser().absolute())
     service = replace(_service(options, manager), log_level=options.log_level, passphrase_file=file)
@@ -75,16 +77,18 @@ def _install(options: argparse.Namespace) -> None:
     # A node that was started outside the service holds the lock, so the service could not start.
     if not options.no_start and _is_locked(home) and not _status(service, manager).running:
         raise BusyError(f"{busy_text(home.lock_path)}, or install with --no-start")
-    done = install(service, manager, run_tool, now=not options.no_start)
+    home.prepare()
+    done = install(service, manager, run_tool, _menu(service, manager), now=not options.no_start)
     _print_done(replace(done, notes=(*done.notes, warning)) if warning else done, options.output)
 
 
 @subcommand(run_service, "remove")
 @_MANAGER
 def _remove(options: argparse.Namespace) -> None:
-    """Stop and remove the service, if installed. The node's home is kept."""
+    """Stop and remove the service and its menu entry, if installed. The node's home is kept."""
     manager = manager_of(options.manager)
-    _print_done(remove(_service(options, manager), manager, run_tool), options.output)
+    service = _service(options, manager)
+    _print_done(remove(service, manager, run_tool, _menu(service, manager)), options.output)
 
 
 @subcommand(run_service, "status")
@@ -127,6 +131,10 @@ def _service(options: argparse.Namespace, manager: Manager) -> Service:
     return Service(program, str(home), usual=home == platform_home(), environment=environment)
 
 
+def _menu(service: Service, manager: Manager) -> Path:
+    return menu_path(service, manager.name, os.environ, Path.home())
+
+
 def _status(service: Service, manager: Manager) -> ServiceStatus:
     """Inspect the service. If the manager's answer is missing or localized, a locked home counts as running."""
     status = inspect(service, manager, run_tool)
@@ -146,15 +154,11 @@ def _is_locked(home: Home) -> bool:
 def _check_startable(home: Home, service: Service) -> str:
     """Raise if the service could not start. Otherwise return a warning, which may be empty."""
     home.refuse_joining()  # raises if a join was interrupted, as `up` would
+    if service.passphrase_file and not read_private(Path(service.passphrase_file), _PASSPHRASE_BYTES).strip():
+        raise UsageError(f"{service.passphrase_file} is empty: its first line must be the passphrase")
     if not home.founded:
-        raise NotFoundError(
-            f"no node in {home.path}; run `meshnode init` or `meshnode join INVITE` before installing a service"
-        )
-    if service.passphrase_file is not None:
-        if not read_private(Path(service.passphrase_file), _PASSPHRASE_BYTES).strip():
-            raise UsageError(f"{service.passphrase_file} is empty: its first line must be the passphrase")
-        return ""
-    if not is_protected(home.site_key_path):
+        return "This device is new, so it creates a mesh. If you have one already, choose Join a mesh in the dashboard."
+    if service.passphrase_file or not is_protected(home.site_key_path):
         return ""
     if keyring_entry_name(home.site_key_path) is None:
         raise UsageError(

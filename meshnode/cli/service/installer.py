@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import shutil
 import subprocess
 import time
 from collections.abc import Sequence
@@ -13,6 +14,7 @@ from pathlib import Path
 
 from meshnode.cli.output import print_note
 from meshnode.cli.service.manager import Manager, Service, ServiceCommand, ToolResult, ToolRunner
+from meshnode.cli.service.menu import menu_files
 from meshnode.errors import ConfigError, MeshError, UsageError, reason_of
 from meshnode.util.private_files import open_file, write_private
 
@@ -49,39 +51,39 @@ class ServiceStatus:
     todo: str = ""
 
 
-def install(service: Service, manager: Manager, run: ToolRunner, *, now: bool) -> Done:
-    """Write and enable the service, and start it if `now`. A manager's failure raises MeshError with the steps left."""
-    path, text = manager.path(service), manager.text(service)
-    written = _read(path) != text
-    if written:
-        try:
-            path.parent.mkdir(parents=True, exist_ok=True)
-        except OSError as error:
-            raise ConfigError(f"cannot create folder {path.parent}: {reason_of(error)}") from error
-        write_private(path, text)
-    did = [f"{'Wrote' if written else 'Nothing to change in'} {path}."]
+def install(service: Service, manager: Manager, run: ToolRunner, menu: Path, *, now: bool) -> Done:
+    """Write the service and its `menu` entry, enable it, and start it if `now`.
+
+    A manager's failure raises MeshError with the steps left. The entry works even then.
+    """
+    path, text, entry = manager.path(service), manager.text(service), menu_files(service, menu)
+    did = [f"{'Wrote' if _write(path, text) else 'Nothing to change in'} {path}.", f"Added the menu entry {menu}."]
+    for file, content in entry.items():
+        _write(file, content)
+        file.chmod(0o700)  # macOS runs its script, and some Linux desktops trust only an executable entry
     did += _run_steps(manager.start(service, now=now), run, f"wrote {path}, but the service did not start")
     starts = "The node is running and will start at each login." if now else "The node will start at the next login."
+    starts += " To open its dashboard, choose meshnode in your desktop's menu."
     notes = (starts, manager.advice(service), *((f"Note: {manager.untested}.",) if manager.untested else ()))
     return Done(manager.name, manager.label(service), str(path), tuple(did), notes)
 
 
-def remove(service: Service, manager: Manager, run: ToolRunner) -> Done:
-    """Stop the service and delete its file. Do nothing if it is not installed."""
+def remove(service: Service, manager: Manager, run: ToolRunner, menu: Path) -> Done:
+    """Stop the service, and delete its file and its `menu` entry. Do nothing if they are not installed."""
     path = manager.path(service)
     done = Done(manager.name, manager.label(service), str(path), ())
-    if _read(path) is None and not path.is_symlink():  # a dangling symlink must be removed too
-        return replace(done, did=(f"No service is installed for {service.home}.",))
     did, refused = [], None
+    if os.path.lexists(menu):
+        _delete(menu)
+        did.append(f"Removed the menu entry {menu}.")
+    if _read(path) is None and not path.is_symlink():  # a dangling symlink must be removed too
+        return replace(done, did=(*did, f"No service is installed for {service.home}."))
     try:
         did += _run_steps(manager.stop(service), run, f"removed {path}, but the service may still be running")
     except MeshError as error:
         refused = error  # still remove the files, so that it does not start again
     for file in manager.files(service):
-        try:
-            file.unlink(missing_ok=True)
-        except OSError as error:
-            raise ConfigError(f"cannot remove {file}: {reason_of(error)}") from error
+        _delete(file)
     did += [f"Removed {path}.", *_run_steps(manager.cleanup(service), run, f"removed {path}")]
     if refused is not None:
         raise refused
@@ -135,6 +137,28 @@ def _read(path: Path) -> bytes | None:
         return None
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {reason_of(error)}") from error
+
+
+def _write(path: Path, text: bytes) -> bool:
+    """Write a file unless it has that content already. Return whether it was written."""
+    if _read(path) == text:
+        return False
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise ConfigError(f"cannot create folder {path.parent}: {reason_of(error)}") from error
+    write_private(path, text)
+    return True
+
+
+def _delete(path: Path) -> None:
+    try:
+        if path.suffix == ".app" and not path.is_symlink():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
+    except OSError as error:
+        raise ConfigError(f"cannot remove {path}: {reason_of(error)}") from error
 
 
 def _run_steps(steps: Sequence[ServiceCommand], run: ToolRunner, so_far: str) -> list[str]:

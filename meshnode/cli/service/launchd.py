@@ -69,6 +69,9 @@ class Launchd(Manager):
         )
         return [ServiceCommand(("launchctl", "bootout", target), optional=True), enable, load]
 
+    def start_command(self, service: Service) -> tuple[str, ...]:
+        return ("launchctl", "kickstart", f"{self._domain}/{self.label(service)}")
+
     def stop(self, service: Service) -> Sequence[ServiceCommand]:
         """Unload the agent. This fails harmlessly if it is not loaded."""
         return [ServiceCommand(("launchctl", "bootout", f"{self._domain}/{self.label(service)}"), optional=True)]

@@ -137,6 +137,9 @@ class Manager(Protocol):
     def start(self, service: Service, *, now: bool) -> Sequence[ServiceCommand]:
         """Return the steps to run after writing the file. With `now`, they also start the service."""
 
+    def start_command(self, service: Service) -> tuple[str, ...]:
+        """Return the command that starts the installed service, and leaves a running one alone."""
+
     def stop(self, service: Service) -> Sequence[ServiceCommand]:
         """Return the steps to run before deleting the file."""
 

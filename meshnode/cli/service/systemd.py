@@ -100,6 +100,9 @@ class Systemd(Manager):
         steps = [ServiceCommand((*_USER, "daemon-reload")), ServiceCommand((*_USER, "enable", unit))]
         return [*steps, ServiceCommand((*_USER, "restart", unit))] if now else steps
 
+    def start_command(self, service: Service) -> tuple[str, ...]:
+        return (*_USER, "start", self.label(service))
+
     def stop(self, service: Service) -> Sequence[ServiceCommand]:
         """Stop and disable the unit. Disabling may fail, since `files` includes the link anyway."""
         unit = self.label(service)

@@ -122,7 +122,10 @@ class Windows(Manager):
             return [create]
         end = ServiceCommand(("schtasks", "/End", "/TN", label), optional=True)
         stop = ServiceCommand((*program_command(service.program[0]), "--home", service.home, "stop"), optional=True)
-        return [create, stop, end, ServiceCommand(("schtasks", "/Run", "/TN", label))]
+        return [create, stop, end, ServiceCommand(self.start_command(service))]
+
+    def start_command(self, service: Service) -> tuple[str, ...]:
+        return ("schtasks", "/Run", "/TN", self.label(service))
 
     def stop(self, service: Service) -> Sequence[ServiceCommand]:
         label = self.label(service)

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from support.blobs import eventually
 from support.command import Result, meshnode
+from support.desktop import user_environment
 
 from meshnode.home.directory import Home
 from meshnode.home.lock import try_lock
@@ -51,7 +52,7 @@ class Tools:
     @property
     def environment(self) -> Mapping[str, str]:
         path = f"{self._folder}:{os.environ['PATH']}"
-        return {"PATH": path, "HOME": str(self.person), "XDG_CONFIG_HOME": "", "PYTHONPATH": "", "USERNAME": "ada"}
+        return {"PATH": path, "PYTHONPATH": "", "USERNAME": "ada", **user_environment(self.person)}
 
     def calls(self) -> list[str]:
         """Return the calls made since the last check."""
@@ -267,8 +268,26 @@ async def test_print_changes_nothing(node_home: Path, tools: Tools) -> None:
 
 async def test_print_warns_if_install_would_refuse(tmp_path: Path, node_home: Path, tools: Tools) -> None:
     assert "refuse" not in (await service(node_home, tools, "install", "--print")).err
-    shown = await service(tmp_path / "nowhere", tools, "install", "--print")
-    assert (shown.code, "`install` would refuse it: no node in" in shown.err) == (0, True)
+    (empty := tmp_path / "empty").touch(0o600)
+    shown = await service(node_home, tools, "install", "--print", "--passphrase-file", str(empty))
+    assert (shown.code, f"`install` would refuse it: {empty} is empty" in shown.err) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("manager", "folder"),
+    [
+        ("systemd", ".local/share/applications"),
+        ("launchd", "Applications"),
+        ("windows", "AppData/Roaming/Microsoft/Windows/Start Menu/Programs"),
+    ],
+)
+async def test_a_new_home_gets_a_menu_entry(tmp_path: Path, tools: Tools, manager: str, folder: str) -> None:
+    done = await service(tmp_path / "new", tools, "install", manager=manager)
+    (entry,) = (tools.person / folder).iterdir()
+    assert (done.code, f"Added the menu entry {entry}." in done.out, "creates a mesh" in done.out) == (0, True, True)
+    assert stat.S_IMODE((tmp_path / "new").stat().st_mode) == 0o700
+    assert (await service(tmp_path / "new", tools, "remove", manager=manager)).code == 0
+    assert list((tools.person / folder).iterdir()) == []
 
 
 async def test_dangling_unit_symlink_is_removed(tmp_path: Path, node_home: Path, tools: Tools) -> None:
@@ -286,8 +305,9 @@ async def test_dangling_unit_symlink_is_removed(tmp_path: Path, node_home: Path,
 async def test_unstartable_service_is_not_installed(
     tmp_path: Path, node_home: Path, tools: Tools, cheap_passphrases: None
 ) -> None:
-    nowhere = await service(tmp_path / "nowhere", tools, "install")
-    assert (nowhere.code, "meshnode init" in nowhere.err) == (1, True)
+    (tmp_path / "file").touch()
+    refused = await service(tmp_path / "file", tools, "install")
+    assert (refused.code, tools.calls()) == (2, [])
     protected = await meshnode(
         *("identity", "protect", "--passphrase-fd", "0"), home=node_home, stdin=b"a passphrase\n"
     )
