@@ -29,6 +29,7 @@ from meshnode.control.app import Handler, control_app
 from meshnode.control.client import Exchange
 from meshnode.control.http_server import BACKLOG, loopback_listener, serve_http
 from meshnode.control.requests import Pong
+from meshnode.control.restart import Restart
 from meshnode.control.routes import OPEN_DASHBOARD, PING, STOP
 from meshnode.errors import BusyError, ConfigError, MeshError
 from meshnode.home.config import Config
@@ -48,16 +49,23 @@ HOSTS = ("127.0.0.1", "localhost")
 
 @asynccontextmanager
 async def serve_node(
-    operations: Operations, home: Home, config: Config, stop: asyncio.Event | None = None
+    operations: Operations,
+    home: Home,
+    config: Config,
+    stop: asyncio.Event | None = None,
+    restart: Restart | None = None,
 ) -> AsyncIterator[None]:
     """Serve the control socket, the dashboard when it is requested, and the metrics port if one is configured.
 
-    The `stop` operation sets the event `stop`, and is refused if there is none.
+    The `stop` operation sets the event `stop`, and is refused if there is none. The same goes for the dashboard and
+    `restart`.
     """
     async with (
-        ControlServer(operations, home, dashboard_port=config.dashboard_port, stop=stop),
+        ControlServer(operations, home, dashboard_port=config.dashboard_port, stop=stop, restart=restart) as server,
         metrics_port(operations, config.metrics_port),
     ):
+        if restart and restart.requested.is_set():  # the page that asked for it is waiting
+            await server.dashboard.serve()
         yield
 
 
@@ -68,12 +76,18 @@ class ControlServer:
     """
 
     def __init__(
-        self, operations: Operations, home: Home, *, dashboard_port: int = 0, stop: asyncio.Event | None = None
+        self,
+        operations: Operations,
+        home: Home,
+        *,
+        dashboard_port: int = 0,
+        stop: asyncio.Event | None = None,
+        restart: Restart | None = None,
     ) -> None:
         self._stop = stop
         self._operations = operations
-        self._dashboard = DashboardPort(
-            operations, dashboard_port, login_page_path(home.path), home.dashboard_port_path
+        self.dashboard = DashboardPort(
+            operations, dashboard_port, login_page_path(home.path), home.dashboard_port_path, restart
         )
         self._home = home
         self._stopping = asyncio.Event()
@@ -86,12 +100,12 @@ class ControlServer:
         token = None if unix_socket_usable(self._home.socket_path) else secrets.token_urlsafe(32)
         listener = _unix_listener(self._home.socket_path) if token is None else loopback_listener()
         # The routes that the server handles itself. Only `meshnode up` lets a client stop the node.
-        answers: dict[str, Handler] = {OPEN_DASHBOARD.name: lambda _node, _arguments: self._dashboard.open()}
+        answers: dict[str, Handler] = {OPEN_DASHBOARD.name: lambda _node, _arguments: self.dashboard.open()}
         if self._stop is not None:
             answers[STOP.name] = partial(_request_stop, self._stop)
         app = control_app(self._operations, token=token, stopping=self._stopping, answers=answers)
-        self._dashboard.clear()  # delete a login file left by a killed node
-        self._entered.push_async_callback(self._dashboard.close)
+        self.dashboard.clear()  # delete a login file left by a killed node
+        self._entered.push_async_callback(self.dashboard.close)
         await self._entered.enter_async_context(serve_http(app, listener, self._stopping))
         if token is not None:
             address = {"port": listener.getsockname()[1], "token": token}
@@ -195,7 +209,10 @@ class DashboardPort:
     the login file written by the CLI, which is deleted when its ticket expires.
     """
 
-    def __init__(self, operations: Operations, port: int, page: Path, last: Path) -> None:
+    def __init__(
+        self, operations: Operations, port: int, page: Path, last: Path, restart: Restart | None = None
+    ) -> None:
+        self._restart = restart
         self._operations = operations
         self._port = port
         self._login_file = page
@@ -205,20 +222,26 @@ class DashboardPort:
         self._dashboard: Dashboard | None = None
         self._expiry_timer: asyncio.TimerHandle | None = None
 
-    async def open(self) -> DashboardView:
-        """Return a single-use login URL. Raises ConfigError if the port is unavailable."""
+    async def serve(self) -> Dashboard:
+        """Start the dashboard unless it is running. Raises ConfigError if the port is unavailable."""
         async with self._opening:
             if self._dashboard is None:
                 from meshnode.control.web.dashboard import serve_dashboard
 
-                served = serve_dashboard(self._operations, self._port, last=_read_port(self._port_file))
+                last = _read_port(self._port_file)
+                served = serve_dashboard(self._operations, self._port, last=last, restart=self._restart)
                 self._dashboard = await self._entered.enter_async_context(served)
                 with suppress(ConfigError):  # the dashboard must open even if the disk is full
                     write_private(self._port_file, f"{self._dashboard.port}\n".encode())
+            return self._dashboard
+
+    async def open(self) -> DashboardView:
+        """Serve the dashboard, and return a single-use login URL."""
+        dashboard = await self.serve()
         # The login file is deleted (`clear`) only when the newest ticket expires.
         if self._expiry_timer is not None:
             self._expiry_timer.cancel()
-        view, lifetime_s = self._dashboard.grant_access()
+        view, lifetime_s = dashboard.grant_access()
         self._expiry_timer = asyncio.get_running_loop().call_later(lifetime_s, self.clear)
         return view
 

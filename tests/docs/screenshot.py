@@ -1,5 +1,6 @@
 """Capture the dashboard of a real five-node mesh on loopback: `python tests/docs/screenshot.py [FOLDER]`."""
 
+import os
 import sys
 import tempfile
 from contextlib import ExitStack
@@ -12,12 +13,14 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from support.cookbook import ROWS, SCHEMA, execute
 from support.dashboard import Served, chromium, visiting
+from support.desktop import user_environment
 
 from meshnode import BlockingNode, Node
 
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
 LOOPBACK = {"listen": "127.0.0.1", "mdns_enabled": False}
 PEERS = ("lap", "nas", "studio", "tablet")
+APPLICATIONS = (".mozilla/firefox/k3x9.default/places.sqlite", ".local/share/Anki2/User 1/collection.anki2")
 
 
 @dataclass
@@ -66,6 +69,10 @@ def capture(target: Path) -> None:
                 page.goto(f"{desk.origin}/{path}")
                 page.wait_for_timeout(1000)
                 page.screenshot(path=target / image)
+            os.environ.update(user_environment(folder))  # list these applications, not the developer's
+            for place in APPLICATIONS:
+                (folder / place).parent.mkdir(parents=True)
+                execute(folder / place, SCHEMA)
             page.set_viewport_size({"width": 1100, "height": 700})
             for path, part, image in (("databases", "#add", "add-database"), ("members", ".halves", "add-device")):
                 page.goto(f"{desk.origin}/{path}")

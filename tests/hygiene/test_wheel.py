@@ -31,7 +31,7 @@ def test_the_wheel_contains_only_the_package(tmp_path: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
     info = {name for name in names if ".dist-info/" in name}
     documents = {"meshnode/PROTOCOL.md", "meshnode/control/openapi.json", "meshnode/py.typed"}
-    profiles = {str(path.relative_to(source)) for path in (source / "meshnode").rglob("shipped/*.toml")}
+    profiles = {str(path.relative_to(source)) for path in (source / "meshnode").rglob("*.toml")}
     assert names - info == modules | shown | documents | profiles | {"meshnode/net/hyperswarm/forwarder.cjs"}
     (entry_points,) = (name for name in info if name.endswith("entry_points.txt"))
     points = zipfile.ZipFile(wheel).read(entry_points).decode()

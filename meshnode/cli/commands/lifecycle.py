@@ -14,6 +14,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from meshnode.api.views.common import MeshCreatedView
 from meshnode.cli import connect
 from meshnode.cli.arguments import NAME, argument, flag
@@ -21,10 +23,12 @@ from meshnode.cli.logs import FORMATS, LEVELS, log_to_stderr
 from meshnode.cli.output import print_note, print_result, printable
 from meshnode.cli.passphrase import PROTECTION
 from meshnode.control.client import ControlClient
+from meshnode.control.restart import Restart
 from meshnode.errors import BusyError, MeshError
 from meshnode.home.config import Config, with_overrides
+from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
-from meshnode.home.lock import acquire_lock, acquire_lock_or, busy_text
+from meshnode.home.lock import HomeLock, acquire_lock, acquire_lock_or, busy_text
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import cancel_and_wait, racing
 
@@ -94,27 +98,58 @@ async def _up(options: argparse.Namespace) -> None:
     home = connect.resolve_home(options)
     home.prepare()
     _config(home.config, options)  # reject invalid options before creating a mesh
-    lock_or_client = await acquire_lock_or(home.lock_path, "up", lambda: ControlClient.connect(home))
-    if isinstance(lock_or_client, ControlClient):  # another node is already running here
-        raise BusyError(busy_text(home.lock_path))
+    lock = await _lock(home)
     if not home.founded:
         home.refuse_joining()  # an interrupted join must not turn into a new mesh
-        created = await _create_mesh(home, options.name)
+        created = await _create_mesh(home, options.name or home.config.name)
         log_event(LOG, logging.INFO, LogEvent.FOUNDED, site=created.site, recovery_key=created.recovery_key)
         if options.log_format == "text":
             print_note(_created_text(created))
-    home = home.reloaded()
+    stop, restart = asyncio.Event(), Restart()
+    _stop_on_signals(stop)
+    while True:
+        try:
+            await _serve(home.reloaded(), lock, options, stop, hangup, restart)
+        except MeshError as error:
+            if not restart.previous:
+                raise
+            # Without a running node, the user would have no dashboard in which to correct the setting.
+            restart.problem = f"the node could not start, so it has set {', '.join(restart.previous)} back: {error}"
+            log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=restart.problem)
+            change_settings(home.config_path, restart.previous)
+            restart.previous = {}
+        if stop.is_set() or not restart.requested.is_set():
+            return
+        lock.release()  # in case the node failed before it took the lock over
+        lock = await _lock(home)
 
+
+async def _lock(home: Home) -> HomeLock:
+    lock_or_client = await acquire_lock_or(home.lock_path, "up", lambda: ControlClient.connect(home))
+    if isinstance(lock_or_client, ControlClient):  # another node is already running here
+        raise BusyError(busy_text(home.lock_path))
+    return lock_or_client
+
+
+async def _serve(
+    home: Home,
+    lock: HomeLock,
+    options: argparse.Namespace,
+    stop: asyncio.Event,
+    hangup: asyncio.Event,
+    restart: Restart,
+) -> None:
+    """Run the node until it is stopped, fails, or is asked to restart."""
     from meshnode.cli.desktop import show_alerts
     from meshnode.control.server import serve_node
     from meshnode.model.authorization import RETIRED_HERE
     from meshnode.node.node import Node
     from meshnode.util.gc_tuning import tune_gc
 
-    stop = asyncio.Event()
-    _stop_on_signals(stop)
     config = _config(home.config, options)
-    async with Node(home, config=config, lock=lock_or_client) as node, serve_node(node, home, config, stop):
+    async with Node(home, config=config, lock=lock) as node, serve_node(node, home, config, stop, restart):
+        restart.requested.clear()
+        restart.previous = {}
         tune_gc()  # after startup, so that collections skip the objects loaded so far
         tasks = [asyncio.create_task(_reload_on_hangup(node, hangup))]
         status = await node.status()
@@ -127,11 +162,20 @@ async def _up(options: argparse.Namespace) -> None:
         notify("READY=1", os.environ)  # for systemd, if it started the node
         if status.retired:
             log_event(LOG, logging.WARNING, LogEvent.RETIRED, reason=RETIRED_HERE)
-        async with racing(stop.wait(), node.wait_closed()) as (_, closed):
-            notify("STOPPING=1", os.environ)
+        async with racing(_either(stop, restart.requested), node.wait_closed()) as (_, closed):
+            if stop.is_set() or closed.done():
+                notify("STOPPING=1", os.environ)
             await cancel_and_wait(*tasks)
             if closed.done():
                 closed.result()  # re-raises the error that stopped the node
+            elif not stop.is_set():
+                pending = (each for each in (await node.config()).settings if each.pending is not msgspec.UNSET)
+                restart.previous, restart.problem = {each.setting: each.value for each in pending}, ""
+
+
+async def _either(one: asyncio.Event, other: asyncio.Event) -> None:
+    async with racing(one.wait(), other.wait()):
+        return
 
 
 def _config(config: Config, options: argparse.Namespace) -> Config:

@@ -25,6 +25,7 @@ from meshnode.api.views.common import Status
 from meshnode.control.address import DashboardView
 from meshnode.control.http_server import loopback_listener, serve_http
 from meshnode.control.requests import http_status
+from meshnode.control.restart import Restart
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.doctor_runner import DoctorRunner
 from meshnode.control.web.guard import ALIVE, ENTER, TICKET_S, Guard, SessionStore, login_response, new_secret
@@ -67,15 +68,22 @@ class Dashboard:
 
 @asynccontextmanager
 async def serve_dashboard(
-    operations: Operations, port: int = 0, *, last: int = 0, clock: Callable[[], float] = time.monotonic
+    operations: Operations,
+    port: int = 0,
+    *,
+    last: int = 0,
+    clock: Callable[[], float] = time.monotonic,
+    restart: Restart | None = None,
 ) -> AsyncIterator[Dashboard]:
     """Serve on `port`, or if that is 0, preferably on `last`. Raises ConfigError if `port` is unavailable."""
     listener = loopback_listener(port, "dashboard_port") if port else _free_listener(last)
     port = listener.getsockname()[1]
     sessions = SessionStore(clock, new_secret)
+    if restart is not None:
+        sessions = restart.sessions = restart.sessions or sessions
     stopping = asyncio.Event()
     home = named_home((await operations.status()).home, str(platform_home()))
-    app = dashboard_app(operations, sessions, port, stopping, home)
+    app = dashboard_app(operations, sessions, port, stopping, home, restart)
     async with serve_http(app, listener, stopping):
         yield Dashboard(sessions, port)
 
@@ -87,14 +95,19 @@ def _free_listener(last: int) -> socket.socket:
 
 
 def dashboard_app(
-    operations: Operations, sessions: SessionStore, port: int, stopping: asyncio.Event, home: str = ""
+    operations: Operations,
+    sessions: SessionStore,
+    port: int,
+    stopping: asyncio.Event,
+    home: str = "",
+    restart: Restart | None = None,
 ) -> Guard:
     """Build the guarded application. `home` is the `--home` value for commands shown on pages."""
     assets = Assets()
     style = assets.url("app.css")
     reads = SharedReads(operations, time.monotonic)
     hub = Hub(operations, stopping)
-    web = Web(operations, reads, Renderer(assets, home), hub, wall_ms, DoctorRunner(operations, hub, wall_ms))
+    web = Web(operations, reads, Renderer(assets, home), hub, wall_ms, DoctorRunner(operations, hub, wall_ms), restart)
 
     async def enter(request: Request) -> Response:
         return login_response(sessions, request.query_params.get("token", ""), port, style)

@@ -43,8 +43,9 @@ HEADERS: Final[Mapping[str, str]] = {
     "Cross-Origin-Resource-Policy": "same-origin",
 }
 ALIVE: Final = "meshnode.session"  # scope key of a callable that checks and renews the session
-ENDED: Final = "This session has ended: run <code>meshnode dashboard</code> again."
-_SIGN_IN: Final = "To sign in, run <code>meshnode dashboard</code> on this machine."
+_HOW: Final = "open meshnode from your desktop's menu, or run <code>meshnode dashboard</code>"
+ENDED: Final = f"This session has ended: {_HOW} again."
+_SIGN_IN: Final = f"To sign in, {_HOW} on this machine."
 
 
 class SessionStore:

@@ -16,6 +16,7 @@ from meshnode.api.interface import Operations
 from meshnode.api.views.backup import BackupView
 from meshnode.api.views.common import Status, TableView
 from meshnode.api.views.pairing import InvitedView, InviteView
+from meshnode.control.restart import Restart
 from meshnode.control.web.doctor_runner import DoctorRunner
 from meshnode.control.web.live import Hub, RefreshTrigger
 from meshnode.control.web.rendering import Renderer
@@ -137,6 +138,7 @@ class Web:
     hub: Hub
     now_ms: Callable[[], int]
     doctor: DoctorRunner
+    restart: Restart | None = None  # only `meshnode up` can restart its node
     invites: Invites = field(default_factory=Invites)
     backup: BackupState = field(default_factory=BackupState)
 

@@ -37,7 +37,7 @@ class Renderer:
             auto_reload=False,
             cache_size=-1,
         )
-        for name in ("shown", "whole", "sentence", "hue", "rate", "ago", "left", "iso", "absolute"):
+        for name in ("shown", "short_path", "whole", "sentence", "hue", "rate", "ago", "left", "iso", "absolute"):
             self._templates.filters[name] = getattr(texts, name)
         self._templates.filters.update(size=size_text, counted=pluralize, transport_text=transport_text)
         self._templates.filters["message"] = partial(format_message, home=home)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cached_property
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -15,6 +15,7 @@ import msgspec
 from meshnode.api.views.conflicts import CardChoice, CardField, CardSide, ConflictCard, ConflictView, SideView, TextPart
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import UsageError
+from meshnode.features.adoption.profiles.applications import title_of
 from meshnode.features.whole_files import differences, retention, state, version_table
 from meshnode.features.whole_files.version_table import VersionTable, device_names
 from meshnode.features.whole_files.versions import Side, Stored, Version, common_ancestor
@@ -42,7 +43,7 @@ class FileConflict:
         self.table = table
         self.sides = table.graph.sides
         self.file = next((each for each in whole_files.read_all(tx) if each.schema == table.schema), None)
-        self.name = PurePath(self.file.path).name if self.file else table.schema
+        self.name = title_of(self.file.path, table.schema) if self.file else table.schema
         self._tx = tx
         self._membership = membership
         self._names = device_names(tx, membership)

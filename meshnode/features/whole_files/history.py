@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from meshnode.api.views.history import CellChange, ChangedRow, RevertedRow, RevertReport, TransactionView
 from meshnode.codec import cbor
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.adoption.profiles.applications import application_of
 from meshnode.features.whole_files import repair, retention, version_table
 from meshnode.features.whole_files.conflicts import NOT_ARRIVED
 from meshnode.features.whole_files.version_table import VersionTable, device_names
@@ -49,13 +50,15 @@ def version_views(tx: Tx, membership: Membership) -> list[TransactionView]:
     names = device_names(tx, membership) if tables else {}
     for table in tables:
         name, known = _file_name(tx, table.schema), {each.id: each for each in _known(tx, table)}
+        application = application_of(table.graph.file_name, table.schema)
         for version in {each.name: each for each in reversed(known.values())}.values():  # once, if stored again
             site = table.graph.origin(version).site
             size = pluralize(version.record.content.size, "byte")
             parent = known.get(version.record.parent or "")
             unchanged = parent.record.content.parts if parent else ()
             changed = [each.name for each in version.record.content.parts if each not in unchanged]
-            label = f"{_CAUSES[version.record.cause]} {first_names(changed) or name}, {size}"
+            subject = application.title if application else first_names(changed) or name
+            label = f"{_CAUSES[version.record.cause]} {subject}, {size}"
             row = ChangedRow(table="", key={"id": version.id}, label=label, action="version")
             views.append(
                 TransactionView(
@@ -168,7 +171,8 @@ def _plan(tx: Tx, table: VersionTable, target: Version | None, previewed: int | 
 
 
 def _reported(revert: FileRevert) -> RevertedRow | None:
-    row = RevertedRow(key={"file": revert.name}, action="skip", reason=revert.reason)
+    label = application.title if (application := application_of(revert.name, revert.schema)) else ""
+    row = RevertedRow(key={"file": revert.name}, label=label, action="skip", reason=revert.reason)
     if revert.target is None or revert.current is None:
         return row if revert.reason else None
     old, new = revert.current, revert.target.version

@@ -262,3 +262,17 @@ def test_a_second_database_gets_a_name_and_a_related_file_and_can_be_saved(desk,
     row.get_by_role("button", name="Save").click()
     expect(page.get_by_text("Saved /")).to_be_visible()
     assert read(tmp_path / "saved" / "rates.db", SONGS) == [("Red", "/music/red")]
+
+
+def test_paths_are_completed_as_text_and_only_when_signed_in(browser, desk, tmp_path):
+    path = write(tmp_path / '"><i>app.db', MUSIC)
+    with visiting(browser, desk) as (page, _):
+        page.goto(desk.origin + "/databases")
+        page.get_by_label("Database file").fill(f'{tmp_path}/"')
+        expect(page.locator("#paths option")).to_have_attribute("value", str(path))
+        expect(page.locator("main i")).to_have_count(0)
+        preview(page, path.as_uri())
+        expect(page.locator("#mode")).to_contain_text(str(path))
+    with browser.new_context() as stranger:
+        refused = stranger.request.get(desk.origin + address("/databases/paths", typed=f"{tmp_path}/"))
+        assert (refused.status, "app.db" in refused.text()) == (403, False)

@@ -11,6 +11,7 @@ import os
 import re
 from contextlib import suppress
 from typing import Final
+from urllib.parse import unquote
 
 from meshnode.api.times import parse_time
 from meshnode.errors import UsageError
@@ -47,6 +48,12 @@ def whole(value: object, most: int = 100_000) -> str:
     escaped = "".join(c if c in _KEEPS else _CONTROLS.sub(_escape, c) for c in text[:most].replace("\r\n", "\n"))
     escaped = escaped.encode("utf-8", "backslashreplace").decode()
     return escaped if len(text) <= most else f"{escaped}…"
+
+
+def short_path(path: str, most: int = 400) -> str:
+    """Format a path like `shown`, with `~` for the user's home folder."""
+    home = os.path.expanduser("~") + os.sep
+    return shown(f"~{os.sep}{path.removeprefix(home)}" if path.startswith(home) else path, most)
 
 
 def sentence(text: str) -> str:
@@ -152,9 +159,12 @@ def parse_number(text: str) -> int | None:
 
 
 def typed_path(text: str, example: str = "~/notes/notes.db") -> str:
-    """Return a path from a form. A relative one is refused, because the user cannot see what it is relative to."""
+    """Return a path or `file://` URL from a form. A relative one is refused, since the user cannot see its base."""
     # File managers put quotes around a copied path.
     bare = quoted[2] if (quoted := re.fullmatch(r"""\s*(["'])(.*)\1\s*""", text)) else text
-    if "\0" in text or not os.path.isabs(path := os.path.expanduser(bare)):
+    if url := re.fullmatch(r"\s*file://(?:localhost)?(/.*?)\s*", bare, re.IGNORECASE):
+        with suppress(UnicodeDecodeError):  # it is refused below
+            bare = unquote(re.sub("^/(?=[A-Za-z]:)", "", url[1]), errors="strict")  # no slash before a Windows drive
+    if "\0" in bare or not os.path.isabs(path := os.path.expanduser(bare)):
         raise UsageError(f"enter a full path, such as {example}, not {shown(text)!r}")
     return path

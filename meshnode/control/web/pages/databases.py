@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
-import re
 from dataclasses import dataclass
 from functools import partial
-from pathlib import PurePath
 from typing import Any, Final
 
 from starlette.requests import Request
@@ -15,18 +14,23 @@ from starlette.responses import Response
 from meshnode.api import states
 from meshnode.api.views.adoption import AdoptedView
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, TableView, table_text
+from meshnode.control.web import suggestions
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.display.texts import shown, typed_path
 from meshnode.control.web.display.values import address, element_id
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, changed_response
+from meshnode.control.web.path_completion import complete
 from meshnode.errors import MeshError, UsageError
-from meshnode.model.formatting import pluralize
+from meshnode.features.adoption.profiles.applications import (
+    application_of,
+    title_of,
+)
+from meshnode.model.formatting import first_names, pluralize
 
 PATH: Final = "/databases"
 _respond: Final = partial(changed_response, trigger=RefreshTrigger.TICK, back=PATH, kind="info")
-_NAME_CHARACTERS: Final = 30
-_CHOICES: Final = ("file", "schema", "profile", "local", "whole", "small-ids", "companions")  # of the preview form
+_CHOICES: Final = ("file", "schema", "whole", "companions", *suggestions.ROW_OPTIONS)  # of the preview form
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +45,13 @@ class DisplayedFile:
     tables: list[tuple[str, TableView | None, str]]  # each with its name in the file and the URL of its rows
 
 
+@dataclass(frozen=True, slots=True)
+class DisplayedAvailable:
+    view: AvailableDatabaseView
+    description: str
+    url: str  # of the form for adding it, with the options that the other devices use
+
+
 async def databases(web: Web, _query: Query) -> Context:
     """Return the adopted files, and the databases that only other devices sync. The Overview shows them too."""
     tables = {each.table: each for each in await web.reads.tables()}
@@ -48,7 +59,7 @@ async def databases(web: Web, _query: Query) -> Context:
     advice = {file.database: file.advice for file in status.files}
     return {
         "files": [_displayed(file, tables, advice.get(file.database, "")) for file in await web.reads.files()],
-        "available": [(each, _add_url(each)) for each in status.available],
+        "available": [_available(each) for each in status.available],
     }
 
 
@@ -58,7 +69,7 @@ def _displayed(file: AdoptedFileView, tables: dict[str, TableView], advice: str)
     question = (file.database, file.question, [each.column for each in file.suspects])
     return DisplayedFile(
         view=file,
-        name=PurePath(file.database).name,
+        name=title_of(file.database, file.schema, file.profile),
         mark=element_id(file.database),
         badge=State("idle", file.state) if only_others_must_upgrade else badge_of(file.state),
         reason=file.cause.description if file.cause else file.problem,
@@ -68,45 +79,43 @@ def _displayed(file: AdoptedFileView, tables: dict[str, TableView], advice: str)
     )
 
 
-def _add_url(database: AvailableDatabaseView) -> str:
-    """Return the URL of the form for adding a database, with the options that the other devices use."""
-    schema = "" if database.schema == "main" and not database.whole else database.schema
-    return address(PATH, schema=schema, whole="yes" if database.whole else "") + "#add"
+def _available(view: AvailableDatabaseView) -> DisplayedAvailable:
+    text = view.description
+    if application := application_of(view.file_name, view.schema, view.profile):
+        name = "" if view.schema in ("main", application.name) else f" ({view.schema})"
+        text = f"{application.title}{name} is on {first_names(view.devices)}"
+    schema = "" if view.schema == "main" and not view.whole else view.schema
+    url = address(PATH, schema=schema, whole="yes" if view.whole else "") + "#add"
+    return DisplayedAvailable(view, text, url)
 
 
 async def _preview(web: Web, query: Query) -> Context:
-    """Return the variables of the adoption form, with the result of a dry run once a file is entered."""
-    preview, problem, chosen = None, None, {name: query.get(name, "") for name in _CHOICES}
-    if query.get("file"):
+    """Return the variables of the adoption form, with the result of a dry run once a file is chosen."""
+    chosen, status = {name: query.get(name, "") for name in _CHOICES}, await web.operations.status()
+    found = await asyncio.to_thread(suggestions.unadopted_databases, status)
+    preview, problem, known, options = None, None, None, dict(chosen)
+    if chosen["file"]:
         try:
-            path = _database_path(query["file"])
-            query = {**query, "schema": chosen["schema"] or await _name_for(web, path, _options(query)["whole"])}
-            preview = await web.operations.adopt_file(path, **_options(query), dry_run=True)
+            path = _database_path(chosen["file"])
+            if known := await asyncio.to_thread(suggestions.database_at, path, found):
+                options = suggestions.with_usual_options(chosen, known, status)
+            options["schema"] = options["schema"] or suggestions.name_for(status, path, _options(options)["whole"])
+            preview = await web.operations.adopt_file(path, **_options(options), dry_run=True)
         except MeshError as error:  # shown beside the form, so that the user can correct it
             problem = error
+    # After "Add here", only that database's application is offered.
+    if theirs := next((each for each in status.available if each.schema == chosen["schema"]), None):
+        found = [each for each in found if suggestions.is_same_application(theirs, each)]
     return {
+        "found": [(each, address(PATH, file=each.path, schema=theirs.schema if theirs else "")) for each in found],
+        "application": known and known.application,
         "chosen": chosen,
-        "schema": query.get("schema", ""),
+        "options": options,
         "preview": preview,
-        # The other options apply only to rows, so whoever gives one has chosen.
-        "must_choose": preview and preview.whole_recommended and not any(map(query.get, _CHOICES[2:])),
+        # The other options apply to only one mode, so whoever gives one has chosen.
+        "must_choose": preview and preview.whole_recommended and not any(map(options.get, _CHOICES[2:])),
         "problem": problem,
     }
-
-
-async def _name_for(web: Web, path: str, whole: bool | None) -> str:
-    """Name a database as the mesh names one with its file name, or else after its file. Return "" for the default."""
-    status, file = await web.operations.status(), PurePath(path)
-    is_whole = {each.schema: each.whole for each in status.files}
-    is_whole |= {each.schema: each.whole for each in status.available}
-    if any(each.database == path for each in status.files):
-        return ""
-    if same := [each.schema for each in status.available if each.file_name == file.name]:
-        return same[0]
-    stem = re.sub(r"[\W_]+", "-", file.stem)[:_NAME_CHARACTERS].lower()
-    names = (stem, *(f"{stem}-{number + 2}" for number in range(len(is_whole))))
-    is_taken = "main" in is_whole and (whole or is_whole["main"])  # only databases that sync by rows share a name
-    return next(each for each in names if each not in is_whole) if is_taken else ""
 
 
 async def _adopt(web: Web, request: Request, form: Form) -> Response:
@@ -154,7 +163,7 @@ def _with_prefix(form: Form, prefix: str) -> dict[str, str]:
 
 
 def _outcome(view: AdoptedView) -> str:
-    name = shown(PurePath(view.database).name)
+    name = shown(title_of(view.database, profile=view.profile))
     if view.question:
         text = f"{name} is adopted, but needs your answer before it syncs."
     elif view.waiting:
@@ -174,6 +183,7 @@ PAGE: Final = Page(
     fragments=(Fragment("databases", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), databases),),
     context=_preview,
     actions={"adopt": _adopt, "release": _release},
+    resources={f"{PATH}/paths": complete},
     count=lambda status: sum(file.state in (states.PAUSED, states.INCOMPLETE) for file in status.files),
     urgent=True,
     under=OVERVIEW,

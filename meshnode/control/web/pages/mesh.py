@@ -13,7 +13,17 @@ from meshnode.api.views.common import Status, TableView, table_text
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.display.texts import asked, sentence, shown
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, action_response
+from meshnode.control.web.page_context import (
+    OVERVIEW,
+    Context,
+    Form,
+    Fragment,
+    Page,
+    Query,
+    Web,
+    action_response,
+    changed_response,
+)
 from meshnode.control.web.pages.databases import databases
 from meshnode.features.status.summary import download_text, problems, progress_lines
 from meshnode.features.status.verdicts import Effect, on_other_devices
@@ -67,7 +77,8 @@ def table_state(table: TableView, status: Status) -> State:
 def attention_of(status: Status) -> Iterator[State]:
     """Yield the node's problems, worst first, and then advice and progress."""
     for problem in problems(status):
-        yield State("bad" if problem.is_severe else "warn", f"{problem.description}.", problem.remedy)
+        remedy = Remedy("config show") if problem.code == "restart-needed" else problem.remedy  # it has the button
+        yield State("bad" if problem.is_severe else "warn", f"{problem.description}.", remedy)
     if status.discovery not in ("on", "off"):  # any other value says why it is degraded
         yield State("warn", f"Discovery: {status.discovery}")
     for warning in status.warnings:
@@ -89,12 +100,18 @@ async def request_sync(web: Web, request: Request, form: Form) -> Response:
     return action_response(web, request, text, back=back)
 
 
+async def _set_online(web: Web, request: Request, form: Form) -> Response:
+    await web.operations.set_online(online := form.get("online") == "yes")
+    text = "Syncing has resumed." if online else "Syncing is paused."
+    return changed_response(web, request, text, trigger=RefreshTrigger.TICK, back="/")
+
+
 PAGE: Final = Page(
     OVERVIEW,
     "Overview",
     "m",
     path="/",
     fragments=(Fragment("mesh", frozenset({RefreshTrigger.TICK}), _overview),),
-    actions={"request-sync": request_sync},
+    actions={"request-sync": request_sync, "online": _set_online},
     tab="Overview",
 )

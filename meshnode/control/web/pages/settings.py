@@ -16,7 +16,18 @@ from starlette.responses import HTMLResponse, Response
 from meshnode.api.views.settings import SettingView
 from meshnode.control.web.display.texts import sentence, typed_path
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment, Page, Query, Web, is_htmx_request
+from meshnode.control.web.page_context import (
+    ADVANCED,
+    Context,
+    Form,
+    Fragment,
+    Page,
+    Query,
+    Web,
+    action_response,
+    is_htmx_request,
+)
+from meshnode.errors import UsageError
 from meshnode.features.settings.receipt_text import path_warning
 from meshnode.home.config_toml import parsed_value
 
@@ -101,6 +112,18 @@ async def _folder(web: Web, _query: Query) -> Context:
     return {"folder_problem": (await web.reads.status()).folder_problem}
 
 
+async def _pending(web: Web, _query: Query) -> Context:
+    return {"status": await web.reads.status(), "restart": web.restart}
+
+
+async def _restart(web: Web, request: Request, _form: Form) -> Response:
+    if web.restart is None:
+        raise UsageError("this node runs inside an application: restart that")
+    await web.operations.reload()  # raises if config.toml is invalid, since the node would then stay down
+    web.restart.requested.set()
+    return action_response(web, request, "Restarting…", kind="info", back=PAGE.url)
+
+
 async def _save(web: Web, request: Request, form: Form) -> Response:
     """Save the edited settings of either page and show what changed. Warn if `database` now names a missing file."""
     page, load = (PAGE, _common) if "common" in form else (ALL_PAGE, _all)
@@ -109,6 +132,8 @@ async def _save(web: Web, request: Request, form: Form) -> Response:
     if page is PAGE and values.get("sync_folder"):
         values["sync_folder"] = typed_path(values["sync_folder"], "~/Dropbox/meshnode")
     receipt = await web.operations.set_config(values)
+    if web.restart is not None:
+        web.restart.problem = ""
     # The cached status lists the settings that need a restart.
     web.reads.invalidate()
     context = {
@@ -122,14 +147,17 @@ async def _save(web: Web, request: Request, form: Form) -> Response:
     return HTMLResponse(web.render(template, context))
 
 
+_RESTART: Final = Fragment("restart", frozenset({RefreshTrigger.TICK}), _pending)
 PAGE: Final = Page(
     "settings",
     "Settings",
     "s",
-    fragments=(Fragment("folder", frozenset({RefreshTrigger.TICK}), _folder),),
+    fragments=(Fragment("folder", frozenset({RefreshTrigger.TICK}), _folder), _RESTART),
     context=_common,
-    actions={"save": _save},
+    actions={"save": _save, "restart": _restart},
     count=lambda status: len(status.restart_required),
     tab="Settings",
 )
-ALL_PAGE: Final = Page("all-settings", "All settings", "l", path="/settings/all", context=_all, under=ADVANCED)
+ALL_PAGE: Final = Page(
+    "all-settings", "All settings", "l", path="/settings/all", fragments=(_RESTART,), context=_all, under=ADVANCED
+)

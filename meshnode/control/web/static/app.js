@@ -82,6 +82,11 @@
     root.toggleAttribute("data-stale", !is);
   }
   document.addEventListener("htmx:sseOpen", () => { resting = false; connected(true); });
+  // After a restart, the form must show the settings that are now in effect.
+  document.addEventListener("htmx:afterRequest", ({ detail }) => {
+    if (detail.pathInfo.requestPath !== "/settings/restart" || detail.xhr.status !== 200) return;
+    document.addEventListener("htmx:sseOpen", () => location.reload());
+  });
   document.addEventListener("htmx:sseError", () => {
     if (resting || over) return;
     connected(false);
@@ -144,6 +149,20 @@
   document.addEventListener("htmx:afterRequest", (event) => {
     const done = document.getElementById(event.detail.elt.dataset.done || "");
     if (done && event.detail.xhr.status === 200) done.remove();
+  });
+
+  // Offer completions for a path once typing pauses. Options are built from text, so a name is never markup.
+  let completing = 0;
+  document.addEventListener("input", ({ target }) => {
+    if (!target.dataset.completes) return;
+    const typed = target.value;
+    clearTimeout(completing);
+    completing = setTimeout(() => {
+      fetch(target.dataset.completes + "?" + new URLSearchParams({ typed }))
+        .then((answer) => answer.json())
+        .then((paths) => { if (target.value === typed) target.list.replaceChildren(...paths.map((each) => new Option("", each))); })
+        .catch(() => {}); // the page already reports a lost node
+    }, 120);
   });
 
   // The theme follows the system unless overridden. A cookie lets the server render the next page with it.

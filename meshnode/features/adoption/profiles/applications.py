@@ -1,0 +1,99 @@
+"""The known applications in `applications.toml`: their names, and their databases on this device."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from importlib import resources
+from itertools import islice
+from pathlib import Path, PurePath
+from typing import Final
+
+from msgspec import Struct, convert
+
+from meshnode.util.toml_text import load_toml
+
+_MATCHES: Final = 100  # the most that one pattern gives, such as a browser's profiles or the installed Flatpaks
+
+
+class Application(Struct, frozen=True, forbid_unknown_fields=True):
+    name: str
+    title: str
+    about: str = ""
+    places: tuple[str, ...] = ()
+    companions: tuple[str, ...] = ()
+
+
+class FoundDatabase(Struct, frozen=True):
+    application: Application
+    path: str
+    companions: list[str]
+    changed_ms: int
+
+
+@cache
+def known() -> dict[str, Application]:
+    entries = load_toml((resources.files(__package__) / "applications.toml").read_text("utf-8"))
+    return {name: convert({"name": name, **entry}, Application) for name, entry in entries.items()}
+
+
+def application_of(file: str, schema: str = "", profile: str = "") -> Application | None:
+    """Return the application of a database by its profile or its place, or by its mesh name and file name together."""
+    path = PurePath(file or ".")
+    for each in known().values():
+        places = [place.partition("/")[2] for place in each.places]
+        has_name = schema.partition("-")[0] == each.name and any(place.endswith(f"/{path.name}") for place in places)
+        if profile == each.name or has_name or any(map(path.match, places)):
+            return each
+    return None
+
+
+def title_of(file: str, schema: str = "", profile: str = "") -> str:
+    """Return the name of a database's application, or else that of its file."""
+    application = application_of(file, schema, profile)
+    return application.title if application else PurePath(file).name
+
+
+def find_databases() -> list[FoundDatabase]:
+    """Return the databases at the usual places, by application and newest first. This blocks, but opens none."""
+    found: dict[str, FoundDatabase] = {}
+    for folders in _user_folders(Path(os.path.expanduser("~")), os.environ):
+        for application in known().values():
+            for root, _, pattern in (place.partition("/") for place in application.places):
+                for path in _matches(folders[root], pattern):
+                    companions = [str(_companion(each, path, folders)) for each in application.companions]
+                    with suppress(OSError):
+                        database = FoundDatabase(application, str(path), companions, int(path.stat().st_mtime * 1000))
+                        found.setdefault(os.path.realpath(path), database)
+    return sorted(found.values(), key=lambda each: (each.application.name, -each.changed_ms))
+
+
+def _companion(place: str, database: Path, folders: Mapping[str, Path]) -> Path:
+    root, _, rest = place.partition("/")
+    return folders[root] / rest if rest else database.with_name(place)
+
+
+def _user_folders(home: Path, environment: Mapping[str, str]) -> Iterator[dict[str, Path]]:
+    """Yield each set of folders that an application may use. Those of other platforms do not exist."""
+
+    def folders(own: Path, data: str = ".local/share", config: str = ".config") -> dict[str, Path]:
+        return {"home": own, "data": own / data, "config": own / config}
+
+    variables = {"data": environment.get("XDG_DATA_HOME", ""), "config": environment.get("XDG_CONFIG_HOME", "")}
+    yield folders(home, **{kind: path for kind, path in variables.items() if os.path.isabs(path)})
+    yield folders(home)
+    for path in ("Library/Application Support", *filter(None, map(environment.get, ("APPDATA", "LOCALAPPDATA")))):
+        yield folders(home, path, path)
+    for sandbox in _matches(home, ".var/app/*"):
+        yield folders(sandbox, "data", "config")
+    for snap in _matches(home, "snap/*"):
+        yield folders(snap / "common")
+        yield folders(snap / "current")  # a link, which follows the snap's upgrades
+
+
+def _matches(folder: Path, pattern: str) -> list[Path]:
+    with suppress(OSError):
+        return list(islice(folder.glob(pattern), _MATCHES))
+    return []
