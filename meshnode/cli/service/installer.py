@@ -63,7 +63,7 @@ def install(service: Service, manager: Manager, run: ToolRunner, menu: Path, *, 
         file.chmod(0o700)  # macOS runs its script, and some Linux desktops trust only an executable entry
     did += _run_steps(manager.start(service, now=now), run, f"wrote {path}, but the service did not start")
     starts = "The node is running and will start at each login." if now else "The node will start at the next login."
-    starts += " To open its dashboard, choose meshnode in your desktop's menu."
+    starts += " To open its dashboard, choose meshnode in the application menu."
     notes = (starts, manager.advice(service), *((f"Note: {manager.untested}.",) if manager.untested else ()))
     return Done(manager.name, manager.label(service), str(path), tuple(did), notes)
 

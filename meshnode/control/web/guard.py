@@ -43,7 +43,7 @@ HEADERS: Final[Mapping[str, str]] = {
     "Cross-Origin-Resource-Policy": "same-origin",
 }
 ALIVE: Final = "meshnode.session"  # scope key of a callable that checks and renews the session
-_HOW: Final = "open meshnode from your desktop's menu, or run <code>meshnode dashboard</code>"
+_HOW: Final = "open meshnode from the application menu, or run <code>meshnode dashboard</code>"
 ENDED: Final = f"This session has ended: {_HOW} again."
 _SIGN_IN: Final = f"To sign in, {_HOW} on this machine."
 

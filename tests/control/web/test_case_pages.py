@@ -117,11 +117,11 @@ def test_expired_session_is_reported_on_an_open_page(browser: Browser, monkeypat
         watch.expects_loss = True
         clock[0] += SESSION_IDLE_S
         expect(page.get_by_role("alert")).to_contain_text(
-            "This session has ended: open meshnode from your desktop's menu, or run meshnode "
+            "This session has ended: open meshnode from the application menu, or run meshnode "
             "--home /home/ada/mesh dashboard again."
         )
         page.get_by_role("button", name="Request sync from every device").click()
         expect(page.locator("#said")).to_have_text(
-            "This session has ended: open meshnode from your desktop's menu, or run meshnode dashboard again."
+            "This session has ended: open meshnode from the application menu, or run meshnode dashboard again."
         )
         assert violations(page) == []

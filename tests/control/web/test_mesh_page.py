@@ -197,7 +197,7 @@ def test_open_page_reloads_after_a_new_login(browser: Browser) -> None:
         before.stop()
         with Served(MeshInMemory([peer(0), peer(1)]), port=port) as served:
             expect(page.get_by_role("alert")).to_contain_text(
-                "This session has ended: open meshnode from your desktop's menu, or run meshnode "
+                "This session has ended: open meshnode from the application menu, or run meshnode "
                 "--home /home/ada/mesh dashboard again"
             )
             page.context.new_page().goto(served.login_url())
