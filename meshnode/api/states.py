@@ -27,7 +27,7 @@ IN_USE: Final = "in use"
 VERSIONS_DIFFER: Final = "versions differ"
 PAUSED: Final = "paused"
 INCOMPLETE: Final = "incomplete"
-CONFLICT: Final = "conflict"  # only of a whole file
+CONFLICT: Final = "conflict"  # only of a whole file, and of a peer that syncs it
 
 # Of the node
 NEEDS_ATTENTION: Final = "needs attention"

@@ -207,6 +207,7 @@ class DatabaseState(StrEnum):
     # A device never publishes the rest. The others infer them.
     NOT_ADDED = "not added"
     OTHER_MODE = "other mode"
+    CONFLICT = "conflict"
     UNKNOWN = "unknown"
 
     @classmethod
@@ -234,6 +235,7 @@ class HistoryCut(msgspec.Struct, frozen=True):
     pauses: tuple[Pause, ...] | msgspec.UnsetType = msgspec.UNSET  # only in the cut of PAUSES_TABLE
     databases: tuple[PublishedState, ...] | msgspec.UnsetType = msgspec.UNSET  # only in the cut of STATES_TABLE
     software: str | msgspec.UnsetType = msgspec.UNSET  # the release that published `databases`
+    name: str | msgspec.UnsetType = msgspec.UNSET  # in the same cut, if the signer has been renamed
 
 
 SchemaBody: TypeAlias = TableDefinition | VersionChange | HistoryCut
@@ -413,6 +415,7 @@ def _check_cut(cut: HistoryCut) -> None:
         _check_hlc(author.newest)
         _require(len(author.site) == SITE_BYTES, f"a site id has {SITE_BYTES} bytes")
         _require(0 <= author.events <= U64_MAX and 0 <= (author.checksum or 0) <= CHECKSUM_MASK, "invalid sums")
+    _require(len((cut.name or "").encode()) <= limits.LABEL_BYTES, "the device's name is too long")
     pauses = cut.pauses or ()
     _require(len(pauses) <= limits.PAUSES_PER_SITE, f"a cut has at most {limits.PAUSES_PER_SITE} pauses")
     for pause in pauses:

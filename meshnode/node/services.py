@@ -15,6 +15,7 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.home.network_settings import SOFTWARE
 from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.site_lookup import changed_own_name
 from meshnode.store.tables import adopted_files, whole_files
 
 if TYPE_CHECKING:
@@ -112,8 +113,10 @@ class Services:
         await self.whole_files.follow()
 
     async def follow_states(self) -> None:
-        """Publish the states of the databases until cancelled, once this device may have one."""
-        await self._runtime.storage.changed.until(lambda: self._is_built("adoption") or self._is_built("whole_files"))
+        """Publish the states of the databases until cancelled, once this device may have one or is renamed."""
+        storage = self._runtime.storage
+        if not await storage.read(changed_own_name):
+            await storage.changed.until(lambda: self._is_built("adoption") or self._is_built("whole_files"))
         await self.status.follow_states()
 
     def _is_built(self, service: str) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import re
 import signal
 import sys
 import threading
@@ -17,6 +18,8 @@ from pathlib import Path
 from typing import Final
 
 _ALL_PIDS: Final = 1  # PROC_ALL_PIDS of <sys/proc_info.h>
+_LIBPROC: Final = "/usr/lib/libproc.dylib"
+_NAME_BYTES: Final = 64  # `proc_name` needs room for 32
 _WITHOUT_WATCHERS: Final = 2  # PROC_LISTPIDSPATH_EXCLUDE_EVTONLY of <libproc.h>
 _NETWORK_FILE_SYSTEMS: Final = (b"nfs", b"cifs", b"smb")  # these may refuse a lease although the file is closed
 
@@ -32,11 +35,23 @@ def is_open(path: Path) -> bool:
     return bool(_listed_users(path))
 
 
+def holder_of(path: Path) -> str:
+    """Name another process that has the file open, as `NAME (process ID)`, or return "" if the platform does not tell.
+
+    A process chooses its own name, so anything that could pass for markup or a control code is replaced.
+    """
+    with suppress(OSError):
+        for pid in _other_users(path):
+            name = re.sub(r"[^\w .+-]", "_", _process_name(pid).decode(errors="replace").strip())
+            return f"{name or 'a program'} (process {pid})"
+    return ""
+
+
 def _listed_users(path: Path) -> list[int]:
     """On macOS, return up to two processes that have the file open, which tells whether any other than this one has."""
     if sys.platform == "darwin":
         pids = (ctypes.c_int * 2)()
-        find = ctypes.CDLL("/usr/lib/libproc.dylib").proc_listpidspath
+        find = ctypes.CDLL(_LIBPROC).proc_listpidspath
         size = int(find(_ALL_PIDS, 0, os.fsencode(path), _WITHOUT_WATCHERS, pids, ctypes.sizeof(pids)))
         return list(pids)[: max(size, 0) // ctypes.sizeof(ctypes.c_int)]
     return []
@@ -91,8 +106,7 @@ if sys.platform == "linux":
         elif isinstance(refusal, BlockingIOError) and not _is_on_network(status):
             yield False  # the kernel refuses a lease while another program has the file open
         else:  # leases need a local file of our own, so search the other processes instead
-            others = (pid for pid in os.listdir("/proc") if pid.isdigit() and pid != os.readlink("/proc/self"))
-            yield not any(list(_descriptors(pid, status)) for pid in others)
+            yield not any(list(_descriptors(pid, status)) for pid in _other_processes())
 
     def is_awaited(path: Path) -> bool:
         """Return whether the caller's lease on a file is delaying a program that opens it, or has run out."""
@@ -101,6 +115,17 @@ if sys.platform == "linux":
         except OSError:
             return False
         return any(fcntl.fcntl(each, fcntl.F_GETLEASE) != fcntl.F_WRLCK for each in own)
+
+    def _other_processes() -> list[str]:
+        own = os.readlink("/proc/self")
+        return [pid for pid in os.listdir("/proc") if pid.isdigit() and pid != own]
+
+    def _other_users(path: Path) -> Iterator[int]:
+        status, name = path.stat(), path.resolve().name
+        return (int(pid) for pid in _other_processes() if list(_descriptors(pid, status, name)))
+
+    def _process_name(pid: int) -> bytes:
+        return Path(f"/proc/{pid}/comm").read_bytes()
 
     def _take_lease(descriptor: int) -> OSError | None:
         try:
@@ -136,12 +161,17 @@ if sys.platform == "linux":
                 end()
             yield
 
-    def _descriptors(pid: str, file: os.stat_result) -> Iterator[int]:
-        """Yield a process's descriptors of a file. Those of other users' processes are hidden."""
+    def _descriptors(pid: str, file: os.stat_result, file_name: str = "") -> Iterator[int]:
+        """Yield a process's descriptors of a file. Those of other users' processes are hidden.
+
+        With a `file_name`, other files are not touched, which could block on a network drive.
+        """
         with suppress(OSError):
             for name in os.listdir(f"/proc/{pid}/fd"):
                 with suppress(OSError):
-                    if os.path.samestat(os.stat(f"/proc/{pid}/fd/{name}"), file):
+                    link = f"/proc/{pid}/fd/{name}"
+                    is_named = not file_name or os.readlink(link).endswith(file_name)
+                    if is_named and os.path.samestat(os.stat(link), file):
                         yield int(name)
 
     def _is_on_network(file: os.stat_result) -> bool:
@@ -158,4 +188,13 @@ else:
 
     def is_awaited(path: Path) -> bool:
         """Return whether another process is known to have opened a file that the caller has open."""
-        return any(pid != os.getpid() for pid in _listed_users(path))
+        return any(_other_users(path))
+
+    def _other_users(path: Path) -> Iterator[int]:
+        return (pid for pid in _listed_users(path) if pid != os.getpid())
+
+    def _process_name(pid: int) -> bytes:
+        """Return a process's name on macOS, the only one of these platforms that lists a file's users."""
+        name = ctypes.create_string_buffer(_NAME_BYTES)
+        ctypes.CDLL(_LIBPROC).proc_name(pid, name, _NAME_BYTES)
+        return name.value

@@ -90,6 +90,14 @@ class WholeFile:
 
         return await eventually(holds)
 
+    async def is_advised(self, start):
+        """Wait until the advice begins with this text, and return the file."""
+
+        async def holds():
+            return file if (file := await self.file()).advice.startswith(start) else None
+
+        return await eventually(holds)
+
     async def conflict(self, sides=2):
         """Wait for the one conflict, with the content of all its sides, and return its card."""
 

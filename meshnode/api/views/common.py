@@ -151,7 +151,7 @@ class PeerView(View, frozen=True, kw_only=True):
     via: str = ""  # name of the member that relayed that report
     blobs_behind: int = 0  # large values and attachments whose content the peer has not confirmed
     awaits_backlog: bool = False  # it is connected, and has not said yet that it has sent everything
-    state: str = ""  # "up to date", "syncing", "offline", "tables differ", "stalled" or "retired"
+    state: str = ""  # "up to date", "syncing", "offline", "tables differ", "conflict", "stalled" or "retired"
     detail: str = ""  # what remains to be synced, or what prevents it
     in_folder: bool = False  # the sync folder has everything that `behind` and `blobs_behind` count
 
@@ -167,7 +167,8 @@ class SuspectView(View, frozen=True, kw_only=True):
 class DeviceStateView(View, frozen=True):
     """The state of a database on another device.
 
-    It is "not added", "current", "behind", "open", "unsent changes", "paused", "released", "other mode" or "unknown".
+    It is "not added", "current", "behind", "open", "unsent changes", "conflict", "paused", "released", "other mode" or
+    "unknown".
     """
 
     site: str
@@ -176,6 +177,7 @@ class DeviceStateView(View, frozen=True):
     state: str
     reported_ms: int | None = None  # when that device published it, by its own clock
     is_open: bool = False  # a program has it open there, which can be why it is "behind"
+    via: str = ""  # if it is not connected: the name of a connected member that is connected to it now
 
 
 class AdoptedFileView(View, frozen=True, kw_only=True):
@@ -209,6 +211,8 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     may_open: bool = False  # no newer version is known; `status` also considers the connections to other devices
     advice: str = ""  # in `status`: whether to open it here now, as a sentence
     backup: str = ""  # the copy that was made when its own content was last replaced
+    held_by: str = ""  # the name and process id of a program that has it open, if the platform tells
+    has_new_format: bool = False  # its schema or `user_version` is not the one that it was last saved with here
 
     @property
     def versions_here(self) -> list[str]:

@@ -105,6 +105,8 @@ class CardSide(View, frozen=True, kw_only=True):
     fields: list[CardField] = msgspec.field(default_factory=list)
     note: str = ""
     version: str = ""  # of a whole file, for `save_version`
+    summary: str = ""  # of a whole file: how much has changed
+    highlights: list[CardField] = msgspec.field(default_factory=list)  # the readable part of `fields`, to show first
 
 
 class CardChoice(View, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE, Operations
 from meshnode.api.json_values import parse_value
+from meshnode.api.times import local_text
 from meshnode.api.views.conflicts import (
     CardChoice,
     CardField,
@@ -24,9 +25,11 @@ from meshnode.cli.arguments import argument, flag, has_subcommands, number, one_
 from meshnode.cli.output import message, print_many, print_note, print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import UsageError
-from meshnode.model.formatting import key_text, pluralize, time_text
+from meshnode.model.formatting import first_names, key_text, pluralize, time_text
 
 _SHORT = 8  # digits of a conflict id in table output
+_TABLES_NAMED = 8
+_VERSIONS = "meshnode-versions"  # the table of a whole file
 _PROGRESS_S = 0.5  # between two counts of the open conflicts
 _ID_HELP = "the conflict id, its first eight digits, or a content id"
 _LIMIT_HELP = f"show the latest N (default: 100, at most {CONFLICTS_PER_PAGE})"
@@ -194,13 +197,18 @@ def _print_settled(receipts: Sequence[SettleReceipt], output: str | None) -> int
 
 def _card_lines(card: ConflictCard) -> Iterator[str]:
     """Yield the output of `conflicts show`: each side, then each choice."""
-    yield f"{card.title} (table {card.table}, {card.status})"
+    yield f"{card.title} ({'whole file' if card.table.endswith(_VERSIONS) else f'table {card.table}'}, {card.status})"
     yield card.summary
     for side in card.sides:
-        when = f", {time_text(side.written_ms)}" if side.written_ms else ""
+        when = f", {local_text(side.written_ms)}" if side.written_ms else ""
         yield from ("", f"{side.heading}{when}{' (shown now)' if side.shown else ''}")
-        for field in side.fields:
+        if side.summary:
+            yield f"  {side.summary}"
+        for field in side.highlights or side.fields:
             yield from _field_lines(field)
+        if side.highlights:
+            tables = first_names([each.column for each in side.fields], _TABLES_NAMED)
+            yield f"  All changes are in {tables}. Add `--output json` for the details."
         if side.note:
             yield f"  {side.note}"
         if side.version:

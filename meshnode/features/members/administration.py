@@ -110,8 +110,8 @@ def _signed(engine: Engine, recovery: SiteKey | None, issue: Callable[[Context, 
     context = engine.context
     _check_recovery_key(context, recovery)
     before = context.membership
-    data = context.transact(lambda tx: issue(context, tx))
-    return _record_view(context, data, before)
+    data, sites = context.transact(lambda tx: (issue(context, tx), named_sites(tx, before.members())))
+    return _record_view(context, data, before, {each.site: each.name for each in sites})
 
 
 def _check_recovery_key(context: Context, recovery: SiteKey | None) -> None:
@@ -119,7 +119,7 @@ def _check_recovery_key(context: Context, recovery: SiteKey | None) -> None:
         raise MembershipError("nothing was signed: the key in that file is not the recovery key of this mesh")
 
 
-def _record_view(context: Context, data: bytes, before: Membership) -> RecordView:
+def _record_view(context: Context, data: bytes, before: Membership, names: dict[bytes, str]) -> RecordView:
     record = parse_record_untrusted(split_record_untrusted(data), data)
     after = context.membership
     body = record.body
@@ -133,8 +133,8 @@ def _record_view(context: Context, data: bytes, before: Membership) -> RecordVie
         kind=_KINDS[type(body)],
         site=site_text(member.site),
         short=short_text(member.site),
-        name=member.name,
-        by=signer.name if signer is not None else "the recovery key",
+        name=names.get(member.site, member.name),
+        by=names.get(signer.site, signer.name) if signer is not None else "the recovery key",
         by_site=site_text(record.signer),
         issued=record.issued[:],
         role=body.role if isinstance(body, Role) else "",

@@ -24,6 +24,7 @@ from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Member, Membership
 from meshnode.model.policy import TableClass
 from meshnode.model.site import short_text, site_text
+from meshnode.runtime.site_lookup import announced_name
 from meshnode.store.delivery import catch_ups, folder_state, peer_watermarks, peers, policies
 from meshnode.store.delivery.backlog import Allows, Backlog, backlog, groups_ahead, groups_rejected, sites_ahead
 from meshnode.store.log import watermarks
@@ -71,6 +72,7 @@ class MeshSnapshot:
         self.now_ms = now_ms
         self._states = states
         self._own_name = name  # from the settings; the vouch keeps the name that this device joined with
+        self._names: dict[bytes, str] = {}
         self.rows = peers.read_all(tx)
         self.policy = policies.read(tx)
         self._classes = policies.classes(tx)  # only tables whose class is not SHARED
@@ -109,8 +111,10 @@ class MeshSnapshot:
         """Return a site's display name: its current one, else the one that it joined with, else its short id."""
         if site == self.own and self._own_name:
             return self._own_name
-        row, member = self.rows.get(site), self.membership.by_site.get(site)
-        return row.name if row else member.name if member else short_text(site)
+        if site not in self._names:
+            member, announced = self.membership.by_site.get(site), announced_name(self.tx, site, self.rows.get(site))
+            self._names[site] = announced or (member.name if member else short_text(site))
+        return self._names[site]
 
     def others(self) -> list[Member]:
         return [member for member in self.membership.members() if member.site != self.own]

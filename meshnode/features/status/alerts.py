@@ -69,7 +69,8 @@ def _read(runtime: Runtime, tx: Tx) -> dict[str, Trouble]:
         if file.state in (states.PAUSED, states.INCOMPLETE):
             found[PAUSED][f"{file_problem(file).text}."] = 1
         elif file.waits_for == "close" and is_behind:
-            found[NEWER_VERSION][f"Close {PurePath(file.database).name} to get its newer version."] = 1
+            holder = f" It is open in {file.held_by}." if file.held_by else ""
+            found[NEWER_VERSION][f"Close {PurePath(file.database).name} to get its newer version.{holder}"] = 1
     return found
 
 

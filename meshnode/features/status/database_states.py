@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshnode.api import states
@@ -22,6 +23,7 @@ from meshnode.model.progress_report import name_tag
 from meshnode.model.schema_records import STATES_TABLE, DatabaseState, HistoryCut, PublishedState
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.site_lookup import changed_own_name
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -45,9 +47,9 @@ async def follow(runtime: Runtime) -> None:
 async def publish(runtime: Runtime, *, even_if_unchanged: bool = False) -> None:
     """Sign the states if they have changed. A failure is logged, and the next call tries again."""
     try:
-        before, now = await runtime.storage.read(lambda tx: _read(runtime, tx))
-        if now and (now != before or even_if_unchanged):
-            record = HistoryCut(*STATES_TABLE, databases=now, software=SOFTWARE)
+        (before, now), name = await runtime.storage.read(lambda tx: (_read(runtime, tx), changed_own_name(tx)))
+        if (now or name) and (now != before or even_if_unchanged):
+            record = HistoryCut(*STATES_TABLE, databases=now, software=SOFTWARE, name=name or UNSET)
             await runtime.storage.transact(lambda context, tx: sign_and_store(context, tx, record, ""))
             runtime.peers.log_grew()
     except MeshError as error:
@@ -99,17 +101,20 @@ class _Database:
                 tables[site, each.file.file] |= {each.table, each.file.name}
         # Several files that sync by rows can share a schema name, so their tables tell them apart.
         self._unrelated = {key for key, names in tables.items() if file.tables and names.isdisjoint(file.tables)}
-        self._added_on = {site for site, _ in tables.keys() - self._unrelated}.union(self._versions.devices.values())
+        self._added_on = {site for site, _ in tables.keys() - self._unrelated}
 
     def on_device(self, site: bytes) -> DeviceStateView:
         mesh, record, is_open = self._mesh, self._record_of(site), False
-        state = DatabaseState.UNKNOWN if record is None and site in self._added_on else DatabaseState.NOT_ADDED
+        has_added = site in self._versions.devices.values() or (record is None and site in self._added_on)
+        state = DatabaseState.UNKNOWN if has_added else DatabaseState.NOT_ADDED
         for each in record.databases if record and record.databases else ():
             if each.schema == self._tag and (site, each.file) not in self._unrelated:
                 state, is_open = self._interpret(each), each.state == DatabaseState.OPEN
         at_ms = min(record.issued.physical, mesh.now_ms) if record else None
         linked = mesh.state_of(site).linked
-        return DeviceStateView(site_text(site), mesh.name_of(site), linked, state.value, at_ms, is_open)
+        relays = (each for each in mesh.active_others() if not linked and site in mesh.state_of(each).links)
+        via = next(map(mesh.name_of, relays), "")
+        return DeviceStateView(site_text(site), mesh.name_of(site), linked, state.value, at_ms, is_open, via)
 
     def _record_of(self, site: bytes) -> HistoryCut | None:
         """Return a member's record, unless the member now runs another release, which may never replace it."""
@@ -123,8 +128,13 @@ class _Database:
         state, graph = DatabaseState(published.state), self._versions.graph
         if state is not DatabaseState.RELEASED and (published.file is None) != self._file.whole:
             return DatabaseState.OTHER_MODE
-        if not self._file.whole or graph.current is None or state not in (DatabaseState.CURRENT, DatabaseState.OPEN):
+        if not self._file.whole or state in (DatabaseState.PAUSED, DatabaseState.RELEASED, DatabaseState.UNKNOWN):
+            return state
+        if len(graph.sides) > 1:  # neither side has to catch up with the other
+            return DatabaseState.CONFLICT
+        if graph.current is None or state is DatabaseState.UNSENT:
             return state
         if any(each.hlc == published.version for each in graph.with_digest(graph.current.digest)):
             return state
-        return DatabaseState.UNSENT if published.version > graph.current.hlc else DatabaseState.BEHIND
+        is_newer = published.version > max(each.hlc for each in graph.versions)
+        return DatabaseState.UNSENT if is_newer else DatabaseState.BEHIND

@@ -25,6 +25,7 @@ from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status import database_states
+from meshnode.features.status.advice import with_advice
 from meshnode.features.status.metrics import live_metrics, stored_metrics
 from meshnode.features.status.overview import read_peers, read_status
 from meshnode.features.status.summary import in_brief, verdicts, with_states
@@ -32,6 +33,7 @@ from meshnode.features.status.verdicts import Effect
 from meshnode.home.lock import unreachable_node
 from meshnode.model.transports import TRANSPORT_HYPERSWARM
 from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:
@@ -53,7 +55,9 @@ class StatusService:
         self.follow_states = partial(database_states.follow, runtime)
 
     async def status(self) -> Status:
-        return with_states(await self._counting_cards(await self._read_status()))
+        status = with_states(await self._counting_cards(await self._read_status()))
+        files = [with_advice(file, status, wall_ms()) if file.whole else file for file in status.files]
+        return msgspec.structs.replace(status, files=files)
 
     async def peers(self) -> list[PeerView]:
         return await self._mesh.read(partial(read_peers, home=self._runtime.home))

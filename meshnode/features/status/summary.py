@@ -44,17 +44,22 @@ _CALLS: Final = {  # by the code of a problem, or of its cause
 
 def with_states(status: Status) -> Status:
     status = replace(status, peers=peers_with_states(status), available=[] if status.retired else status.available)
-    status = replace(status, files=[_with_advice(file, status) if file.whole else file for file in status.files])
     if problem := next(problems(status), None):
         return replace(status, state=states.NEEDS_ATTENTION, summary=f"{problem}.")
     if work := _first(status, Effect.SYNCING):
         reason = f" ({work.detail})" if work.detail else ""
         return replace(status, state=states.SYNCING, summary=f"Syncing: {work.text}{reason}.")
     # An unreachable node runs in an application without a control socket, so its connections are unknown.
-    offline = [peer for peer in status.peers if peer.state == states.OFFLINE and status.reachable]
-    caveat = f", apart from any new changes on {_names(offline)} (offline)" if offline else ""
+    absent = unreached(status) if status.reachable else []
+    why = "offline" if all(peer.state == states.OFFLINE for peer in absent) else "not connected"
+    caveat = f", apart from any new changes on {_names(absent)} ({why})" if absent else ""
     caveat += f"; {other.text}" if (other := _first(status, Effect.CAVEAT)) else ""
     return replace(status, state=states.UP_TO_DATE, summary=f"Up to date{caveat}.", transfers=[])
+
+
+def unreached(status: Status) -> list[PeerView]:
+    """Return the members that may have newer changes, whatever a relay has reported about them."""
+    return [peer for peer in status.peers if not (peer.linked or peer.retired)]
 
 
 def in_brief(status: Status) -> SyncStatus:
@@ -89,13 +94,14 @@ def peers_with_states(status: Status) -> list[PeerView]:
     has_connection = any(peer.linked for peer in status.peers)
     elsewhere = on_other_devices(status.files, Effect.SYNCING)
     differing = {each.device.site: each.problem.text for each in elsewhere if each.device}
+    in_conflict = {each.device.site for each in elsewhere if each.device and each.device.state == states.CONFLICT}
     described = []
     for peer in status.peers:
         problem = _table_problem(peer, status)
         owed = replace(peer, behind=0, ahead=0, blobs_behind=0) if status.retired else peer
         state, detail = states.peer_state(owed, problem, has_connection=has_connection)
         if state == states.UP_TO_DATE and peer.site in differing:  # its node has everything, but its file does not
-            state, detail = states.SYNCING, differing[peer.site]
+            state, detail = states.CONFLICT if peer.site in in_conflict else states.SYNCING, differing[peer.site]
         described.append(replace(peer, state=state, detail=detail))
     return described
 
@@ -164,27 +170,6 @@ def file_problem(file: AdoptedFileView) -> Problem:
     text = f"{PurePath(file.database).name} is {file.state}" + (f": {cause.text}" if cause.text else "")
     data = cause.data | {"database": file.database, "cause": cause.code}
     return replace(cause, code=f"database-{file.state}", text=text, data=data)
-
-
-def _with_advice(file: AdoptedFileView, status: Status) -> AdoptedFileView:
-    """Say whether a whole file may be opened here now, without a conflict that this device can foresee."""
-    peers = [peer for peer in status.peers if not peer.retired and peer.role != "reader"]
-    sending = [each for each in peers if each.ahead or each.awaits_backlog or each.site in status.folder_unread]
-    if not file.may_open and file.state == states.IN_USE:
-        advice = "Close it here, without changing it."
-    elif not file.may_open:
-        advice = "Do not open it here yet."
-    elif not status.running:
-        advice = "Start the node before you open it here: another device may have changed it."
-    elif in_use := on_other_devices([file], Effect.DO_NOT_OPEN):
-        advice = f"Do not open it here yet: {in_use[0].problem.text}."
-    elif sending:
-        advice = f"Do not open it here yet: changes from {_names(sending)} have not arrived."
-    else:
-        offline = [peer for peer in peers if peer.state == states.OFFLINE]
-        caveat = f", unless it was changed on {_names(offline)} (offline)" if offline else ""
-        return replace(file, advice=f"You may open it here{caveat}.")
-    return replace(file, may_open=False, advice=advice)
 
 
 def _node_problems(status: Status) -> Iterator[Problem]:

@@ -24,7 +24,6 @@ class Effect(Flag):
     ATTENTION = auto()  # the node's state is "needs attention"
     INCOMPLETE = auto()  # `wait` keeps waiting, even if every change is delivered
     UNEQUAL = auto()  # `verify` does not say "equal", even if the stores are
-    DO_NOT_OPEN = auto()  # changing a whole file here would probably cause a conflict
 
 
 class Rule(NamedTuple):
@@ -75,17 +74,16 @@ class _StateRule(NamedTuple):
     disconnected: Effect
 
 
-_IN_USE: Final = Effect.CAVEAT | Effect.DO_NOT_OPEN
-_CHANGED: Final = _DIFFERS | Effect.DO_NOT_OPEN
 _STATES: Final = {
     DatabaseState.CURRENT: _StateRule("is current", Effect.NONE, Effect.NONE),
     DatabaseState.NOT_ADDED: _StateRule("is not added", Effect.NOTE, Effect.NOTE),
     DatabaseState.RELEASED: _StateRule("was released", Effect.CAVEAT, Effect.CAVEAT),
     DatabaseState.UNKNOWN: _StateRule("has an unknown state", Effect.NOTE, Effect.NOTE),
-    DatabaseState.OPEN: _StateRule("is open", _IN_USE, _IN_USE),
+    DatabaseState.OPEN: _StateRule("is open", Effect.CAVEAT, Effect.CAVEAT),
     # A device that has received the changes needs no connection to put them into its file.
     DatabaseState.BEHIND: _StateRule("is behind", _DIFFERS, Effect.CAVEAT),
-    DatabaseState.UNSENT: _StateRule("has unsent changes", _CHANGED, _CHANGED),
+    DatabaseState.UNSENT: _StateRule("has unsent changes", _DIFFERS, _DIFFERS),
+    DatabaseState.CONFLICT: _StateRule("has a conflict", _DIFFERS, _DIFFERS),
     DatabaseState.PAUSED: _StateRule("is paused", _DIFFERS, _DIFFERS),
     DatabaseState.OTHER_MODE: _StateRule("syncs in another mode", _DIFFERS, _DIFFERS),
 }
@@ -109,7 +107,7 @@ def on_other_devices(files: Iterable[AdoptedFileView], wanted: Effect) -> list[V
         for device in file.devices:
             state = (_STATES if file.whole else _STATES_BY_ROWS)[DatabaseState(device.state)]
             if device.is_open and device.state == DatabaseState.BEHIND:
-                state = _StateRule("must be closed to get its newer version", _CHANGED, _IN_USE)
+                state = _StateRule("must be closed to get its newer version", _DIFFERS, Effect.CAVEAT)
             effect = state.connected if device.linked else state.disconnected
             if effect & wanted:
                 problem = Problem("other-device", f"{PurePath(file.database).name} {state.text} on {device.name}")

@@ -24,7 +24,7 @@ from meshnode.features.status import files
 from meshnode.features.status.later_writes import LaterWrites
 from meshnode.features.status.sending import sent_result
 from meshnode.features.status.service import StatusService
-from meshnode.features.status.summary import verdicts
+from meshnode.features.status.summary import unreached, verdicts
 from meshnode.features.status.verdicts import Effect, on_other_devices
 from meshnode.home.config import DISABLED
 from meshnode.limits import HANDSHAKE_S
@@ -275,7 +275,7 @@ def with_verdicts(result: WaitResult, status: Status, awaited: Sequence[PeerView
         behind=[*behind.values()],
         mismatches=status.mismatches,
         mismatches_more=status.mismatches_more,
-        unreached=sorted(peer.name or peer.short for peer in status.peers if not (peer.linked or peer.retired)),
+        unreached=sorted(peer.name or peer.short for peer in unreached(status)),
         notes=[each.dated(now_ms) for each in on_other_devices(status.files, Effect.NOTE | Effect.CAVEAT)],
         problems=[each.problem for each in verdicts(status, Effect.NOTE) if not each.device],
         versions=[f"{file.database}: {line}" for file in status.files for line in file.versions],

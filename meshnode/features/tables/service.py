@@ -32,6 +32,7 @@ from meshnode.features.tables.row_writes import Intent, RequestedWrite, receipt_
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.delivery import peers
 from meshnode.store.delivery.backlog import backlog
 from meshnode.store.sqlite.database import Tx
@@ -220,8 +221,8 @@ class TableService:
 def undelivered_warnings(context: Context, tx: Tx, entry: TableEntry) -> list[str]:
     """Return a warning for each active member that wants the table and has not acknowledged all of its events."""
     warnings, table = [], (entry.schema, entry.name)
-    for member in context.membership.members():
-        is_peer = member.site != context.site and member.cutoff is None
+    for member in named_sites(tx, context.membership.members()):
+        is_peer = member.site != context.site and member.current
         if not (is_peer and peers.scope_of(tx, member.site).contains(*table)):
             continue
         if backlog(tx, member.site, PATH, lambda *each: each == table, context.env.wall_ms()).events_behind:

@@ -5,22 +5,25 @@ A conflict is not stored. It follows from the version table, so every device lis
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from meshnode.api.times import local_text
 from meshnode.api.views.conflicts import CardChoice, CardField, CardSide, ConflictCard, ConflictView, SideView, TextPart
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import UsageError
 from meshnode.features.adoption.profiles.applications import title_of
 from meshnode.features.whole_files import differences, retention, state, version_table
+from meshnode.features.whole_files.differences import Changes
 from meshnode.features.whole_files.version_table import VersionTable, device_names
 from meshnode.features.whole_files.versions import Side, Stored, Version, common_ancestor
 from meshnode.model.conflict import ID_BYTES, Status
-from meshnode.model.formatting import pluralize, quoted, time_text
+from meshnode.model.formatting import first_names, pluralize, quoted, size_text
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.site_lookup import find_site, named_sites
@@ -34,6 +37,8 @@ NOT_ARRIVED: Final = "that version has not arrived completely on this device"
 _ID_DIGITS: Final = 8  # the shortest accepted prefix of an ID
 _LISTED: Final = 8  # tables or sides in a sentence
 _TABLES_SHOWN: Final = 50  # for one side
+_HIGHLIGHTS: Final = 3  # of a table
+_HIGHLIGHTED_TABLES: Final = 4
 
 
 class FileConflict:
@@ -119,8 +124,8 @@ class FileConflict:
     def card(self, folder: Path | None) -> ConflictCard:
         """Explain the conflict. Large files are compared only with a folder for their copies."""
         effect = (
-            "Every device gets this version. One that has another first copies it to before-adopt in its home. "
-            "Nothing is merged."
+            "Every device switches to this version, without the changes in the other. The other version is not "
+            "deleted: the device that has it keeps a backup, and shows you where."
         )
         sides = [self._card_side(side, folder) for side in self.sides]
         choices = [
@@ -152,28 +157,32 @@ class FileConflict:
         fork, _ = common_ancestor([each[0] for each in self.sides], (each.version for each in self._kept.values()))
         if fork and len(fork.record.content.files) != len(head.record.content.files):
             fork = None  # it would only show that a file was added
-        since = f"the common version of {time_text(fork.record.time_ms)}" if fork else f"{self.devices(other)}'s"
+        since = f"the version from {self.devices(other)}"
+        if fork:
+            since = f"the last version that the devices had in common, from {local_text(fork.record.time_ms)}"
         changes, is_complete = self._difference(fork or other[0], side, folder)
-        note = f"Version {head.id}, {pluralize(head.record.content.size, 'byte')}, compared with {since}."
+        note = f"Version {head.id}, {size_text(head.record.content.size)}, compared with {since}."
         if not is_complete or len(changes) > _TABLES_SHOWN:
             note += " It may have more changes than could be listed."
-        fields = [CardField(column=name, parts=[TextPart(text=text)]) for name, text in changes.items()]
+        fields = [CardField(column=name, parts=[TextPart(text=each.text)]) for name, each in changes.items()]
         return CardSide(
             heading=f"Changed on {self._origin(side)}",
             written_ms=head.record.time_ms,
             shown=side is self.own_side,
             fields=fields[:_TABLES_SHOWN],
+            summary=_counted(changes),
+            highlights=_highlights(changes),
             note=note,
             version=head.id if head.id in self._kept else "",
         )
 
-    def _difference(self, old: Version, side: Side, folder: Path | None) -> tuple[dict[str, str], bool]:
+    def _difference(self, old: Version, side: Side, folder: Path | None) -> tuple[dict[str, Changes], bool]:
         if side not in self.sides[:_LISTED] or not self._kept.keys() >= {old.id, side[0].id}:
             return {}, False
         return differences.find(differences.Comparison(self._kept[old.id], self._kept[side[0].id], folder, self._tx))
 
     def _summary(self) -> str:
-        changes = (f"on {self._origin(side)} at {time_text(side[0].record.time_ms)}" for side in self.sides[:_LISTED])
+        changes = (f"on {self._origin(side)} ({local_text(side[0].record.time_ms)})" for side in self.sides[:_LISTED])
         found = [self._difference(self.sides[0][0], side, None) for side in self.sides[1:]]
         tables = sorted({table for differing, is_complete in found if is_complete for table in differing})
         more = f" and {len(tables) - _LISTED:,} more" if len(tables) > _LISTED else ""
@@ -200,6 +209,28 @@ class FileConflict:
         return SideView(
             site=site_text(head.site), name=self._names.get(head.site, ""), value=value, hlc=head.hlc, event=""
         )
+
+
+def _counted(changes: Mapping[str, Changes]) -> str:
+    """Sum up a side's changes in a sentence or two."""
+    totals = sum((Counter(dict(each.counts)) for each in changes.values()), Counter[str]())
+    rows = first_names([f"{pluralize(count, 'row')} {verb}" for verb, count in sorted(totals.items())])
+    has_new_format = any(name.endswith(differences.SCHEMA) for name in changes)
+    upgrade = "The file's format has changed, as after an upgrade of the application." if has_new_format else ""
+    return " ".join(filter(None, [rows and f"{rows}.", upgrade]))
+
+
+def _highlights(changes: Mapping[str, Changes]) -> list[CardField]:
+    """Show a few readable changes from each of the best tables, so that a busy one cannot crowd out the others."""
+    readable = [(name, each.highlights) for name, each in changes.items() if each.highlights]
+    return [
+        CardField(
+            column=name,
+            parts=[TextPart(text="\n".join(each.text for each in found[:_HIGHLIGHTS]))],
+            note="and more" if found[_HIGHLIGHTS:] else "",
+        )
+        for name, found in sorted(readable, key=lambda each: -each[1][0].rank)[:_HIGHLIGHTED_TABLES]
+    ]
 
 
 def count_open(tx: Tx) -> int:

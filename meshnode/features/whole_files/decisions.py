@@ -69,7 +69,7 @@ async def decide(runtime: Runtime, conflict_id: str, choice: str | None, prefer:
     if copy != earlier_copy:
         note = f"This device's version is kept in {copy}"
     else:
-        note = f"The version from {others} is copied to before-adopt in the home of each device that has it"
+        note = f"Each device that has the version from {others} keeps a backup of it, and shows you where"
     return Decision(replace(resolved, note=note), replace(settled, text=f"{settled.text}. {note}"))
 
 

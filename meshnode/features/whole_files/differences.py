@@ -13,12 +13,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
-from itertools import zip_longest
+from itertools import islice, zip_longest
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from meshnode.errors import CodecError, DamagedError
-from meshnode.features.whole_files import inspection, pages, version_table
+from meshnode.features.whole_files import inspection, pages, readable, version_table
 from meshnode.features.whole_files.versions import PLAIN_BYTES, Stored
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.limits import MIB
@@ -30,7 +30,8 @@ _VALUE_BYTES: Final = 64 * MIB
 _UNPAIRED_CELLS: Final = 500_000
 _SAMPLES: Final = 3  # of each kind of change in a table
 _SAMPLE_COLUMNS: Final = 6
-_CHARACTERS: Final = 30  # of each end of a long text, since paths and URLs differ only at the last
+_RANKED_ROWS: Final = 1000  # with readable text, of each kind of change in a table
+_CHARACTERS: Final = 40  # of each end of a long text, since paths and URLs differ only at the last
 _STEPS: Final = 1000  # of SQLite's virtual machine between two looks at the clock
 _TABLES: Final = """SELECT name, type FROM pragma_table_list
     WHERE type IN ('table', 'shadow') AND name NOT GLOB 'sqlite_*'"""
@@ -39,7 +40,17 @@ _UNIQUE: Final = """SELECT name FROM pragma_index_info(
     (SELECT name FROM pragma_index_list(?) WHERE "unique" AND NOT partial ORDER BY name))"""
 
 _Rows: TypeAlias = Iterable[Sequence[Any]]  # each starts with its key
-_Cells: TypeAlias = tuple[tuple[int, str], ...]  # a hash and a short text for each
+_Cells: TypeAlias = tuple[tuple[int, str, bool], ...]  # for each: a hash, a short text, and whether the value is text
+
+SCHEMA: Final = "(schema)"  # stands for a table's name
+
+
+class Changes(NamedTuple):
+    """The changes to one table or plain file."""
+
+    text: str  # the counts, and then a line for some rows; empty if nothing has changed
+    counts: tuple[tuple[str, int], ...] = ()  # of the rows that were "added", "changed" and "removed"
+    highlights: tuple[readable.Highlight, ...] = ()  # the best first
 
 
 @dataclass(frozen=True)
@@ -54,18 +65,19 @@ class Comparison:
     progress: pages.Progress = field(default=pages.no_progress, compare=False)
     begun: float = field(default_factory=time.monotonic, compare=False)
 
-    def changes(self) -> Iterator[tuple[str, str]]:
-        """Yield each table or file with a description of its changes, which is empty if it has none."""
+    def changes(self) -> Iterator[tuple[str, Changes]]:
+        """Yield each table or file with its changes."""
         for file_no, (old, new) in enumerate(zip_longest(self.old.content.files, self.new.content.files)):
             if old is None or new is None or old.is_database != new.is_database:
-                yield (new or old).name, "added" if old is None else "removed" if new is None else "replaced"
+                yield (new or old).name, Changes("added" if old is None else "removed" if new is None else "replaced")
             elif old.digest != new.digest and new.is_database:
                 with ExitStack() as stack:
                     dbs = [self._open(stack, each, file_no) for each in (self.old, self.new)]
                     yield from _compare_databases(dbs, f"{new.name}: " if new.name else "")
             elif old.digest != new.digest:
                 lines = [self._lines(each, file_no) for each in (self.old, self.new)]
-                yield new.name, (new.rows and _compare(lines, ["text"], "line")) or "changed"
+                changes = _compare(lines if new.rows else [(), ()], ["text"], "line")
+                yield new.name, changes if changes.text else Changes("changed")
 
     def _check_time(self, done: int = 0, total: int = 0) -> None:
         self.progress(done, total)
@@ -102,19 +114,19 @@ class Comparison:
 
 
 @lru_cache(maxsize=32)  # the dashboard shows a conflict again and again
-def find(comparison: Comparison) -> tuple[dict[str, str], bool]:
+def find(comparison: Comparison) -> tuple[dict[str, Changes], bool]:
     """Return the changes by table or file, and whether everything could be compared within the limits."""
-    found: dict[str, str] = {}
+    found: dict[str, Changes] = {}
     with suppress(CodecError, DamagedError, OSError, sqlite3.Error, UnicodeError, OverflowError):
         for name, changes in comparison.changes():
-            if changes:
+            if changes.text:
                 found.setdefault(name, changes)
         return found, True
     return found, False
 
 
-def _compare_databases(dbs: Sequence[sqlite3.Connection], prefix: str) -> Iterator[tuple[str, str]]:
-    yield f"{prefix}(schema)", _compare(list(map(_definitions, dbs)), ["name", "value"], "definition")
+def _compare_databases(dbs: Sequence[sqlite3.Connection], prefix: str) -> Iterator[tuple[str, Changes]]:
+    yield prefix + SCHEMA, Changes(_compare(list(map(_definitions, dbs)), ["name", "value"], "definition").text)
     tables = {db: dict(db.execute(_TABLES).fetchall()) for db in dbs}
     kinds = tables[dbs[0]] | tables[dbs[1]]
     # A virtual table is shown through the first of its shadow tables that differs, if possible that with its rows.
@@ -140,7 +152,7 @@ def _definitions(db: sqlite3.Connection) -> _Rows:
     yield from ((name, name, *db.execute(f"PRAGMA {name}").fetchone()) for name in ("user_version", "application_id"))
 
 
-def _compare(sides: Sequence[_Rows], columns: Sequence[str], noun: str) -> str:
+def _compare(sides: Sequence[_Rows], columns: Sequence[str], noun: str) -> Changes:
     """Count the rows that were added, changed and removed, and show some of each."""
     surplus = _surplus(sides, len(columns))
     removed = dict((-surplus).keys())
@@ -152,7 +164,19 @@ def _compare(sides: Sequence[_Rows], columns: Sequence[str], noun: str) -> str:
     found["removed"] = [(cells, cells) for _, cells in (-surplus).elements()]
     counts = ", ".join(f"{pluralize(len(rows), noun)} {verb}" for verb, rows in found.items() if rows)
     samples = (f"\n{verb}: {_sample(columns, *row)}" for verb, rows in found.items() for row in rows[:_SAMPLES])
-    return counts + "".join(samples)
+    highlights: list[readable.Highlight] = []
+    for verb, rows in found.items():
+        described = (readable.highlight(verb, _texts(*row)) for row in reversed(rows))  # the newest first
+        highlights += islice(filter(None, described), _RANKED_ROWS)
+    numbers = tuple((verb, len(rows)) for verb, rows in found.items())
+    return Changes(counts + "".join(samples), numbers, tuple(readable.best_first(highlights)))
+
+
+def _texts(old: _Cells, new: _Cells) -> Iterator[tuple[str, str]]:
+    """Yield the old and the new text of each cell that has changed. An added or removed row has only new ones."""
+    for was, now in zip(old, new, strict=True):
+        if old is new or was != now:
+            yield was[1] if was[2] and old is not new else "", now[1] if now[2] else ""
 
 
 def _surplus(sides: Sequence[_Rows], width: int) -> Counter[tuple[int, _Cells]]:
@@ -172,16 +196,18 @@ def _surplus(sides: Sequence[_Rows], width: int) -> Counter[tuple[int, _Cells]]:
     return surplus
 
 
-def _cell(value: object) -> tuple[int, str]:
+def _cell(value: object) -> tuple[int, str, bool]:
     if isinstance(value, bytes):
-        return hash(value), f"({pluralize(len(value), 'byte')})"
-    text = "NULL" if value is None else repr(value)
-    return hash(text), text if len(text) <= 2 * _CHARACTERS else f"{text[:_CHARACTERS]}…{text[-_CHARACTERS:]}"
+        return hash(value), f"({pluralize(len(value), 'byte')})", False
+    text = "NULL" if value is None else str(value)
+    short = text if len(text) <= 2 * _CHARACTERS else f"{text[:_CHARACTERS]}…{text[-_CHARACTERS:]}"
+    return hash(repr(value)), short, isinstance(value, str)
 
 
 def _sample(columns: Sequence[str], old: _Cells, new: _Cells) -> str:
     """Describe a row by its first values, and those that have changed."""
-    filled = {name: text for name, (_, text) in zip(columns, new, strict=True) if text != "NULL"}
-    changed = {name: f"{was[1]} -> {now[1]}" for name, was, now in zip(columns, old, new, strict=True) if was != now}
+    before, after = ([repr(text) if is_text else text for _, text, is_text in cells] for cells in (old, new))
+    filled = {name: text for name, text in zip(columns, after, strict=True) if text != "NULL"}
+    changed = {name: f"{before[at]} -> {after[at]}" for at, name in enumerate(columns) if old[at] != new[at]}
     shown = dict(list(filled.items())[:2]) | changed if changed else filled
     return ", ".join(f"{name[:_CHARACTERS]}={text}" for name, text in list(shown.items())[:_SAMPLE_COLUMNS])

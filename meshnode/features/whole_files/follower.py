@@ -44,6 +44,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import whole_files
 from meshnode.store.tables.adopted_files import Wait
 from meshnode.store.tables.whole_files import WholeFile
+from meshnode.util.file_use import holder_of
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.paths import file_size
 from meshnode.util.tasks import ChangeNotifier, run_in_thread_shielded
@@ -56,6 +57,7 @@ OPEN_QUIET_S = 3.0  # before an open file is read, since a commit meanwhile can 
 OPEN_POLL_S = 1.0  # between two looks at whether a program has the file open
 OPEN_BYTES_PER_S = 250_000  # limits how often an open file is read, since each version copies it on every device
 _OPEN_INTERVAL_S: Final = 3600.0  # the longest delay for that reason
+_HOLDER_S: Final = 10.0  # between two searches for the program that keeps a file open, which visit every process
 _REST_S: Final = 0.1  # between rounds, while the store keeps changing
 _RETRY_S: Final = (5.0, 600.0)  # the first and the longest pause after an error
 _PASSES: Final = 4  # a file is read again after reading has checkpointed its WAL, and after some installations
@@ -75,6 +77,7 @@ class Follower:
         self._last_own: Version | None = None  # the end of this follower's branch
         self._requested: set[Blob] = set()
         self._next_reading_at = 0.0  # of an open file, unless a caller asks
+        self._next_search_at = 0.0  # for the program that has the file open
         self._pinned_for: object = None  # the versions for which the pins were last chosen
 
     async def follow(self) -> None:
@@ -125,9 +128,20 @@ class Follower:
             if error and not wait and error != unit.state.error:
                 log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=error)
             try:
-                await unit.save(replace(unit.state, error=error, wait=wait))
+                holder = await self._holder(is_held=unit.state.is_open or wait is Wait.CLOSE)
+                await unit.save(replace(unit.state, error=error, wait=wait, holder=holder))
             except MeshError:  # the store cannot be written either, so only try again
                 unit.state = replace(unit.state, error=error or "the store cannot be written", wait=Wait.NONE)
+
+    async def _holder(self, *, is_held: bool) -> str:
+        """Name the program that has one of the files open, or return ""."""
+        if not is_held:
+            self._next_search_at = 0.0
+            return ""
+        if time.monotonic() < self._next_search_at:
+            return self.unit.state.holder
+        self._next_search_at = time.monotonic() + _HOLDER_S
+        return await asyncio.to_thread(lambda: next(filter(None, map(holder_of, self.unit.paths)), ""))
 
     def _has_wal(self) -> bool:
         return any(Path(f"{each.resolve()}-wal").exists() for each in self.unit.paths)
@@ -226,7 +240,7 @@ class Follower:
             if copy.stamps != await asyncio.to_thread(snapshots.stamps_of, unit.paths):
                 raise ChangedError
         read = replace(unit.state, digests=copy.digests, stamps=copy.stamps, identities=copy.identities)
-        read = replace(read, may_need_repair=bool(copy.repaired))
+        read = replace(read, formats=copy.formats, may_need_repair=bool(copy.repaired))
         if copy.repaired and state.is_only_repaired(unit.state, copy.identities):
             read = replace(read, is_suspect=False)
         if read.installation:
@@ -259,6 +273,8 @@ class Follower:
         def add(context: Context, tx: Tx) -> FileState:
             record = replace(describe(context), builds_on=builds_on)
             published = state.at_version(unit.state, writing.add_version(context, tx, self.file.schema, record, blob))
+            if base is None or base.digest != content.digest:  # the application here can use what it has written
+                published = replace(published, own_formats=())
             state.save(tx, self.file, published)
             if loss:
                 context.record_notice(tx, status.ROWS_REMOVED, None, loss)

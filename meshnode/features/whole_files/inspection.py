@@ -114,6 +114,21 @@ def schema_of(db: sqlite3.Connection) -> list[tuple[Any, ...]]:
     return db.execute("SELECT type, name, rootpage, sql FROM sqlite_master").fetchall()
 
 
+def format_of(copy: Path) -> str:
+    """Return a digest of what an application's upgrade changes in a database: its schema and `user_version`."""
+    with suppress(sqlite3.Error), open_copy(copy) as db:
+        definitions = sorted(ascii(sql) for _, name, _, sql in schema_of(db) if str(name)[:7] != "sqlite_")
+        return pages.hash_of([ascii([definitions, *db.execute("PRAGMA user_version")]).encode()])
+    return ""  # any member may have written it, and the next reading reports the damage
+
+
+def is_list_of_ids(db: sqlite3.Connection, table: str) -> bool:
+    """Return whether each row has only one integer, apart from its id, as in an application's work queue."""
+    columns = db.execute("SELECT upper(type), pk FROM pragma_table_info(?)", (table,)).fetchall()
+    has_id = sum(pk for _, pk in columns) == 1
+    return 0 < len(columns) <= 1 + has_id and all("INT" in kind for kind, _ in columns)
+
+
 def table_names(db: sqlite3.Connection) -> dict[str, str]:
     """Return the tables with the application's rows, by hash. Those do not include the indexes of a virtual table."""
     db.execute("PRAGMA writable_schema = ON")

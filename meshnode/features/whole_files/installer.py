@@ -42,8 +42,9 @@ async def install(unit: Unit, graph: Graph, stamps: tuple[Stamp, ...]) -> None:
             keep = partial(keep_copy, unit.runtime.home.path, wall_ms(), unit.progress("copying"))
             await unit.in_thread(lambda: copies.extend(filter(None, map(keep, unit.paths))))
             planned = replace(planned, copies=tuple(map(str, copies)), loss="")
+        own_formats = earlier.own_formats or (earlier.formats if earlier.base and not installation else ())
         # From here on, only the files' content can tell how far the installation has got.
-        await unit.save(replace(earlier, installation=installation or planned, stamps=None))
+        await unit.save(replace(earlier, installation=installation or planned, stamps=None, own_formats=own_formats))
         await unit.in_thread(job.install)
     finally:
         try:
@@ -107,7 +108,10 @@ def _stage(unit: Unit, job: Replacement, version: Version, tx: Tx) -> Installati
     drafts = {path: job.staged[path].draft.path if path in job.staged else None for path in files}
     loss = status.loss_notice(table.graph, unit.state.base, content, drafts) if version.record.cause == "edit" else ""
     uncut = tuple(each.uncut_digest for each in job.staged.values())
-    return Installation(version, before, tuple(files[each].digest for each in unit.paths), uncut, (), loss)
+    formats = dict(zip(unit.paths, unit.state.formats, strict=False))
+    formats |= {path: inspection.format_of(each) for path, each in drafts.items() if each and files[path].is_database}
+    after = tuple(files[each].digest for each in unit.paths)
+    return Installation(version, before, after, uncut, (), loss, tuple(formats.get(each, "") for each in unit.paths))
 
 
 async def _finish(unit: Unit, finished: FileState) -> None:
@@ -117,13 +121,13 @@ async def _finish(unit: Unit, finished: FileState) -> None:
     if installation.copies:
         warning = status.unrelated_warning(f"the earlier {unit.paths[0]}", finished.reading, installation.version)
         finished = replace(finished, copy=installation.copies[0], warning=warning)
-    finished = replace(finished, installation=None, digests=installation.after)
+    finished = replace(finished, installation=None, digests=installation.after, formats=installation.formats)
     finished = state.at_version(finished, installation.version)
 
     def record(context: Context, tx: Tx) -> None:
         state.save(tx, unit.file, finished)
         if copies := " and ".join(installation.copies):
-            text = f"{unit.paths[0]} was replaced with the mesh's version; its old content is kept in {copies}"
+            text = f"{unit.paths[0]} was replaced with another device's version; the earlier file is kept in {copies}"
             context.record_notice(tx, "replaced", None, "; ".join(filter(None, (finished.warning, text))))
         told = notices.latest_of(tx, b"", [status.ROWS_REMOVED])
         if installation.version.record.cause == "revert" and any(f" in {each.name}" in told for each in unit.paths):

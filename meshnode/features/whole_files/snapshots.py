@@ -21,7 +21,7 @@ from meshnode.errors import BusyError, StoreError, UsageError
 from meshnode.features.app_files import access, app_file
 from meshnode.features.whole_files import pages, repair
 from meshnode.features.whole_files.handles import ChangedError, Handle, open_all
-from meshnode.features.whole_files.inspection import as_plain_file, examine, is_damage
+from meshnode.features.whole_files.inspection import as_plain_file, examine, format_of, is_damage
 from meshnode.features.whole_files.pages import Progress
 from meshnode.features.whole_files.state import Defect, Identity, Reading, Stamp
 from meshnode.features.whole_files.versions import MAX_TABLES, Content
@@ -48,6 +48,7 @@ class Copy(NamedTuple):
     digests: tuple[str, ...]  # each file's digest or defect, in this device's order
     stamps: tuple[Stamp, ...] | None  # in this device's order; None if the files have changed since
     repaired: dict[Path, Content]  # the files whose copies needed a repair, and what those hold now
+    formats: tuple[str, ...]  # in this device's order; empty for all but intact databases
 
 
 def stamps_of(paths: Iterable[Path]) -> tuple[Stamp, ...]:
@@ -102,11 +103,12 @@ def take_unit(paths: Sequence[Path], folder: Path, like: Content | None, progres
     """Copy files into a folder, and describe them in the order and with the names of `like`, which has as many."""
     copies = {path: folder / f"copy{number}" for number, path in enumerate(like.arrange(paths) if like else paths)}
     stamps, identities = _copy_all(copies, progress)
-    digests, readings, repaired = {}, list[Reading](), {}
+    digests, formats, readings, repaired = {}, {}, list[Reading](), {}
     for number, (path, copy) in enumerate(copies.items()):
         as_database, is_repaired = _examine_repaired(copy, MAX_TABLES // len(paths))
         if is_repaired and isinstance(as_database, Content):
             repaired[path] = as_database
+        formats[path] = format_of(copy) if isinstance(as_database, Content) else ""
         found = as_plain_file(copy, as_database) or as_database
         digests[path] = found.value if isinstance(found, Defect) else found.digest
         if path == paths[0] or (like and like.files[number].is_database):
@@ -116,7 +118,8 @@ def take_unit(paths: Sequence[Path], folder: Path, like: Content | None, progres
         readings.append(found)
     taken_at = tuple(stamps[each] for each in paths)
     still_valid = taken_at if taken_at == stamps_of(paths) else None
-    return Copy(_joined(readings), copies, identities, tuple(digests[each] for each in paths), still_valid, repaired)
+    own_digests, own_formats = (tuple(by_path[each] for each in paths) for by_path in (digests, formats))
+    return Copy(_joined(readings), copies, identities, own_digests, still_valid, repaired, own_formats)
 
 
 def _examine_repaired(copy: Path, max_tables: int) -> tuple[Reading, bool]:

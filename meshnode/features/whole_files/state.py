@@ -74,6 +74,7 @@ class Installation(msgspec.Struct, frozen=True):
     uncut: tuple[str, ...]  # those that plain files have between being overwritten and truncated
     copies: tuple[str, ...]  # where the old files are kept, if anywhere
     loss: str  # the notice about the tables that the version halves
+    formats: tuple[str, ...] = ()  # of the new files
 
     def can_resume(self, digests: tuple[str, ...]) -> bool:
         """Return whether nothing but this installation has changed the files."""
@@ -92,6 +93,8 @@ class FileState(msgspec.Struct, frozen=True, kw_only=True):
     base: Version | None = None
     reading: Reading = Defect.MISSING  # what the file held when it was last read
     digests: tuple[str, ...] = ()  # each file's digest or defect at that time, in this device's order
+    formats: tuple[str, ...] = ()  # likewise; see `inspection.format_of`
+    own_formats: tuple[str, ...] = ()  # those that the application here last saved, once a version has replaced them
     stamps: tuple[Stamp, ...] | None = None  # while the files have these, `reading` holds; None to read them again
     identities: tuple[Identity, ...] = ()  # at the last reading, in its order
     base_identities: tuple[Identity, ...] = ()  # when the files last had the base's content
@@ -104,8 +107,14 @@ class FileState(msgspec.Struct, frozen=True, kw_only=True):
     copy: str = ""  # the first of the latest copies in `before-adopt`
     warning: str = ""  # that this copy seems to be another application's database
     is_open: bool = False  # a program had it open at the last look
+    holder: str = ""  # that program, if the platform tells
     error: str = ""  # why the last round failed
     wait: Wait = Wait.NONE  # what ends that error, if it ends without the user
+
+    @property
+    def has_new_format(self) -> bool:
+        """Whether the application here may be too old for the files."""
+        return any(own and now and own != now for own, now in zip(self.own_formats, self.formats, strict=False))
 
 
 class Step(Enum):
@@ -128,6 +137,8 @@ def load(tx: Tx, file: WholeFile) -> FileState:
         stored = msgspec.msgpack.decode(meta.read(tx, file.state_key), type=dict)
         if "base_identity" in stored:  # release 0.3.0 had one file
             stored |= {"identities": [stored.get("identity")], "base_identities": [stored["base_identity"]]}
+        if "formats" not in stored:  # release 0.4.0 lacks them, and this makes the node read the files once more
+            stored["may_need_repair"] = True
         return msgspec.convert(stored, FileState)
     except (msgspec.DecodeError, TypeError):
         return FileState()

@@ -38,10 +38,10 @@ _DEFECTS: Final = {
     Defect.DAMAGED: "it is damaged, or is not a database",
     Defect.INCOMPLETE: "one of its files is missing or has been emptied",
 }
-_TAKE_MESH: Final = Remedy("adopt", after="again with `--existing replace` to get the mesh's version")
+_TAKE_MESH: Final = Remedy("adopt", after="again with `--existing replace` to get the other devices' version")
 _TAKE_EITHER: Final = Remedy("adopt", after=f"{_TAKE_MESH.after}, or with `--existing edited` to send this one")
-_NOT_SENT: Final = Problem("unsent", "it has changes that are not in a version yet")
-_NOT_CHECKED: Final = Problem("unchecked", "it has yet to be checked")
+_NOT_SENT: Final = Problem("unsent", "it has changes that have not been sent yet")
+_NOT_CHECKED: Final = Problem("unchecked", "it has not been checked for changes yet")
 _NO_VERSION: Final = Problem("awaits-peer", "no version has arrived from another device yet")
 _CONFLICT: Final = Problem("conflict", "it was changed on several devices", Remedy("conflicts", "choose a side with"))
 
@@ -66,7 +66,8 @@ def _file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> A
     if blocked := mixed_modes(tx, membership, file.schema) or table.problem:
         found = _Assessment(states.PAUSED, as_problem(blocked))
     elif known.error and found.problem and found.state == states.SYNCING:
-        problem = replace(found.problem, detail="a program has it open" if known.wait is Wait.CLOSE else known.error)
+        detail = f"{known.holder or 'a program'} has it open" if known.wait is Wait.CLOSE else known.error
+        problem = replace(found.problem, detail=detail)
         found = found._replace(state=states.IN_USE if known.wait else states.PAUSED, problem=problem, wait=known.wait)
     return AdoptedFileView(
         database=str(path),
@@ -81,6 +82,8 @@ def _file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> A
         question=found.question.value,
         may_open=found.may_open,
         backup=known.copy,
+        held_by=known.holder,
+        has_new_format=known.has_new_format,
     )
 
 
@@ -165,23 +168,33 @@ def unrelated_warning(file: str, reading: Reading | None, version: Version) -> s
         return ""
     return (
         f"{file} has no table in common with {quoted(version.record.file_name)}, which syncs under the same schema. "
-        "If they are different databases, release it, put back any copy from before-adopt, and adopt it with --schema"
+        "If they are different databases, release it, put your earlier file back, and adopt it with --schema"
     )
 
 
 def loss_notice(graph: Graph, base: Version | None, content: Content, copies: Mapping[Path, Path | None]) -> str:
-    """Name the tables that new content has halved, or return "". `copies` has that of each file, if it differs."""
+    """Name the tables that new content has halved, or return "". `copies` has that of each file, if it differs.
+
+    A renamed table and an emptied work queue are left out. Both are inferred, so the version before is kept anyway.
+    """
     losses, files = [], list(copies.items())
     for file_no, key, before, after in content.halved_since(base.record.content) if base else ():
         (path, copy), what = files[file_no], "lines"
+        if base and key in content.files[file_no].renamed_since(base.record.content.files[file_no]):
+            continue
         if copy and content.files[file_no].is_database:
             with inspection.open_copy(copy) as db:
                 name = inspection.table_names(db).get(key)
-            what = f"rows of {quoted(name)}" if name else "rows of a dropped or renamed table"
+                if name and not after and inspection.is_list_of_ids(db, name):
+                    continue
+            what = f"rows of {quoted(name)}" if name else "rows of a dropped table"
         losses.append(f"{before - after:,} of {before:,} {what} in {snapshots.name_of(path)}")
     if base is None or not losses:
         return ""
-    text = f"a version has removed {first_names(losses, 3)}: `meshnode revert {base.id}` undoes it and any later one"
+    text = (
+        f"a version has removed {first_names(losses, 3)}. If that was a mistake, `meshnode revert {base.id}` undoes "
+        "it and all later changes"
+    )
     if (earlier := before_plain_edits(base, graph.versions)).digest != base.digest:
         text += f", and `meshnode revert {earlier.id}` also the edit of a related file that may have caused it"
     return text
@@ -190,7 +203,7 @@ def loss_notice(graph: Graph, base: Version | None, content: Content, copies: Ma
 def _other_files(content: Content) -> Problem:
     """Describe a version that has more or fewer files than this device has named."""
     names = ", ".join(quoted(each.name) for each in content.parts)
-    text = f"the mesh's version consists of {names or 'one file'}, and this device has named other files"
+    text = f"the other devices sync {names or 'only one file'}, but a different set of files was added here"
     remedy = Remedy("adopt", after="again with `--with` for each that is lacking; to leave one out, release it first")
     return Problem("other-files", text, remedy)
 
@@ -231,7 +244,7 @@ def _assess(
         return _Assessment(states.SYNCING, _NOT_SENT, may_open=is_newest and known.base is not None)
     own = membership.by_site.get(meta.read_bytes(tx, meta.SITE))
     if step is Step.PUBLISH and own is not None and own.role == READER:
-        problem = Problem("reader-edits", "it was changed here, and a reader cannot send changes", _TAKE_MESH)
+        problem = Problem("reader-edits", "it was changed here, but this device is read-only", _TAKE_MESH)
         return _Assessment(states.PAUSED, problem, question=Question.EXISTING)
     if step in (Step.PUBLISH, Step.STORE_AGAIN):
         return _Assessment(states.SYNCING, _NOT_SENT, may_open=is_newest)
@@ -264,5 +277,5 @@ def _paused(reading: Reading, faulty_files: str = "") -> _Assessment:
             text = f"one of {first_names([quoted(each.name) for each in reading.parts])} was lost, damaged or replaced"
         problem = Problem("file-replaced", text, _TAKE_EITHER)
     else:
-        problem = Problem("no-rows", "it has no rows any more", _TAKE_EITHER)
+        problem = Problem("no-rows", "all its data is gone", _TAKE_EITHER)
     return _Assessment(states.PAUSED, problem, question=Question.EXISTING)

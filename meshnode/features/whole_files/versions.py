@@ -80,6 +80,16 @@ class Content(Struct, frozen=True, omit_defaults=True):
                 if is_exact and before >= max(2 * after, _FEW_ROWS):
                     yield file_no, table, before, after
 
+    def renamed_since(self, earlier: Content) -> set[str]:
+        """Return the tables of one file that have gone, while a new table each has most of their number of rows."""
+        old, new = (each.rows | each.all_rows for each in (earlier, self))
+        successors, renamed = sorted(new[table] for table in new.keys() - old.keys()), set()
+        for table in sorted(old.keys() - new.keys(), key=lambda each: (old[each], each), reverse=True):
+            if successors and 2 * successors[-1] > old[table]:
+                successors.pop()
+                renamed.add(table)
+        return renamed
+
     def arrange(self, paths: Sequence[Path]) -> list[Path]:
         """Put as many paths in the order of the files. They match by name, and those that are left by position."""
         left, by_name = list(paths), {}

@@ -376,7 +376,7 @@ async def test_evict_rehydrate_compact(home: Home, node: MemoryNode) -> None:
     assert (evicted.code, evicted.json["horizon"]) == (0, [1_795_996_800_000, 0])
     evicted = await meshnode("evict", "notes", "--before", "1795996800000", "--all", "--output", "json", home=home.path)
     assert (evicted.json["events"], evicted.json["horizon"]) == (2, [1_795_996_800_000, 0])
-    for time in ("yesterday", "2026-13-01", "-5"):
+    for time in ("some day", "2026-13-01", "-5"):
         complains(await meshnode("evict", "notes", f"--before={time}", home=home.path), 2, f"time {time!r}")
     assert (await meshnode("rehydrate", "notes", "--output", "json", home=home.path)).json["asked"] == 2
     assert (await meshnode("compact", "--output", "json", home=home.path)).json["tables"] == ["notes"]

@@ -17,6 +17,7 @@ from support.nodes import loopback
 from meshnode import Node
 from meshnode.api.views.common import RowChange
 from meshnode.control.web import live
+from meshnode.api.times import local_text, parse_time
 from meshnode.control.web.display.texts import absolute, exact_time, parse_local_time
 from meshnode.control.web.display.values import CLEARED, UNMATERIALIZED, cells_of, display_value, key_of, key_token
 from meshnode.control.web.pages.rows import ROWS
@@ -233,6 +234,26 @@ def east_of_utc() -> Iterator[None]:
         time.tzset()
         yield
     time.tzset()
+
+
+@pytest.mark.usefixtures("east_of_utc")
+def test_days_and_times_of_day_are_local_in_commands_and_pages() -> None:
+    now_ms = 1_700_000_000_000  # a Wednesday here, and still Tuesday in UTC
+    for text, expected in {
+        "yesterday": "14 Nov 2023 03:43",
+        "Today": "15 Nov 2023 00:00",
+        "yesterday 17:00": "14 Nov 2023 17:00",
+        " yesterday,  at 5 PM": "14 Nov 2023 17:00",
+        "today 12:30am": "15 Nov 2023 00:30",
+        "2:15": "15 Nov 2023 02:15",
+        "monday 9:00": "13 Nov 2023 09:00",
+        "last wednesday": "8 Nov 2023 03:43",
+        "last week": "8 Nov 2023 03:43",
+    }.items():
+        assert [local_text(parse(text, now_ms)) for parse in (parse_time, parse_local_time)] == [f"{expected} IST"] * 2
+    for text in ("yesterday 24:00", "13pm", "yesterday 5", "at", ",", "last", "tomorrow"):
+        with pytest.raises(UsageError):
+            parse_time(text, now_ms)
 
 
 @pytest.mark.usefixtures("east_of_utc")

@@ -82,6 +82,7 @@ SITUATIONS = [
     (there("behind"), BUSY, "fails", "fails", "adopted"),
     (there("behind", linked=False), GOOD, "names it", "names it", ""),
     (there("unsent changes", linked=False), BUSY, "fails", "fails", "adopted"),
+    (there("conflict"), BUSY, "fails", "fails", "adopted"),
     (there("paused"), BUSY, "fails", "fails", "adopted"),
     (there("other mode"), BUSY, "fails", "fails", "adopted"),
 ]
@@ -127,8 +128,9 @@ def test_a_stalled_device_fails_only_a_wait_that_includes_it():
     assert wait.with_verdicts(wait.wait_result([], live_only=False), status, []).complete
 
 
-@pytest.mark.parametrize("is_open", [False, True])
-def test_a_file_that_is_behind_and_open_elsewhere_may_not_be_opened(is_open):
-    lap = DeviceStateView("1", "lap", True, "behind", is_open=is_open)
-    (view,) = status_of(file(whole=True, may_open=True, devices=[lap])).files
-    assert (view.may_open, "must be closed" in view.advice) == (not is_open, is_open)
+def test_status_and_wait_name_a_device_that_only_a_relay_has_reported():
+    relay = PeerView(site="2", short="2", name="relay", role="member", linked=True)
+    status = status_of({"peers": [*peer(linked=False, via="relay")["peers"], relay]})
+    waited = wait.with_verdicts(wait.wait_result(status.peers, live_only=False), status, status.peers)
+    assert waited.unreached == ["lap"]
+    assert status.summary == "Up to date, apart from any new changes on lap (not connected)."

@@ -8,7 +8,8 @@ from types import SimpleNamespace
 import pytest
 from support.whole_files import SCHEMA, eventually, sharing, sync
 
-from meshnode.features.whole_files import differences
+from meshnode.cli.commands.conflicts import _card_lines
+from meshnode.features.whole_files import differences, readable
 
 START = """CREATE TABLE fresh(name); INSERT INTO fresh VALUES ('vivid');
     DROP TABLE IF EXISTS preset; ALTER TABLE fresh RENAME TO preset;"""
@@ -39,9 +40,46 @@ def test_changes(script, expected):
     with closing(sqlite3.connect(":memory:")) as old, closing(sqlite3.connect(":memory:")) as new:
         old.executescript(TABLES), new.executescript(TABLES + script)
         new.text_factory = lambda data: data.decode(errors="surrogateescape")
-        found = {name: text for name, text in differences._compare_databases([old, new], "") if text}
+        found = {name: each.text for name, each in differences._compare_databases([old, new], "") if each.text}
     assert found.keys() == expected.keys()
     assert all(text in found[name] for name, text in expected.items()), found
+
+
+@pytest.mark.parametrize(
+    ("rank", "texts"),
+    [
+        ("PHRASE", ["Holiday", "Tax return", "iPhone", "Q3 2027", "[draft] a title", "two\nlines", "日本語", "été"]),
+        ("ADDRESS", ["https://example.org/?q=1", "/home/me/a.jpg", "C:\\Photos\\1.jpg"]),
+        ("WORD", ["milk", "sync_status", "report.pdf"]),
+        ("NONE", ["", "12", "2027-01-01 10:00:00", "2027-01-01T10:00:00Z", "kX3f_9aBcD-e", "qRsTuVwXyZab", "\udcff a"]),
+        ("NONE", ["0b9f6c1e-3a5d-4c2b-9f10-abcdef012345", '{"last used": 1}', "<feed id='a b'/>"]),
+    ],
+)
+def test_what_is_readable(rank, texts):
+    assert {text: readable.rank_of(text).name for text in texts} == dict.fromkeys(texts, rank)
+
+
+async def test_the_card_leads_with_the_text_that_a_person_would_recognize(mesh, tmp_path):
+    start = """CREATE TABLE bookmark(id INTEGER PRIMARY KEY, guid, title, seen); CREATE TABLE visit(guid, at);
+        WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 12)
+        INSERT INTO bookmark SELECT i, 'kX3f_9aBcD' || i, 'page ' || i, 1798751415202000 FROM n"""
+    noise = "UPDATE bookmark SET seen = seen + 1; INSERT INTO visit VALUES ('z7Qp-1mNx0Ab', 1798751415202000);"
+    a, b = await sharing(mesh, tmp_path, start)
+    await mesh.partition()
+    a.do(f"{noise} UPDATE bookmark SET title = 'Holiday' WHERE id = 7")
+    b.do(
+        f"{noise} INSERT INTO bookmark VALUES (13, 'u8Yt-2kLw9Cd', 'Tax return', 1); DELETE FROM bookmark WHERE id = 1"
+    )
+    await a.round(), await b.round(), await mesh.heal()
+    card = await a.conflict()
+    shown = {side.heading: [side.summary, *(each.parts[0].text for each in side.highlights)] for side in card.sides}
+    assert shown == {
+        "Changed on a": ["1 row added and 12 rows changed.", "changed: page 7 → Holiday"],
+        "Changed on b": ["2 rows added, 11 rows changed and 1 row removed.", "added: Tax return\nremoved: page 1"],
+    }
+    assert all("1798751415202000" in str(side.fields) for side in card.sides)
+    printed = "\n".join(_card_lines(card))
+    assert [each in printed for each in ("Holiday", "Tax return", "1798751415202000")] == [True, True, False]
 
 
 async def apart(mesh, tmp_path, *scripts):

@@ -101,7 +101,7 @@ SITUATIONS = [
     (True, True, open_and_outdated, "behind", False),
     (True, True, locked_with_a_save, "unsent changes", False),
     (True, True, moved_away, "paused", False),
-    (True, True, changed_on_both, "behind", False),
+    (True, True, changed_on_both, "conflict", False),
     (False, True, untouched, "other mode", False),
     (False, False, untouched, "current", True),
     (False, None, untouched, "not added", True),
@@ -132,6 +132,12 @@ async def test_all_indicators_agree(mesh, tmp_path, monkeypatch, situation):
             await mesh.wait_synced()
         said = await indicators(a.node, 30 if is_well else 0.3)
         assert said == dict.fromkeys(said, is_well), await a.node.doctor(["adopted", "schema", "held"])
+        if state == "conflict":
+
+            async def is_a_side():
+                return (await a.node.peers())[0].state == "conflict"
+
+            await eventually(is_a_side)
         if whole_here and state in ("current", "open", "unsent changes"):
             assert (await a.file()).may_open == (state == "current")
 
@@ -141,7 +147,7 @@ async def test_a_save_here_does_not_hide_that_the_file_is_open_there(pair):
 
     async def warns():
         file = await a.file()
-        return not file.may_open and "must be closed to get its newer version on b" in file.advice
+        return not file.may_open and file.advice == "Do not open it here yet: it is open on b."
 
     with ExitStack() as stack:
         await open_and_outdated(a, b, stack)

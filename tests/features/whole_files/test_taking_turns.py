@@ -64,9 +64,9 @@ async def test_a_quiet_file_syncs_unasked_and_an_open_one_is_not_replaced(pair):
 async def test_status_says_whether_to_open_it(mesh, pair):
     a, _ = pair
     await mesh.wait_synced()
-    assert ((await a.file()).may_open, (await a.file()).advice) == (True, "You may open it here.")
+    assert (await a.is_advised("You may open it here.")).may_open
     await mesh.partition()
-    assert (await a.file()).advice == "You may open it here, unless it was changed on b (offline)."
+    assert (await a.file()).advice.startswith("You may open it here, unless it was changed on b (not connected, last")
 
 
 async def test_an_idle_node_does_not_open_the_file(pair, monkeypatch):
