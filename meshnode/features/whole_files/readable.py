@@ -60,6 +60,7 @@ def highlight(verb: str, cells: Iterable[tuple[str, str]]) -> Highlight | None:
         text = f"{old} → {new or '(no text)'}" if old_rank and old != new else new
         found.append(Highlight(max(old_rank, new_rank), " ".join(text.split())))
     best = best_first(each for each in found if each.rank)[:_VALUES]
+    best = [each for each in best if each.rank > Rank.WORD] or best
     return Highlight(best[0].rank, f"{verb}: {' · '.join(each.text for each in best)}") if best else None
 
 

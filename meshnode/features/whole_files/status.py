@@ -244,7 +244,7 @@ def _assess(
         return _Assessment(states.SYNCING, _NOT_SENT, may_open=is_newest and known.base is not None)
     own = membership.by_site.get(meta.read_bytes(tx, meta.SITE))
     if step is Step.PUBLISH and own is not None and own.role == READER:
-        problem = Problem("reader-edits", "it was changed here, but this device is read-only", _TAKE_MESH)
+        problem = Problem("reader-edits", "it was changed here, and a reader cannot send changes", _TAKE_MESH)
         return _Assessment(states.PAUSED, problem, question=Question.EXISTING)
     if step in (Step.PUBLISH, Step.STORE_AGAIN):
         return _Assessment(states.SYNCING, _NOT_SENT, may_open=is_newest)

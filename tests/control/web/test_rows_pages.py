@@ -15,9 +15,9 @@ from support.dashboard import MeshInMemory, Served, overflows, violations, visit
 from support.nodes import loopback
 
 from meshnode import Node
+from meshnode.api.times import local_text, parse_time
 from meshnode.api.views.common import RowChange
 from meshnode.control.web import live
-from meshnode.api.times import local_text, parse_time
 from meshnode.control.web.display.texts import absolute, exact_time, parse_local_time
 from meshnode.control.web.display.values import CLEARED, UNMATERIALIZED, cells_of, display_value, key_of, key_token
 from meshnode.control.web.pages.rows import ROWS
