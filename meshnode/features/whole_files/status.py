@@ -277,5 +277,5 @@ def _paused(reading: Reading, faulty_files: str = "") -> _Assessment:
             text = f"one of {first_names([quoted(each.name) for each in reading.parts])} was lost, damaged or replaced"
         problem = Problem("file-replaced", text, _TAKE_EITHER)
     else:
-        problem = Problem("no-rows", "all its data is gone", _TAKE_EITHER)
+        problem = Problem("no-rows", "it has no rows any more", _TAKE_EITHER)
     return _Assessment(states.PAUSED, problem, question=Question.EXISTING)
