@@ -78,9 +78,9 @@ def _local_moment(named: re.Match[str], now: datetime) -> datetime:
 
 
 def local_text(ms: int) -> str:
-    """Format a time in this device's time zone: `1 May 2031 14:05 CEST`."""
+    """Format a time in this device's time zone: `14:05 CEST on 1 May 2031`."""
     try:
         at = (_EPOCH + timedelta(milliseconds=ms)).astimezone()
     except (OverflowError, OSError, ValueError):  # a peer can send any value
         return time_text(ms)
-    return f"{at.day} {at:%b %Y %H:%M %Z}"
+    return f"{at:%H:%M %Z} on {at.day} {at:%b %Y}"

@@ -6,7 +6,7 @@ A conflict is not stored. It follows from the version table, so every device lis
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Final
@@ -23,7 +23,7 @@ from meshnode.features.whole_files.differences import Changes
 from meshnode.features.whole_files.version_table import VersionTable, device_names
 from meshnode.features.whole_files.versions import Side, Stored, Version, common_ancestor
 from meshnode.model.conflict import ID_BYTES, Status
-from meshnode.model.formatting import first_names, pluralize, quoted, size_text
+from meshnode.model.formatting import first_names, pluralize, quoted, size_text, time_text
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.site_lookup import find_site, named_sites
@@ -117,7 +117,7 @@ class FileConflict:
             kind=KIND,
             content_id=self.table.schema,
             row_name=self.name,
-            summary=self._summary(),
+            summary=self._summary(time_text),
             group=self.id,
         )
 
@@ -141,7 +141,7 @@ class FileConflict:
             conflicts=[self.id],
             table=self.table.text,
             title=self.title,
-            summary=self._summary(),
+            summary=self._summary(local_text),
             status=Status.OPEN.value,
             sides=sides,
             choices=choices,
@@ -181,8 +181,8 @@ class FileConflict:
             return {}, False
         return differences.find(differences.Comparison(self._kept[old.id], self._kept[side[0].id], folder, self._tx))
 
-    def _summary(self) -> str:
-        changes = (f"on {self._origin(side)} ({local_text(side[0].record.time_ms)})" for side in self.sides[:_LISTED])
+    def _summary(self, when: Callable[[int], str]) -> str:
+        changes = (f"on {self._origin(side)} at {when(side[0].record.time_ms)}" for side in self.sides[:_LISTED])
         found = [self._difference(self.sides[0][0], side, None) for side in self.sides[1:]]
         tables = sorted({table for differing, is_complete in found if is_complete for table in differing})
         more = f" and {len(tables) - _LISTED:,} more" if len(tables) > _LISTED else ""

@@ -240,17 +240,17 @@ def east_of_utc() -> Iterator[None]:
 def test_days_and_times_of_day_are_local_in_commands_and_pages() -> None:
     now_ms = 1_700_000_000_000  # a Wednesday here, and still Tuesday in UTC
     for text, expected in {
-        "yesterday": "14 Nov 2023 03:43",
-        "Today": "15 Nov 2023 00:00",
-        "yesterday 17:00": "14 Nov 2023 17:00",
-        " yesterday,  at 5 PM": "14 Nov 2023 17:00",
-        "today 12:30am": "15 Nov 2023 00:30",
-        "2:15": "15 Nov 2023 02:15",
-        "monday 9:00": "13 Nov 2023 09:00",
-        "last wednesday": "8 Nov 2023 03:43",
-        "last week": "8 Nov 2023 03:43",
+        "yesterday": "03:43 IST on 14 Nov 2023",
+        "Today": "00:00 IST on 15 Nov 2023",
+        "yesterday 17:00": "17:00 IST on 14 Nov 2023",
+        " yesterday,  at 5 PM": "17:00 IST on 14 Nov 2023",
+        "today 12:30am": "00:30 IST on 15 Nov 2023",
+        "2:15": "02:15 IST on 15 Nov 2023",
+        "monday 9:00": "09:00 IST on 13 Nov 2023",
+        "last wednesday": "03:43 IST on 8 Nov 2023",
+        "last week": "03:43 IST on 8 Nov 2023",
     }.items():
-        assert [local_text(parse(text, now_ms)) for parse in (parse_time, parse_local_time)] == [f"{expected} IST"] * 2
+        assert [local_text(parse(text, now_ms)) for parse in (parse_time, parse_local_time)] == [expected] * 2
     for text in ("yesterday 24:00", "13pm", "yesterday 5", "at", ",", "last", "tomorrow"):
         with pytest.raises(UsageError):
             parse_time(text, now_ms)
