@@ -30,7 +30,7 @@ from operator import countOf, or_
 import msgspec
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
+from meshnode.engine.apply.local_changes import API_VIEW, CURRENT, DELETED, EVERYTHING, LocalChange, View
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.derivation import claimed_column, id_of
 from meshnode.engine.core.ancestry_periods import OwnRange, periods
@@ -121,11 +121,11 @@ class AncestryWriter:
         self, entry: TableEntry, table: ReplicatedTable, changes: Sequence[LocalChange], indexes: Sequence[int]
     ) -> Iterator[tuple[int, list[LocalChange]]]:
         """Yield the index and replacement of each of one table's changes that may not have the default ancestry."""
-        if self._is_only_author(table) and all(changes[index].view is None for index in indexes):
+        special = [at for at in indexes if (changes[at].view or self._default_view) not in (CURRENT, API_VIEW)]
+        if not special and self._is_only_author(table):
             return
         keys = {index: encode_key(changes[index].key) for index in indexes}
-        with_view = {key for index, key in keys.items() if changes[index].view is not None}
-        rows = self._shared_rows(entry, table, list(keys.values()), with_view)
+        rows = self._shared_rows(entry, table, list(keys.values()), {keys[index] for index in special})
         # A row that was not loaded, such as a new one, still needs claims if they are explicit or it sets a sum.
         if table.merge_rules or self._is_explicit:
             for index, key in keys.items():
@@ -170,7 +170,7 @@ class AncestryWriter:
     ) -> dict[bytes, _Row]:
         """Load the existing rows for which the default claim, this site's writes of this period, may be wrong.
 
-        That is so if a row has other heads or merge rules, a change with its own view, or a winner beyond that claim.
+        That is so if a row has other heads or merge rules, a key in `with_view`, or a winner beyond that claim.
         """
         states = {key: state for key, (state, _) in row_states.load(self._tx, table.no, keys).items()}
         if not states:
@@ -193,7 +193,6 @@ class AncestryWriter:
     def _rewrite(self, row: _Row, change: LocalChange) -> Iterator[LocalChange]:
         """Yield what to sign for one change: the change with its ancestry, after an annotation if it needs one."""
         columns = change.columns
-        view = change.view or self._default_view
         if columns is not None and len(columns) == PAYLOAD_COLUMNS:  # no room for the ancestry cell
             *most, last = columns.items()
             for part in (most, [last]):
@@ -209,6 +208,11 @@ class AncestryWriter:
         is_annotation = columns is None or (not columns and change.lost is not None)
         lost = change.lost or {}
         written = without_internal(lost) if is_annotation else written_cells(columns or {})
+        view = change.view or self._default_view
+        if view.read != EVERYTHING:
+            values = self._values_in(row, None if columns is None else written)
+            view = replace(view, stale=view.unseen(values, is_delete=columns is None))
+            change = replace(change, view=view)
         is_plain_upsert = not (is_annotation or view.stale or view.settles or view.repeats)
         claims = self._over_winners(row, written) if is_plain_upsert else None
         if not claims:
@@ -236,6 +240,14 @@ class AncestryWriter:
                 yield change
         else:
             yield replace(change, ancestry=ancestry.encode(_without_common_names(claims, written), follows=follows))
+
+    def _values_in(self, row: _Row, columns: Iterable[str] | None) -> list[str]:
+        """Return those of these columns that have a value. None stands for all, even those that this device lacks."""
+        if columns is not None:
+            return [name for name in columns if name in row.state.columns]
+        heads = self._heads(row, (), {}, whole=True)
+        winners = ((name, heads.winner(name)) for name in heads.columns if name != KEY_ONLY)
+        return [name for name, winner in winners if winner and winner.kind is Kind.UPSERT]
 
     def _foreign_insert(self, state: RowState) -> Rank | None:
         """Return a row's oldest winner, if another site wrote it.

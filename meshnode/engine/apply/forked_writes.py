@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
+from meshnode.engine.apply.local_changes import EVERYTHING, UNSEEN, LocalChange, View
 from meshnode.engine.apply.local_writes import is_writer, write_captured
 from meshnode.engine.conflicts.derivation import id_of
 from meshnode.engine.core import own_pauses
@@ -222,7 +222,7 @@ def _changes_for_row(
                 entry.name,
                 key_of(key),
                 None if is_deleted else {},
-                view=View(stale={name: UNSEEN}, settles=outdated),
+                view=View(EVERYTHING, {name: UNSEEN}, settles=outdated),
                 lost={name: write.cells[name], **parent},
             )
             outdated = frozenset()  # the first change has ended them

@@ -1,8 +1,24 @@
-"""A local write before it is signed, and what its author was looking at."""
+"""A local write before it is signed, and its *view*: what its author had seen of the row.
+
+A write replaces only the values that its view says were `read`. Any other value that it overwrites or deletes becomes a
+conflict, exactly as if that had arrived after the write. A view that says nothing has read nothing, so a forgotten case
+costs a conflict and never a value. `View.unseen` applies this rule to every write.
+
+| The author                        | Has read                                     | Stated by                         |
+|-----------------------------------|----------------------------------------------|-----------------------------------|
+| A caller of the API               | The store's row, or the base that it passes  | `API_VIEW`, `features/tables/`    |
+| An application with a file        | The writes that the file showed              | `Comparison.view`                 |
+| A user who decides a conflict     | Those, and the sides of that conflict        | `authoring/user_views.py`         |
+| The node, in a repair or a merge  | The columns that it has copied or examined   | The repair, as it makes its write |
+
+Suppose that `desk` gives a row another id, by copying it and deleting the old key. It has read `title`, which it
+copies. `lap` runs a newer application, and has set `due`, a column that `desk` lacks. The delete does not name `due`,
+so that value conflicts with it, and is kept.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -16,10 +32,23 @@ UNSEEN: Final = object()
 """Stands for the value of a stale column if the write is to replace no other."""
 
 
-class View(msgspec.Struct, frozen=True):
-    """What the author of a write had seen of its row. By default that is the current values, and no conflict."""
+class AllExcept(msgspec.Struct, frozen=True):
+    """Every column but these, including the columns that this device lacks."""
 
-    # The columns whose current version it had not seen, each with the write that it had (`Shown`), or else that value.
+    names: Collection[str]
+
+    def __contains__(self, name: object) -> bool:
+        return name not in self.names
+
+
+EVERYTHING: Final = AllExcept(())
+
+
+class View(msgspec.Struct, frozen=True):
+    """What the author of a write had seen of its row, and what else the write says to other devices."""
+
+    read: Container[str] = ()  # the columns whose current value it had seen, unless they are `stale`
+    # The columns in which it had another version: a write (`Shown`), a value, DELETED or UNSEEN.
     stale: Mapping[str, Any] = {}
     sees_conflicts: bool = False  # the write ends the conflicts about the row, and about its columns without a rule
     settles: frozenset[bytes] = frozenset()  # the IDs of further conflicts that it ends
@@ -30,8 +59,15 @@ class View(msgspec.Struct, frozen=True):
     deliberate: Collection[str | None] = ()  # the columns in which it closes a cycle or decides; None: a chosen delete
     undoes: Mapping[str, Ranges] = {}  # the columns with a merge rule that get an inverse, with the writes it undoes
 
+    def unseen(self, replaced: Iterable[str], *, is_delete: bool) -> dict[str, Any]:
+        """Return the `stale` columns, and the unread ones among those whose values the write has `replaced`."""
+        unread = (name for name in replaced if name not in self.read)
+        return {**dict.fromkeys(unread, DELETED if is_delete else UNSEEN), **self.stale}
 
-API_VIEW: Final = View(sees_conflicts=True, edits=None)
+
+CURRENT: Final = View(EVERYTHING)
+"""The view of an author that has seen all of the row's current values, and none of its conflicts."""
+API_VIEW: Final = View(EVERYTHING, sees_conflicts=True, edits=None)
 """The view of a write through the API that names no base."""
 
 
@@ -43,10 +79,14 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
     key: Mapping[str, KeyValue]
     columns: Mapping[str, Cell] | None
     missing_ok: bool = False  # for a delete: the row need not exist
-    view: View | None = None  # None for the default of the write's source
+    view: View | None = None  # None for `API_VIEW` in `write_changes`, and otherwise for an empty view
     # Values that have lost already, in a delete or an empty write. Unless None, the empty write is an annotation.
     lost: Mapping[str, Cell] | None = None
     ancestry: bytes | None = None  # the cell that says what the write includes; the engine fills it in
+
+    def marked(self, **fields: Any) -> LocalChange:
+        """Return the change with these fields set in its view."""
+        return msgspec.structs.replace(self, view=msgspec.structs.replace(self.view or View(), **fields))
 
 
 def starting_from(change: LocalChange, defaults: Mapping[str, Cell]) -> list[LocalChange]:
@@ -56,4 +96,4 @@ def starting_from(change: LocalChange, defaults: Mapping[str, Cell]) -> list[Loc
     would be 22 instead of 12. Defaults that are themselves zero or empty need no write.
     """
     cells = {name: each for name, each in defaults.items() if each and each not in ("[]", "{}")}
-    return [msgspec.structs.replace(change, columns=cells, view=View()), change] if cells else [change]
+    return [msgspec.structs.replace(change, columns=cells, view=CURRENT), change] if cells else [change]

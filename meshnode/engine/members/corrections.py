@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange, View
 from meshnode.engine.apply.local_writes import may_write, write_changes
 from meshnode.engine.core.ancestry_periods import periods, writes_ancestry
 from meshnode.engine.core.context import Context
@@ -93,5 +93,6 @@ def _corrections(context: Context, tx: Tx, after: Membership, since: Reading, ro
         if not is_corrected and any(each.included(name).overlaps(undoes) for each in valid):
             with suppress(UnmergeableError):
                 # It is written even if it changes nothing, so that other devices know the value to be clean.
-                value, view = cell.without(winner, after.is_revoked, since).value, View(undoes={name: undoes})
+                value = cell.without(winner, after.is_revoked, since).value
+                view = View(EVERYTHING, undoes={name: undoes})
                 yield LocalChange(entry.schema, entry.name, queries.key_of(row[1]), {name: value}, view=view)

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import CURRENT, LocalChange
 from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.core.context import Context
@@ -215,7 +215,7 @@ def _adopt_batch(
     keyed = [(key, row) for row in page if (key := _key(destination, row)) is not None]
     states = row_states.load(tx, destination.no, [cbor.encode(dict(key)) for key, _ in keyed])
     # An empty view says that the values are not edits. A `sum` rule would otherwise add up two devices' equal copies.
-    view = View() if destination.merge_rules else None
+    view = CURRENT if destination.merge_rules else None
     changes: list[LocalChange] = []
     for key, row in keyed:
         key_bytes = cbor.encode(dict(key))

@@ -5,18 +5,14 @@ A hidden row is its conflict's *first* side.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-from msgspec.structs import replace
-
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption.authoring import cycles, merged_rows
-from meshnode.features.adoption.authoring.comparison import Comparison
 from meshnode.features.adoption.authoring.row_changes import create_row
+from meshnode.features.adoption.authoring.user_views import unseen_by_user
 from meshnode.features.adoption.repairing import moves, renumbering, repairs
 from meshnode.features.adoption.repairing.repairs import (
     MissingValuesError,
@@ -64,7 +60,7 @@ __all__ = [
     "share_choice",
     "sign_now",
     "trace_key",
-    "unshown_edits",
+    "unseen_by_user",
     "write_version",
 ]
 
@@ -76,13 +72,7 @@ def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool)
     if detail.kind == file_conflicts.VALUE:
         value = (detail.first if prefer_first else detail.second).value
         cells = value if detail.column is None else {detail.column: value}
-        changes = write_version(workspace, row, cells, detail.deleted_row)
-        if cells is None and base is not None and base.hidden:
-            # The user has seen only the conflict's version of the row, so later edits must conflict with the delete.
-            listed = (detail.second if prefer_first else detail.first).value or {}
-            stale = {name: listed.get(name) for name in differing(base.values, listed, table.app.columns)}
-            return [replace(each, view=View(stale=stale)) for each in changes]
-        return changes
+        return write_version(workspace, row, cells, detail.deleted_row)
     if detail.kind == Kind.CYCLE:  # keeping one move means undoing the other
         return cycles.undo_move(workspace, conflict, first=not prefer_first)
     if base is None:  # the hidden row has been deleted since
@@ -108,9 +98,8 @@ def _show_hidden_row(workspace: Workspace, table: BoundTable, conflict: Conflict
     if kind == Hidden.UNIQUE:
         return _swap(workspace, table, conflict)
     if kind == Hidden.INVALID:
-        # The user wanted the values that the valid version replaces. Marking them as unseen keeps them as conflicts.
-        changes = _make_valid(workspace, table, row, base, prefer_first=True)
-        return [replace(each, view=View(stale=each.columns or {})) for each in changes]
+        # The user wanted the values that the valid version replaces. Leaving them unread keeps them as conflicts.
+        return [each.marked(read=()) for each in _make_valid(workspace, table, row, base, prefer_first=True)]
     if kind == Hidden.INCOMPLETE:
         return restore_row(workspace, table, row[1], base)
     return restore_parents(workspace, row, base)
@@ -125,24 +114,6 @@ def close(tx: Tx, conflict: Conflict, *, wants_row: bool) -> None:
         pending_rows.add(tx, [conflict.row])
     if not waits:
         conflict_store.set_status(tx, conflict.id, Status.RESOLVED)
-
-
-def unshown_edits(workspace: Workspace, row: RowId, decided: Sequence[Conflict]) -> list[str]:
-    """Return the columns whose values neither the file nor the row's `decided` conflicts show.
-
-    For example, an edit may await an upgrade. A user who chooses to delete the row has not decided against it.
-    """
-    table = workspace.tables[row[0]]
-    base, stored = base_rows.get(workspace.tx, row), store_rows.load(workspace.tx, table, row[1])
-    if base is None or stored is None:
-        return []
-    missed = Comparison(workspace, row, base, stored, workspace.now_ms).missed_by_delete()
-    writes = {name: each.rank for name, each in missed.items()}
-    # The conflict that hides a row lists all of it, but one between events lists only their cells.
-    if base.hidden not in (Hidden.NO, Hidden.DUPLICATE) and all(each.between_events for each in decided):
-        writes |= {name: stored.newest([name]) for name in table.app.columns if stored.values.get(name) is not None}
-    listed = {write for each in decided if each.between_events for write in each.cells.items()}
-    return [name for name, rank in writes.items() if (name, rank) not in listed]
 
 
 def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Values) -> None:

@@ -9,9 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from msgspec.structs import replace
-
-from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.errors import UsageError
@@ -132,7 +130,7 @@ class MovedRow:
         """Return the changes that apply the `chosen` conflicts' edits and clear the old key. Raises UsageError."""
         ranks = self._edited_cells(chosen)
         writes = write_version(self._workspace, self.row, self._load(ranks))
-        writes = [replace(each, view=self._view(each, ranks)) for each in writes]
+        writes = [each.marked(read=self._read_by_editor(each, ranks)) for each in writes]
         # Order the delete and the writes so that other devices read them as a key change.
         return mark_key_change(self._workspace, self.row, self._table.change(self._old_key, None), writes)
 
@@ -153,15 +151,15 @@ class MovedRow:
             raise UsageError("the edit is no longer in the log, or its content has not arrived: write the row directly")
         return {**dict.fromkeys(parents), **cells}
 
-    def _view(self, change: LocalChange, ranks: Mapping[str, Rank]) -> View:
-        """Return a view that keeps as a conflict each overwritten value that its editor had not seen."""
-        former_names, unseen = self._workspace.former_names(self._table), []
+    def _read_by_editor(self, change: LocalChange, ranks: Mapping[str, Rank]) -> list[str]:
+        """Return the columns in which a change overwrites a value that its editor had seen."""
+        former_names, seen = self._workspace.former_names(self._table), []
         for name in without_internal(change.columns or {}).keys() & self._new.values.keys():
             # The edit may predate a rename of its column.
             edited = name if name in ranks else former_names[name]
-            if not self._has_seen(ranks[edited], edited, self._new.values[name]):
-                unseen.append(name)
-        return View(stale=dict.fromkeys(unseen, UNSEEN))
+            if self._has_seen(ranks[edited], edited, self._new.values[name]):
+                seen.append(name)
+        return seen
 
     def _has_seen(self, rank: Rank, column: str, value: object) -> bool:
         """Return whether an edit of the old key has knowingly replaced this value."""

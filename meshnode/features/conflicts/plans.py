@@ -21,16 +21,14 @@ Suppose that `desk` deletes a list with its tasks Milk and Tea, while `lap` rena
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import Any, NamedTuple
 
-from msgspec.structs import replace
-
 from meshnode.api.views.common import Values
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
+from meshnode.engine.apply.local_changes import AllExcept, LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.conflicts.records import Conflict
@@ -130,11 +128,10 @@ class Plan:
         self._scope, self._tx, self._picks = scope, scope.causes.tx, picks
         self._ordered: list[LocalChange] = []  # the order of a key change has a meaning
         self._moved: dict[RowId, RowId] = {}  # the present key of each picked row that has got another
-        self._cascaded: set[RowId] = set()  # the rows that are deleted with a picked one
         self._cell_picks = defaultdict[RowId, list[Pick]](list)  # those of one row make one write
-        self._picked = defaultdict[RowId, list[Conflict]](list)
+        self._picked = defaultdict[RowId, list[Pick]](list)
         for pick in picks:
-            self._picked[pick.entry.row].append(pick.entry)
+            self._picked[pick.entry.row].append(pick)
             if pick.entry.kind is Kind.CELL:
                 self._cell_picks[pick.entry.row].append(pick)
         skipped = scope.causes.family.skipped
@@ -196,31 +193,12 @@ class Plan:
         if (workspace := self._scope.workspace) is not None:
             for row in shown_descendants(workspace, self.deleted, _cannot_outlive_parent):
                 self._add(file_resolution.write_version(workspace, row, None))
-                self._cascaded.add(row)
 
     def carry_out(self) -> Event | None:
         """Close the conflicts and sign the changes. Return the last event, or None if no row changes."""
         context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
         settled_ids, confirmations = self._close_conflicts()
-        changes = [*self._ordered, *confirmations]
-        # A chosen delete is marked as deliberate, so that a concurrent decision to keep the row conflicts with it.
-        unwanted = {each.entry.row for each in self._picks if each.is_delete}
-        # Each event lists the conflicts that it settles, so that other devices close them too.
-        for at, change in enumerate(changes):
-            row = self._row_of(change)
-            settled = settled_ids.get(row, set())
-            unshown = []
-            if workspace is not None and (row in unwanted or row in self._cascaded):
-                unshown = file_resolution.unshown_edits(workspace, row, self._picked[row])
-            if settled or unshown or row in unwanted:
-                # A delete declares the edits that the user has not decided against unseen, so that they conflict.
-                unseen = dict.fromkeys([*self._undecided_edits(row, settled), *unshown], DELETED)
-                if change.columns is None and change.view is not None:
-                    unseen = {**change.view.stale, **unseen}
-                undoes = self._undoes[row]
-                deliberate = [None] if row in unwanted else [*undoes]
-                view = View(stale=unseen, settles=frozenset(settled), deliberate=deliberate, undoes=undoes)
-                changes[at] = replace(change, view=view)
+        changes = [self._signable(each, settled_ids) for each in (*self._ordered, *confirmations)]
         if workspace is None:  # no adopted file is involved
             events = write_changes(context, tx, changes, changeset=True) if changes else []
             event = events[-1] if events else None
@@ -230,6 +208,21 @@ class Plan:
                 if not entry.between_events and isinstance(choice, Side):
                     file_resolution.share_choice(workspace, entry, prefer_first=choice is entry.sides[0])
         return event if self.changes else None
+
+    def _signable(self, change: LocalChange, settled_ids: Mapping[RowId, set[bytes]]) -> LocalChange:
+        """Return a change with what the user has seen, and with the conflicts that other devices are to close."""
+        workspace, row = self._scope.workspace, self._row_of(change)
+        settled, picks = settled_ids.get(row, set()), self._picked[row]
+        if change.view is None:  # otherwise it copies or repeats values, and has said which
+            unread = self._undecided_edits(row, settled) if picks else []
+            if workspace is not None:
+                decided = [each.entry for each in picks]
+                unread += file_resolution.unseen_by_user(workspace, row, self.changes.get(row, ()), decided)
+            change = change.marked(read=AllExcept(unread))
+        # A chosen delete is marked as deliberate, so that a concurrent decision to keep the row conflicts with it.
+        deliberate = [None] if any(each.is_delete for each in picks) else [*self._undoes[row]]
+        settles = frozenset(settled).union(change.view.settles if change.view else ())
+        return change.marked(settles=settles, deliberate=deliberate, undoes=self._undoes[row])
 
     def _undecided_edits(self, row: RowId, settled: set[bytes]) -> list[str]:
         """Return the cells that deleting a row clears, although they belong to a conflict that stays open."""

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
+from meshnode.engine.apply.local_changes import AllExcept, LocalChange, View
 from meshnode.engine.apply.local_writes import may_write, write_changes
 from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.conflicts.derivation import id_of
@@ -163,8 +163,8 @@ def _plan(tx: Tx, queued: QueuedRow, schema: Callable[[], MeshSchema]) -> _Plan:
         len(each) for write in heads.writes for each in write.cells.values() if isinstance(each, str | bytes)
     )
     if revived := heads.revived_by_write_backs():
-        # The new delete declares those cells unseen, so that it replaces no more edits than the first one did.
-        plan.view = View(stale=dict.fromkeys(revived, DELETED))
+        # The new delete leaves those cells unread, so that it replaces no more edits than the first one did.
+        plan.view = View(AllExcept(revived))
         plan.editors = {each.site for each in heads.writes}
         return plan
     if WholeRows(tx, entry, table).is_incomplete(queued.key, state):  # its conflict with a delete comes first
@@ -193,7 +193,8 @@ def _plan(tx: Tx, queued: QueuedRow, schema: Callable[[], MeshSchema]) -> _Plan:
             included[name] = seen | loser.included(name)  # two losers may share an edit, which must count once
             plan.merged[name] = plan.merged.get(name, frozenset()) | {conflict_id}
     if columns:
-        plan.columns, plan.view = columns, View(merges=frozenset().union(*plan.merged.values()), repeats=repeated)
+        plan.columns = columns
+        plan.view = View(read=columns, merges=frozenset().union(*plan.merged.values()), repeats=repeated)
     return plan
 
 

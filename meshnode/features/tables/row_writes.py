@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Receipt, Values, parse_table
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import LocalChange, View, starting_from
+from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange, View, starting_from
 from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
@@ -327,7 +327,7 @@ class _Plan:
         self._context.pending.stale_edits += not rule_columns.isdisjoint(stale)
         # The `view` says what the caller had seen. A base shows only the winners, so the edit ends no conflict.
         # `edits=None` marks every column as a user's edit.
-        change = replace(change, columns=columns, view=View(stale, edits=None))
+        change = replace(change, columns=columns, view=View(EVERYTHING, stale, edits=None))
         return _with_defaults(change, table.destination, before.row, write)
 
     def _apply_rules(

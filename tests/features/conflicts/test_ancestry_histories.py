@@ -10,7 +10,7 @@ from support.engines import PLAIN, members
 from support.mesh_context import TestTime
 from support.records import site_key
 
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import CURRENT, EVERYTHING, LocalChange, View
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.delivery.incarnation import resume
 from meshnode.engine.schema.registry import TableSpec
@@ -46,11 +46,11 @@ def test_every_device_lists_exactly_the_values_that_nobody_replaced(devices, see
         if action == "write":
             cells = {name: next(numbers) for name in chance.sample("abc", chance.randint(1, 3))}
             unseen = [name for name in cells if chance.random() < 0.1]
-            device.write(cells, View(stale=dict.fromkeys(unseen)))
+            device.write(cells, View(EVERYTHING, dict.fromkeys(unseen)))
             written.update(cells.values())
             replaced.update(before[name] for name in cells.keys() & before.keys() if name not in unseen)
         elif action == "delete" and before:
-            device.write(None, View())
+            device.write(None, CURRENT)
             replaced.update(before.values())
         elif action == "take":
             device.take(chance.choice(writers).log())
@@ -118,7 +118,7 @@ def test_a_lost_value_is_listed_once_the_table_has_its_column(devices):
     a, b, *_ = devices
     a.sql("ALTER TABLE t ADD d")
     a.write({"a": 1})
-    a.engine.write([LocalChange("main", "t", KEY, None, view=View({"d": None}), lost={"d": 2})])
+    a.engine.write([LocalChange("main", "t", KEY, None, view=View(EVERYTHING, {"d": None}), lost={"d": 2})])
     b.take(a.log())
     b.sql("ALTER TABLE t ADD d")
     b.take([])

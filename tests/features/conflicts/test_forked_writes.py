@@ -11,7 +11,7 @@ from support.mesh_context import TestTime
 from support.older_formats import BACK_TO_FORMAT_11
 from support.records import site_key
 
-from meshnode.engine.apply.local_changes import View
+from meshnode.engine.apply.local_changes import CURRENT
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.delivery.incarnation import resume
@@ -304,11 +304,11 @@ def test_every_value_that_nobody_replaced_is_shown_or_listed(fork, seed):
             peer.take(lost.log())
         before = device.shown()
         if before and chance.random() < 0.15:
-            device.write(None, View())
+            device.write(None, CURRENT)
             replaced.update(before.values())
         else:
             cells = {name: next(numbers) for name in chance.sample("abc", chance.randint(1, 3))}
-            device.write(cells, View())
+            device.write(cells, CURRENT)
             written.update(cells.values())
             replaced.update(before.get(name) for name in cells)
     assert losers_after_sync(*fork) >= written - replaced - set(peer.shown().values())

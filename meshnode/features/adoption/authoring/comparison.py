@@ -21,10 +21,13 @@ therefore be another conflict or another winner, but no value is lost.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_changes import CURRENT, LocalChange
 from meshnode.engine.apply.local_writes import is_writer
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption.authoring import cells as rules
@@ -36,6 +39,7 @@ from meshnode.features.adoption.state.base_rows import Action, BaseRow, Role, Un
 from meshnode.features.adoption.state.file_conflicts import Version
 from meshnode.features.adoption.state.initial_values import is_initial
 from meshnode.features.adoption.state.store_rows import StoreRow, written_ms
+from meshnode.features.adoption.state.views import FileView
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Values, differing, same_value
 from meshnode.features.definitions.versions import Order
@@ -76,7 +80,28 @@ class Comparison:
         writes = ((name, self._rank(name)) for name in names if name not in self._replaced and not is_internal(name))
         return {name: rank for name, rank in writes if rank and not self._is_expendable(name)}
 
-    def missed_by_delete(self) -> dict[str, Version]:
+    def missed_by(self, changes: Sequence[LocalChange]) -> dict[str, Rank]:
+        """Return the unseen writes that these changes to the row would overwrite or delete."""
+        missed = self.unseen(name for each in changes for name in each.columns or ())
+        if any(each.columns is None for each in changes):
+            missed |= {name: each.rank for name, each in self._missed_by_delete().items()}
+        return missed
+
+    def view(
+        self, changes: Sequence[LocalChange], edited: Collection[str] = (), unshown: Mapping[str, Rank] | None = None
+    ) -> FileView:
+        """Return the row's changes as made from the file, with the conflicts that have been recorded.
+
+        The application is known to have written the `edited` columns. `unshown` has writes that only the base shows.
+        """
+        key, unseen = self._table.change(self._stored.values, None).key, {**self.missed_by(changes), **(unshown or {})}
+        changes = [replace(each, view=CURRENT) if each.key == key else each for each in changes]  # not a duplicate's
+        view = FileView(self._workspace, self._row, self._stored, changes, self._base, unseen)
+        for column, ours, theirs in self.conflicts:
+            view.add_conflict(column, Version.local(self._site, self._at_ms, ours), theirs, edited)
+        return view
+
+    def _missed_by_delete(self) -> dict[str, Version]:
         """Return the unseen values that deleting the row would lose, including those in columns that the file lacks."""
         stored = self._stored
         names = self._table.app.columns.keys() & stored.values.keys() - self._workspace.latest_columns(self._table)
@@ -323,7 +348,7 @@ class Comparison:
 
     def delete_wins(self) -> bool:
         """Return whether the file's delete beats the edits that it has not seen, and record their conflict."""
-        stored, missed = self._stored, self.missed_by_delete()
+        stored, missed = self._stored, self._missed_by_delete()
         if not missed:
             return True
         tombstone = stored.state.tombstone

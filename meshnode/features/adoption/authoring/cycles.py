@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.ancestry_periods import periods
@@ -70,7 +70,7 @@ class FileCycles:
         """Return a change to a row, marked as deliberate in the columns by which the row is in a cycle."""
         if row not in self._columns or self._columns[row].isdisjoint(change.columns or ()):
             return change
-        return replace(change, view=replace(change.view or View(), deliberate=self._columns[row]))
+        return change.marked(deliberate=self._columns[row])
 
     def queue_found(self) -> None:
         """Make a checkout examine the cycles that the file had when it was adopted."""

@@ -27,10 +27,9 @@ from operator import or_
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.features.adoption.authoring.comparison import Comparison
 from meshnode.features.adoption.state import base_rows, store_rows
@@ -208,6 +207,7 @@ class RowMerge:
         if table.checks.problem({**shown.base.file_row, **cells}):
             cells, clashes = {}, names
         writes = self._write({name: cells[name] for name in differing(cells, shown.base.mesh_row, cells)})
+        writes = [each.marked(read=shown.stored.values) for each in writes]
         # Signing as if the file had not shown the conflicting values makes every device list the conflicts.
         view = FileView(self._workspace, shown.row, shown.stored, writes)
         for name in clashes:
@@ -225,11 +225,9 @@ class RowMerge:
         """Return the changes that delete the hidden row. Values that the shown one lacked become a conflict."""
         workspace, hidden = self._workspace, self._hidden
         # Sign the delete as if it had not seen the waiting values, so that it conflicts with them.
-        missed = Comparison(workspace, hidden.row, hidden.base, hidden.stored, workspace.now_ms).missed_by_delete()
-        unseen = {name: each.rank for name, each in missed.items()}
-        unseen |= {name: hidden.stored.newest([name]) for name in self.waiting}
-        changes = [self._table.change(hidden.base.values, None)]
-        view = FileView(workspace, hidden.row, hidden.stored, changes, hidden.base, unseen)
+        comparison = Comparison(workspace, hidden.row, hidden.base, hidden.stored, workspace.now_ms)
+        waiting = {name: hidden.stored.newest([name]) for name in self.waiting}
+        view = comparison.view([self._table.change(hidden.base.values, None)], unshown=waiting)
         if self.waiting:
             theirs = Version(hidden.stored.newest(self.waiting), without_internal(hidden.stored.values))
             view.add_conflict(None, Version.local(workspace.context.site, workspace.now_ms, None), theirs)
@@ -345,7 +343,7 @@ class RowMerge:
         handled = b"".join(_digest(name, values.get(name)) for name in marked)
         sums = {name: self._ancestor(name) or 0 for name in names if self._is_sum(name)}
         claimed = {name: values[name] for name in written if name in self._table.app.claimed}
-        return replace(self._table.change(values, {**claimed, **sums, MERGED: handled}), view=View(edits=[*sums]))
+        return self._table.change(values, {**claimed, **sums, MERGED: handled}, read=values).marked(edits=[*sums])
 
 
 def _digest(name: str, value: Any) -> bytes:

@@ -11,9 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import permutations
 
-from msgspec.structs import replace
-
-from meshnode.engine.apply.local_changes import DELETED, LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption.row_identity import key_changes
 from meshnode.features.adoption.row_identity.key_changes import Fate
@@ -101,11 +99,11 @@ class _Move:
         cells: Values = {name: self._payloads[each.rank][name] for name, each in edits.items()}
         if LargeValue in map(type, cells.values()):  # its content is not on this device
             return []
-        # Overwriting a value that the edit had not seen must still be a conflict.
-        unseen = [name for name in differing(cells, new.values, cells) if not self._has_seen(edits[name], name)]
+        changed = differing(cells, new.values, cells)
+        seen = [name for name in cells if name not in changed or self._has_seen(edits[name], name)]
         cells.update(self._internal_cells(edits, repeated))
-        key, view = table.encode_key(new.values), View(stale=dict.fromkeys(unseen))
-        writes = [replace(table.change(new.values, part), view=view) for part in limits.payloads(cells, len(key))]
+        key = table.encode_key(new.values)
+        writes = [table.change(new.values, part, read=seen) for part in limits.payloads(cells, len(key))]
         # Sign it as a key change, or other devices would take the new delete of the old key for a real one.
         return key_changes.mark(self._workspace, (table.no, key), self._delete_again(repeated), writes)
 
@@ -123,9 +121,8 @@ class _Move:
 
     def repeat_delete(self, delete: Write) -> list[LocalChange]:
         """Return the changes that delete the new key too. Values that the first delete missed become conflicts."""
-        unseen = [name for name in self._table.app.columns if not self._has_seen(delete, name)]
-        change = replace(self._table.change(self._new.values, None), view=View(stale=dict.fromkeys(unseen)))
-        return [self._delete_again([]), change]
+        seen = [name for name in self._new.state.columns if self._has_seen(delete, name)]
+        return [self._delete_again([]), self._table.change(self._new.values, None, read=seen)]
 
     def _own_edits(self, name: str) -> list[Write]:
         """Return this device's edits of a column of the old key that no later write has knowingly replaced."""
@@ -141,14 +138,12 @@ class _Move:
     def _delete_again(self, repeated: Iterable[Write]) -> LocalChange:
         """Return another delete of the old key, which replaces the `repeated` edits so that none is repeated twice.
 
-        It ends their conflicts with the move. It declares all other edits unseen, so that their authors still repeat
-        them.
+        It ends their conflicts with the move. It has read no other edits, so that their authors still repeat them.
         """
         ranks = {each.rank for each in repeated}
         found = conflict_store.derived(self._workspace.tx, *self._row)
         settled = frozenset(
             each.id for each in found if each.column is None and {each.ours.rank, each.theirs.rank} & ranks
         )
-        others = (name for name, rank in self._old.state.columns.items() if rank not in ranks)
-        view = View(stale=dict.fromkeys(others, DELETED), settles=settled)
-        return replace(self._table.change(self._old.values, None), view=view)
+        read = [name for name, rank in self._old.state.columns.items() if rank in ranks]
+        return self._table.change(self._old.values, None, read).marked(settles=settled)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange
 from meshnode.engine.apply.local_writes import is_writer
-from meshnode.features.adoption.authoring import current_rows, merged_rows, parent_cells
+from meshnode.features.adoption.authoring import current_rows, merged_rows, parent_cells, user_views
 from meshnode.features.adoption.authoring.captured_change import CapturedChange, Decision
 from meshnode.features.adoption.authoring.parent_cells import Parents, in_mesh_form
 from meshnode.features.adoption.authoring.payloads import changed_cells, inserted_sums, whole_row
@@ -79,8 +79,9 @@ def _delete(change: CapturedChange) -> None:
     change.decision.changes.append(change.table.change(change.base.values, None))
     for key, base in _duplicates(change):
         # A duplicate by a `merge` rule may have values that this row lacks, which are kept as a conflict.
-        merged = merged_rows.find(change.workspace, (change.table.no, key), base)
-        change.decision.changes += merged.delete() if merged else [change.table.change(base.values, None)]
+        row, delete = (change.table.no, key), change.table.change(base.values, None)
+        merged = merged_rows.find(change.workspace, row, base)
+        change.decision.changes += merged.delete() if merged else user_views.as_user(change.workspace, row, [delete])
 
 
 def _write(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> None:
@@ -113,7 +114,7 @@ def _try_simple_insert(change: CapturedChange, unsigned: Unsigned, parents: Pare
     # A value may be too large or otherwise unfit for one event.
     if not limits.are_ordinary(cells.values(), len(change.row[1])):
         return False
-    decision.changes.append(table.change(own, cells))
+    decision.changes.append(table.change(own, cells, EVERYTHING))  # the store has no value to read
     decision.uncertain += inserted_sums(change, unsigned)
     decision.base = replace(base, values={**base.values, **cells}, kept={}, unsigned=None)
     decision.is_plain_insert = True
@@ -211,11 +212,11 @@ def _may_skip_checkout(change: CapturedChange, after: BaseRow, payload: Values, 
 def _add_edits(change: CapturedChange, values: Values, payload: Values) -> None:
     """Add the changes that write `payload` to the row and to its hidden duplicates, split to fit in events."""
     table, key_bytes = change.table, len(change.row[1])
-    writes = [(values, payload)]
-    for _, duplicate in _duplicates(change):
-        writes.append((duplicate.values, merged_rows.shared_cells(table.app, duplicate, payload)))
-    for row, cells in writes:
-        change.decision.changes += [table.change(row, part) for part in limits.payloads(cells, key_bytes) if part]
+    change.decision.changes += [table.change(values, part) for part in limits.payloads(payload, key_bytes) if part]
+    for key, duplicate in _duplicates(change):
+        parts = limits.payloads(merged_rows.shared_cells(table.app, duplicate, payload), key_bytes)
+        writes = [table.change(duplicate.values, part) for part in parts if part]
+        change.decision.changes += user_views.as_user(change.workspace, (table.no, key), writes)
 
 
 def _duplicates(change: CapturedChange) -> list[tuple[bytes, BaseRow]]:
@@ -232,5 +233,6 @@ def create_row(
     `key_bytes` is the size of the encoded key, if the caller has it.
     """
     cleared = stored is None or not needs_delete_first(stored.state, workspace.context.site)
-    writes = [table.change(key, part) for part in limits.payloads(cells, key_bytes or len(table.encode_key(key)))]
+    parts = limits.payloads(cells, key_bytes or len(table.encode_key(key)))
+    writes = [table.change(key, part, None if stored else EVERYTHING) for part in parts]
     return writes if cleared else [table.change(key, None), *writes]

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange
 from meshnode.engine.apply.local_writes import is_writer, may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
@@ -94,7 +94,7 @@ def _delete_copy(
     if has_missed_delete:
         unseen = differing(stored.values, table.checks.defaults | whole_rows.undeleted(events), unseen)
     ranks = {name: stored.state.columns[name] for name in unseen}
-    view = FileView(workspace, row, stored, [table.change(stored.values, None)], unseen=ranks)
+    view = FileView(workspace, row, stored, [table.change(stored.values, None, stored.state.columns)], unseen=ranks)
     if unseen or not has_missed_delete:
         delete = Version.local(workspace.context.site, workspace.now_ms, None)
         view.add_conflict(None, delete, Version(stored.latest, without_internal(stored.values)))
@@ -122,7 +122,7 @@ def _settle(workspace: Workspace, former: FormerKey, conflict: Conflict, stored:
     conflict_store.resolve(workspace.tx, conflict.id, "a migration had copied an outdated value")
     if winner is other and not conflict.between_events:
         return []  # no other device lists it
-    return [table.change(stored.values, None if column is None else {column: winner.value})]
+    return [table.change(stored.values, None if column is None else {column: winner.value}, read=EVERYTHING)]
 
 
 def _was_replaced(workspace: Workspace, conflict: Conflict, copy: Side, other: Side) -> bool:

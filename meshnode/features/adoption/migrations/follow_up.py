@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from typing import Any, Final, cast
 
-from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
@@ -109,7 +109,7 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
         if column is None and (loser.is_write or _has_other_writes(workspace, conflict, stored, winner)):
             return []
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
-        return [table.change(stored.values, None if column is None else {column: loser.value})]
+        return [table.change(stored.values, None if column is None else {column: loser.value}, read=EVERYTHING)]
     if column is None or column not in table.app.columns:
         return []
     # A value from an older version is in the old format, and the one that a row began with is no edit.

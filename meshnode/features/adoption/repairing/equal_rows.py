@@ -56,5 +56,5 @@ def own_edits(workspace: Workspace, row: RowId, base: BaseRow) -> dict[RowId, li
         cells: Values = {name: stored[source].values.get(name) for name in (*sorted(own), *parents)}
         if cells:
             parts = limits.payloads(cells, len(target))
-            changes[table.no, target] = [table.change(stored[target].values, part) for part in parts]
+            changes[table.no, target] = [table.change(stored[target].values, part, read=own) for part in parts]
     return changes

@@ -14,9 +14,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 
-from msgspec.structs import replace
-
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import UsageError
@@ -79,14 +77,13 @@ class _Mover:
             values = {**stored.values, **cells}
             moved = (row[0], table.encode_key(values))
             if moved == row:  # the key stays, so an update is enough
-                changes[row] = [table.change(values, cells_of(table, cells))]
+                changes[row] = [table.change(values, cells_of(table, cells), read=stored.values)]
             elif moved in changes or moved in self._cells:
                 self._refuse(row, "another row has the new one")
             else:
-                delete = table.change(stored.values, None)
                 conflicts = _open_conflicts(self._workspace, row)
-                if repeats := frozenset(each.id for each in conflicts if _is_repeat(self._workspace, each)):
-                    delete = replace(delete, view=View(settles=repeats))
+                repeats = frozenset(each.id for each in conflicts if _is_repeat(self._workspace, each))
+                delete = table.change(stored.values, None, read=stored.state.columns).marked(settles=repeats)
                 writes = self._write_whole(row, stored, moved, values)
                 changes[row] = key_changes.mark(self._workspace, moved, delete, writes)
                 changes[moved] = []  # reserves the new key, and tells the caller that it changes too

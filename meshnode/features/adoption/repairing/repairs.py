@@ -57,7 +57,7 @@ from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import event_log, watermarks
-from meshnode.store.tables import adopted_files, row_heads, whole_rows
+from meshnode.store.tables import adopted_files, row_heads, row_states, whole_rows
 from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId, by_table
 from meshnode.store.tables.value_lookup import load_side
@@ -126,10 +126,13 @@ class Repairs:
         return changes
 
     def _restore_if_known(self, row: RowId) -> list[LocalChange]:
+        """Return the changes that bring a row back, or none if this device may lack some of its values."""
         try:
-            return restore_row(self._workspace, self._workspace.tables[row[0]], row[1], self._before.get(row))
+            changes = restore_row(self._workspace, self._workspace.tables[row[0]], row[1], self._before.get(row))
         except MissingValuesError:
             return []
+        state = row_states.get(self._workspace.tx, *row)  # the row keeps the values that have outlived its delete
+        return [each.marked(read=state.columns if state else ()) for each in changes]
 
     def _repair_in_place(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
         for row, verdict in verdicts.items():
@@ -309,7 +312,8 @@ class Repairs:
             base = BaseRow({**base.mesh_row, **earlier})
         cells = valid_cells(table, base, stored.values)
         if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row):
-            changes = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
+            unchanged = cells.keys() - differing(cells, stored.values, cells)
+            changes = [table.change(base.values, part, read=unchanged) for part in limits.payloads(cells, len(row[1]))]
             # Each replaced value becomes a conflict. Cells that a delete has cleared need none here if every device
             # will derive a conflict with that delete by itself (`is_shared`).
             delete = stored.state.tombstone
@@ -347,9 +351,7 @@ class Repairs:
                 continue
             if not self._can_repair(row, (table.no, tombstone)):
                 continue
-            try:
-                changes = restore_row(workspace, table, key, self._before.get(parent_row))
-            except MissingValuesError:
+            if not (changes := self._restore_if_known(parent_row)):
                 self.postponed.add(row)
             else:
                 if reference.parent not in self._lookup_tables:  # otherwise the user has nothing to decide
@@ -432,10 +434,7 @@ class Repairs:
             if comparison.cell_wins(Unsigned(Action.UPDATE, unproven=[name]), name, missed[name]):
                 cells[name] = missed[name]
         writes = [table.change(stored.values, part) for part in limits.payloads(cells, len(row[1])) if part]
-        view = FileView(workspace, row, stored, writes, before, comparison.unseen(cells.keys() & stored.values.keys()))
-        for column, ours, theirs in comparison.conflicts:
-            view.add_conflict(column, Version.local(site, workspace.now_ms, ours), theirs)
-        if changes := view.changes():
+        if changes := comparison.view(writes).changes():
             self._changes[row] = changes
 
     def _overrule_defaults(self, row: RowId) -> None:

@@ -9,9 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from msgspec.structs import replace
-
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.repairing.moves import cells_of
@@ -140,5 +138,5 @@ def _hand_over(
     cells = cells_of(table, {name: values.get(name) for name in names})
     # They replace only this row's writes, so that a third contender's values stay listed until it has left too.
     beaten = differing(own.ranks, stored.state.columns, [name for name in without_internal(cells) if name in own.ranks])
-    view = View(stale={name: Shown(own.ranks[name][:CLOCK_BYTES]) for name in beaten})
-    return [replace(table.change(values, part), view=view) for part in limits.payloads(cells, len(row[1]))]
+    stale = {name: Shown(own.ranks[name][:CLOCK_BYTES]) for name in beaten}
+    return [table.change(values, part, read=cells).marked(stale=stale) for part in limits.payloads(cells, len(row[1]))]

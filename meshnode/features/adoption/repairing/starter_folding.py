@@ -156,14 +156,16 @@ class Folding:
         merged = {name: self._merged(row, name, values.get(name), twin) for name in conflicting}
         cells.update({name: each for name, each in merged.items() if each is not CONFLICT})
         cells.update({each.cell: values.get(each.cell) for each in table.app.references if cells.keys() & each.columns})
-        writes = [table.change(twin.stored.values, part) for part in limits.payloads(cells, len(twin.row[1]))]
+        parts = limits.payloads(cells, len(twin.row[1]))
+        writes = [table.change(twin.stored.values, part, read=cells) for part in parts]
         view = FileView(workspace, twin.row, twin.stored, writes)
         for name in (each for each in conflicting if each not in cells):
             ours, theirs = (Version(each.newest([name]), each.values.get(name)) for each in (stored, twin.stored))
             view.add_conflict(name, ours, theirs, conflicting)
         if differing(values, twin.stored.values, table.app.key_names):
             self.moved.append(row)
-        return key_changes.mark(workspace, twin.row, table.change(values, None), view.changes(edited & cells.keys()))
+        delete = table.change(values, None, read=stored.state.columns)
+        return key_changes.mark(workspace, twin.row, delete, view.changes(edited & cells.keys()))
 
     def _merged(self, row: RowId, name: str, value: Any, twin: Twin) -> Any:
         """Return what a column's merge rule makes of two edits, if the log has the value that both began with."""

@@ -26,7 +26,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_changes import CURRENT, LocalChange
 from meshnode.engine.apply.local_writes import may_write, write_captured
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.schema.publishing import publish
@@ -435,4 +435,4 @@ def _deletes(workspace: Workspace, table_no: int) -> Iterator[tuple[int, LocalCh
             is_own = all(rank[SITE_OF_RANK] == context.site for rank in (state.upsert, *state.columns.values()) if rank)
             may_have_unseen_write = not is_own and (is_behind or key in queued)
             if state.exists and not may_have_unseen_write:
-                yield workspace.now_ms, LocalChange(entry.schema, entry.name, key_of(key), None)
+                yield workspace.now_ms, LocalChange(entry.schema, entry.name, key_of(key), None, view=CURRENT)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import EventConflict
 from meshnode.features.adoption.row_identity.originals import digests_of
@@ -61,8 +61,8 @@ class _ContestedRow:
         table, site = self._table, self._starters.site
         of_cells = [each for each in conflicts if each.column in table.app.columns and self._stored.whole]
         cells, settled = initial_values.settle_conflicts(table, self._heads, of_cells, site, self._yields)
-        change = replace(table.change(self._stored.values, cells), view=View(settles=frozenset(settled)), lost={})
-        return {self._row: [change]} if settled else {}
+        change = table.change(self._stored.values, cells, read=cells).marked(settles=frozenset(settled))
+        return {self._row: [replace(change, lost={})]} if settled else {}
 
     def settle_delete(
         self, conflicts: list[EventConflict], restore: Callable[[RowId], list[LocalChange]]
@@ -78,7 +78,7 @@ class _ContestedRow:
         changes = self._yielding.deletes(self._yielding.removed_with(row, stored.values | values, {}))
         if not changes:  # a user's row needs it
             changes = {row: [self._table.change(stored.values, {})] if stored.whole else restore(row)}
-        changes[row] = [replace(each, view=View(settles=frozenset(x.id for x in own))) for each in changes[row]]
+        changes[row] = [each.marked(settles=frozenset(x.id for x in own)) for each in changes[row]]
         return changes if changes[row] else {}
 
     def _yields(self, name: str, write: Write, rival: Write) -> bool:

@@ -101,7 +101,16 @@ class Yielding:
         return list(found)
 
     def deletes(self, rows: list[RowId]) -> dict[RowId, list[LocalChange]]:
-        return {row: [self._workspace.tables[row[0]].change(key_of(row[1]), None)] for row in rows}
+        """Return the deletes of the rows from `removed_with`, which has read the children only from their bases."""
+        tx, changes = self._workspace.tx, dict[RowId, list[LocalChange]]()
+        for row in rows:
+            table = self._workspace.tables[row[0]]
+            stored, read = store_rows.load(tx, table, row[1]), set[str]()
+            if stored is not None:
+                unshown = store_rows.unshown_writes(tx, table, base_rows.get(tx, row), stored) if changes else []
+                read = stored.state.columns.keys() - {name for _, name in unshown}
+            changes[row] = [table.change(key_of(row[1]), None, read)]
+        return changes
 
     def children(self, row: RowId, values: Values) -> Iterator[tuple[RowId, Reference, Values]]:
         """Yield the shown and hidden rows that refer to a row, each with its foreign key and its values."""

@@ -14,7 +14,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import LocalChange, View
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import EventConflict
 from meshnode.features.adoption.state import store_rows
@@ -80,7 +80,7 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
             if is_our_edit and winner is not None and _is_inserted_default(table, heads, name, winner, write):
                 cells.update(_group_cells(table, write, name))
     # With `lost={}`, a change without cells is an annotation: it settles the conflicts and writes nothing.
-    change = replace(table.change(stored.values, cells), view=View(settles=frozenset(settled)), lost={})
+    change = replace(table.change(stored.values, cells, read=cells).marked(settles=frozenset(settled)), lost={})
     return [change] if settled or cells else []
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import UNSEEN, LocalChange, View, starting_from
+from meshnode.engine.apply.local_changes import EVERYTHING, UNSEEN, LocalChange, starting_from
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import derives_conflict_with, writes_ancestry
@@ -38,7 +38,7 @@ from meshnode.store.tables.row_heads import written_cells
 
 
 class FileView:
-    """Adds a file's view to the changes for one row.
+    """Adds conflicts to the changes for one row.
 
     `unseen` has the store's writes that the changes must not include, by column. In their place they include the writes
     that the `base` shows, and without one nothing.
@@ -107,11 +107,11 @@ class FileView:
     def changes(self, edited: Collection[str] = (), uncertain: Collection[str] = ()) -> list[LocalChange]:
         """Return the changes to sign. A user changed the `edited` columns, and perhaps the `uncertain` ones."""
         changes = list(self._changes)
-        # Without a view, an event counts as having seen the store's values. A merge rule must also know the edits.
+        # A merge rule must also know the edits.
         if self._unseen or uncertain or (edited and self._workspace.merge_rules(self._table)):
-            view = replace(self._view(self._unseen), edits=edited, uncertain=uncertain)
+            marks = {"stale": self._stale(self._unseen), "edits": edited, "uncertain": uncertain}
             key = self._table.change(self._stored.values, None).key  # other keys are those of hidden duplicates
-            changes = [replace(each, view=view) if each.key == key else each for each in changes]
+            changes = [each.marked(**marks) if each.key == key else each for each in changes]
             # A merge rule treats an unwritten cell as empty, so first write the default that the user edited.
             changes = [part for each in changes for part in starting_from(each, self._edited_defaults(each, edited))]
         return [*changes, self._carrier()] if self._lost else changes
@@ -121,8 +121,8 @@ class FileView:
         remainder = self._remainder()
         change = self._table.change(self._stored.values, {} if self._stored.state.exists and not remainder else None)
         # UNSEEN leaves the remainder's writes out of the ancestry, so that they stay in conflict with the delete.
-        stale = {**self._view(self._lost).stale, **dict.fromkeys(remainder, UNSEEN)}
-        return replace(change, view=View(stale=stale), lost=self._lost)
+        stale = {**self._stale(self._lost), **dict.fromkeys(remainder, UNSEEN)}
+        return replace(change.marked(read=EVERYTHING, stale=stale), lost=self._lost)
 
     def _remainder(self) -> dict[str, Rank]:
         """Return the ranks, by column, of the writes that outlived this device's delete and left a partial row.
@@ -145,14 +145,14 @@ class FileView:
         unwritten = (name for name in change.columns or () if name in edited and name not in self._stored.values)
         return {name: defaults.get(name) for name in unwritten if name in rules}
 
-    def _view(self, unseen: Iterable[str]) -> View:
-        """Return a view that says what the file showed in the place of the store's writes, in these columns."""
+    def _stale(self, unseen: Iterable[str]) -> dict[str, Any]:
+        """Return what the file showed in the place of the store's writes, in these columns."""
         clocks, rules = self._base.clocks, self._workspace.merge_rules(self._table)
         # A merge rule needs an ancestor even without a clock. It takes a zero or empty default for no value at all.
         defaults = self._workspace.implied_defaults(self._table)
         shown: dict[str, Any] = {name: self._base.values.get(name, defaults.get(name) or None) for name in rules}
         shown |= {name: Shown(clock) for name, clock in clocks.items()}
-        return View(stale={name: shown.get(name, UNSEEN) for name in unseen})
+        return {name: shown.get(name, UNSEEN) for name in unseen}
 
     def _share(self, column: str | None, value: Any, rank: Rank, written_by_app: set[str]) -> bool:
         """Try to put the conflict between the file's `value` and the write `rank` into the events. Return success.
