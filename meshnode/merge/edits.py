@@ -4,6 +4,9 @@ Merging two heads against a common ancestor is not enough: merges get merged aga
 writes name their *parents*. An edit names the write whose value it changed. A write-back names the latest edits in it.
 Following those links from a losing head, as far as the winner's ancestry, gives each missing edit exactly once.
 
+Two merges may put concurrently added lines in different orders. An edit of one result then seems to meet moved lines in
+the other. That is no conflict if the log shows that no user has moved any.
+
 Two devices can make the same inverse. Such *twins* count once, and concurrent inverses that disagree are a conflict.
 
 Any other write, such as an insert or a migration, sets a value rather than changing one. Nothing is merged across it,
@@ -15,9 +18,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from meshnode.merge.differences import UnmergeableError
+from meshnode.limits import MERGE_STEPS
+from meshnode.merge.differences import Budget, UnmergeableError
 from meshnode.merge.heads import Kind, RowHeads, Write
 from meshnode.merge.rules import merged_value
+from meshnode.merge.text import moves_lines
 from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, UNKNOWN_WRITE, Ranges
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell
@@ -60,13 +65,13 @@ class CellHistory:
         self.writes = {each.rank[:CLOCK_BYTES]: each for each in values if each.is_logged and column in each.cells}
         self.inverses = [each for each in self.writes.values() if each.undoes(column) is not None]  # both latest first
 
-    def apply(self, edits: Iterable[ValueEdit], value: Cell) -> Cell:
+    def apply(self, edits: Iterable[ValueEdit], value: Cell, *, by_merges: bool = False) -> Cell:
         """Apply edits to a value that lacks them. Raises UnmergeableError."""
         for edit in edits:
             before, after, value = map(self.load, (edit.before, edit.after, value))
             if edit.null_is_empty and before not in (after, value):
                 after, value = (_EMPTY[self.rule] if each is None else each for each in (after, value))
-            value = merged_value(self.rule, before, after, value)
+            value = merged_value(self.rule, before, after, value, by_merges=by_merges)
         return value
 
     def with_edits(self, value: Cell, loser: Write, merged: Ranges) -> Cell:
@@ -81,8 +86,30 @@ class CellHistory:
         if not is_complete:
             raise UnmergeableError(_NO_COMMON_START if any(map(self.is_root, edits)) else NOT_IN_LOG)
         repeated = self._repeated_inverses(included, merged)
-        missing = (each for each in edits if self.links(each) is not None and each not in repeated)
-        return self.apply(self.joined(missing), value)
+        missing = [each for each in edits if self.links(each) is not None and each not in repeated]
+        try:
+            return self.apply(self.joined(missing), value)
+        except UnmergeableError:
+            if self.rule is not MergeRule.TEXT or self._may_have_moved_lines(missing, merged | included):
+                raise
+            return self.apply(self.joined(missing), value, by_merges=True)
+
+    def _may_have_moved_lines(self, edits: Sequence[Write], among: Ranges) -> bool:
+        """Return whether a user may have moved lines, in a write `among` these that one of the edits had not seen."""
+        budget = Budget(MERGE_STEPS)
+
+        def is_unseen(clock: bytes) -> bool:
+            return clock in among and any(clock not in each.included(self.column) for each in edits)
+
+        for write in (each for each in self.writes.values() if is_unseen(each.rank)):
+            links = self.links(write) or []
+            if self.is_root(write) or any(clock not in self.writes and is_unseen(clock) for clock in links):
+                return True
+            for edit in () if write.is_write_back(self.column) else self.joined([write]):
+                before, after = self.load(edit.before) or "", self.load(edit.after)
+                if not (isinstance(before, str) and isinstance(after, str)) or moves_lines(before, after, budget):
+                    return True
+        return False
 
     def joined(self, edits: Iterable[Write]) -> list[ValueEdit]:
         """Return what these edits did, oldest first. Raises UnmergeableError if the parent of one is gone.

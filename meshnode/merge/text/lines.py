@@ -18,8 +18,11 @@ T = TypeVar("T")
 _LINE_STEPS: Final = 10
 
 
-def merge_text(ancestor: str, edit: str, winner: str) -> str:
-    """Apply the changes from `ancestor` to `edit` to `winner`. Raises UnmergeableError."""
+def merge_text(ancestor: str, edit: str, winner: str, *, by_merges: bool = False) -> str:
+    """Apply the changes from `ancestor` to `edit` to `winner`. Raises UnmergeableError.
+
+    `by_merges` says that no user has moved the winner's lines, so that only merges have put them in another order.
+    """
     texts, budget = (ancestor, winner, edit), Budget(MERGE_STEPS)
     budget.spend(_LINE_STEPS * sum(text.count("\n") for text in texts))
     endings = [_ending(text) for text in texts]
@@ -28,11 +31,21 @@ def merge_text(ancestor: str, edit: str, winner: str) -> str:
     normalized = (text.replace(ending or "\n", "\n") for text, ending in zip(texts, endings, strict=True))
     old, *new = (Outline(text, is_org, titles) for text in normalized)
     winning = Side(old, new[0], len(old.lines), budget)
+    if by_merges:
+        winning.ignore_moves()
     edited = Side(old, new[1], len(old.lines) + len(new[0].lines), budget)
     merged = _Merge(winning, edited, budget).text()
     if _changed(endings[0], *(each or endings[0] for each in endings[1:])) == "\r\n":
         return merged.replace("\r\n", "\n").replace("\n", "\r\n")
     return merged
+
+
+def moves_lines(before: str, after: str, budget: Budget) -> bool:
+    """Return whether an edit may have moved a line, or cut one that a later edit pastes. Raises UnmergeableError."""
+    budget.spend(_LINE_STEPS * (before.count("\n") + after.count("\n")))
+    old, new = (Outline(text.replace("\r\n", "\n"), is_org=False, titles=()) for text in (before, after))
+    side = Side(old, new, len(old.lines), budget)
+    return bool(side.moved or side.doubtful or set(range(len(old.lines))) - side.index.keys())
 
 
 def _ending(text: str) -> str | None:

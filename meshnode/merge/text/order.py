@@ -90,7 +90,9 @@ class _Placer:
         low, high, other = self._merged_at[previous], self._merged_at[following], self._other
         if high == low + 1 or self._stays_with_parent(run, previous, following):
             return low
-        if previous not in other.moved and following not in other.moved and low < high:
+        if previous not in other.moved and following not in other.moved:
+            if low > high:  # two merges have put its neighbors in opposite orders
+                return low
             # Lines were moved to the same place. Each stays on its side of the run, unless it splits a paragraph.
             between = self._shared[low : high - 1]
             is_paragraph = all(self._side.new.gaps[max(run.start, 1) : run.end + 1])

@@ -56,6 +56,10 @@ class Side:
         for line_id in self._pairs.values():
             self._new_parents[old.parents[line_id]].add(self.parent(line_id))
 
+    def ignore_moves(self) -> None:
+        """Take this side's order as it is, without treating any line as moved on purpose."""
+        self.moved, self._maybe_moved = set(), set()
+
     def parent(self, line_id: int) -> int:
         at = self.new.parents[self.index[line_id]]
         return TOP if at == TOP else self.ids[at]

@@ -21,9 +21,9 @@ class Note:
 async def test_explaining_a_long_text_merges_nothing_on_the_writer_thread(monkeypatch):
     filler, threads, merged_value = "x" * INLINE_MERGE_CHARACTERS, set(), edits.merged_value
 
-    def watched(*values):
+    def watched(*values, **options):
         threads.add(threading.get_ident())
-        return merged_value(*values)
+        return merged_value(*values, **options)
 
     async with LocalMesh("desk", "lap") as mesh:
         tables = [await node.table("notes", Note).create(key="id", merge={"body": "text"}) for node in mesh]
