@@ -152,6 +152,7 @@ async def pause(_mesh: Mesh, _device: Device, chance: Chance) -> None:
 async def days_pass(mesh: Mesh, device: Device, _chance: Chance) -> None:
     """Suspend every device for longer than `history_days`, and than unused blobs are kept."""
     mesh.sandbox.loop.now_s += 1.5 * DAY_S
+    mesh.resumed_s.append(mesh.sandbox.loop.now_s)
     mesh.did(device, "sleeps for days")
     await asyncio.sleep(3)
 

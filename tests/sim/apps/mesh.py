@@ -73,6 +73,7 @@ class Mesh:
         self.synced_step = -1
         self.horizon_ms = 0  # the latest that a device has set
         self.newest_version = 0  # rows that were written at it wait, even if every file is older again
+        self.resumed_s: list[float] = []  # when the devices woke from a sleep of over a day
         self.step_times_ms: list[int] = []
         self._commits: list[tuple[Device, float, list[Write]]] = []  # the application's, with their times
         self._by_port = {device.port: device for device in self.devices}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sqlite3
 from collections.abc import AsyncIterator, Iterator
 from contextlib import closing, contextmanager
@@ -19,6 +20,8 @@ from sim.apps.mesh import Finding, Mesh
 from sim.apps.tasks import Task, Transaction
 from sim.watch import EXCUSE
 
+GRACE_S: Final = 300
+
 # The API answers only after further commits, by when a conflict may have ended.
 TASK_CONFLICTS: Final = f"""
 SELECT name, key FROM meshnode_conflicts JOIN meshnode_tables ON meshnode_tables.no = table_no
@@ -30,6 +33,7 @@ class Observer:
         self._mesh = mesh
         self._reported: set[tuple[str, str]] = set()
         self._excused: set[tuple[Device, Transaction]] = set()
+        self._given_up: set[tuple[Device, Transaction]] = set()
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -105,9 +109,10 @@ class Observer:
     def _check_tasks(self, device: Device, shown: list[Task]) -> None:
         mesh = self._mesh
         for task in mesh.tasks.unwritten(shown):
-            self._report("rows_were_written", f"{device.name} shows {task} without its insert")
+            if not self._has_given_up(device, mesh.tasks.insert_of(task.id)):
+                self._report("rows_were_written", f"{device.name} shows {task} without its insert")
         for transaction, lacking in mesh.tasks.torn(shown):
-            if self._awaits_upgrade(device, transaction, lacking):
+            if self._awaits_upgrade(device, transaction, lacking) or self._has_given_up(device, transaction):
                 continue
             text = f"{device.name} shows the transaction in which {transaction}, except in {lacking}"
             self._report("transactions_are_whole", text)
@@ -120,6 +125,21 @@ class Observer:
         if transaction.version <= mesh.version(device) < min(map(mesh.tasks.newest_version, lacking)):
             self._excused.add((device, transaction))
             mesh.happened[EXCUSE + "a newer version has rewritten the rest of the transaction"] += 1
+            return True
+        return False
+
+    def _has_given_up(self, device: Device, transaction: Transaction) -> bool:
+        """Return whether a device has waited its 24 hours for an author that is away (docs/reference/sync.md)."""
+        mesh = self._mesh
+        if (device, transaction) in self._given_up:  # the rest appears only some time after they reconnect
+            return True
+        # Only a sleep takes that long, and a device that wakes waits another five minutes.
+        resumed_s = next((each for each in mesh.resumed_s if each > transaction.at_s), math.inf)
+        author = next(each for each in mesh.devices if each.name == transaction.device)
+        is_away = not author.is_running or not mesh.sandbox.network.reaches(author.port, device.port)
+        if is_away and author is not device and mesh.sandbox.loop.now_s >= resumed_s + GRACE_S:
+            self._given_up.add((device, transaction))
+            mesh.happened[EXCUSE + "the rest of the transaction has not arrived in 24 hours"] += 1
             return True
         return False
 

@@ -156,6 +156,9 @@ class Tasks:
         """Like `torn`, but also yield the transactions that are not shown at all."""
         return self._incomplete(range(len(self._transactions)), shown)
 
+    def insert_of(self, key: str) -> Transaction:
+        return self._transactions[self._origins[key].transaction]
+
     def newest_version(self, key: str) -> int:
         """Return the newest version of the application that has written a row, or that a write may count as."""
         windows = {each.name: each.migration_windows for each in self._mesh.devices}

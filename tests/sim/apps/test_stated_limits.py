@@ -5,10 +5,11 @@ from unittest.mock import patch
 
 import pytest
 
+from meshnode.engine.apply import changesets
 from meshnode.features.adoption.migrations import migration
 from sim.apps import faults
 from sim.apps.scenarios import act, play
-from sim.apps.schema import Schema, Table
+from sim.apps.schema import Schema, Table, TypedSchema
 from sim.watch import EXCUSE
 
 pytestmark = pytest.mark.slow
@@ -89,3 +90,28 @@ def test_only_edits_that_are_read_with_a_migration_may_make_their_column_seem_co
     assert excuses(outcome) == {"an edit around an undeclared migration has made its column seem converted"}
     with faults.columns_count_as_converted():
         assert hidden_row_and_edits(is_stopped=False).failed == {"conflicts_are_concurrent"}
+
+
+def part_of_a_transaction(*, sleeps):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.tasks.write(a, inserts=1)
+        await act(mesh, a, "sync")
+        events = (await b.node.status()).events
+        await mesh.tasks.write(a, inserts=40)
+        while (await b.node.status()).events == events:  # noqa: ASYNC110  # nothing announces a waiting event
+            await asyncio.sleep(0.001)
+        mesh.cut(a)
+        for _ in range(sleeps):
+            await act(mesh, b, "days_pass")
+            await asyncio.sleep(120)  # for the node to look at what waits
+
+    return play(script, "observer", "typed", "tasks", schema=TypedSchema(), batch_events=1)
+
+
+def test_part_of_a_transaction_may_show_only_after_a_day_and_five_minutes_awake():
+    outcome = part_of_a_transaction(sleeps=2)
+    assert outcome.findings == []
+    assert excuses(outcome) == {"the rest of the transaction has not arrived in 24 hours"}
+    with patch.object(changesets, "_GRACE_MS", 0):
+        assert part_of_a_transaction(sleeps=1).failed == {"transactions_are_whole"}
