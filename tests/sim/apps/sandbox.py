@@ -98,7 +98,10 @@ class Sandbox:
             "asyncio.run_coroutine_threadsafe": loops.run_coroutine_threadsafe,
             # These come first: a module that is imported later would keep this run's clock for all further runs.
             "meshnode.features.backup.restore.environment": self._environment,
+            "meshnode.features.identity.renewal.environment": self._environment,
             "meshnode.features.integrity.database_rebuild.environment": self._environment,
+            "meshnode.features.joining.reinstalled.environment": self._environment,
+            "meshnode.features.joining.switch.environment": self._environment,
             "meshnode.runtime.storage.environment": self._environment,
             "meshnode.features.tables.live_query.ThreadPoolExecutor": executor,
             "meshnode.runtime.storage.ThreadPoolExecutor": executor,

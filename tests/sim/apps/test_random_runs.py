@@ -82,6 +82,23 @@ def test_a_run_with_live_queries_repeats_exactly():
 
 
 @pytest.mark.slow
+def test_no_module_keeps_the_clock_of_an_earlier_run():
+    script = """
+import sys
+from sim.apps.plan import plan_of
+from sim.apps.run import run
+from sim.apps.sandbox import Sandbox
+
+assert not run(plan_of(3, ("database", "late_pairing"), ())).findings
+for name, module in list(sys.modules.items()):
+    for each in vars(module).values() if name.startswith("meshnode") else ():
+        assert getattr(each, "__func__", None) is not Sandbox._environment, name
+"""  # in a new process, because only the modules that a run imports first are affected
+    done = subprocess.run([sys.executable, "-c", script], cwd=ROOT / "tests", capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
 def test_the_command_in_a_report_replays_its_run_exactly():
     plan, trace = plan_of(3, ("crashes", "blobs", "backups"), range(30), ACCIDENTS), []
     run(plan, tell=trace.append)
