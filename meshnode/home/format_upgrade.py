@@ -23,13 +23,13 @@ _REUSE_FACTOR: Final = 10  # a copy is kept this many times as long as it took, 
 
 
 def in_current_format(file: DatabaseFile) -> DatabaseFile:
-    """Return `file`, or if its format is older, a stand-in whose readers see the current format."""
+    """Return `file`, or if its format is older, a wrapper whose readers see the current format."""
     with closing(file.reader(immutable=file.is_immutable)) as reader, reader.snapshot() as tx:
         return _OlderFile(file.path, file.sqlite, file.key) if migrations.is_older(tx) else file
 
 
 def is_older(file: DatabaseFile) -> bool:
-    """Return whether `in_current_format` returned a stand-in."""
+    """Return whether `in_current_format` returned a wrapper."""
     return isinstance(file, _OlderFile)
 
 

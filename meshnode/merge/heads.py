@@ -193,7 +193,7 @@ class RowHeads:
         """Return the conflicts about these columns, or about the row's existence."""
         cell_clashes: list[Clash] = []
         against_delete: dict[Write, list[str]] = {}  # the columns in which each write conflicts with a delete
-        # KEY_ONLY is the stand-in column of an upsert without cells, which can still conflict with a delete.
+        # KEY_ONLY is the placeholder column of an upsert without cells, which can still conflict with a delete.
         for column in sorted(each for each in self.columns if each in columns or each == KEY_ONLY):
             winner = self.winner(column)
             if winner is None:

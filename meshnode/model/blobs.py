@@ -63,7 +63,7 @@ def content_of(value: str | bytes) -> bytes:
 
 
 class LargeValue:
-    """Stands in an event for a TEXT or BLOB value that does not fit it. Applications never see one."""
+    """Takes the place of a TEXT or BLOB value that does not fit its event. Applications never see one."""
 
     # Not a dataclass or tuple, so that an encoder fails instead of writing it as if it were the value.
     __slots__ = ("blob", "is_text")

@@ -56,8 +56,8 @@ def _attempt(schema, rows, state, strikes):
             view, table = state[name].view, schema[state[name].view["table"]]
             winners = [each for each in kept if _clash(schema, state[each].view, view)]
             candidates = winners if table.merges or table.is_dense else winners[:1]
-            stand_ins = [each for each in candidates if _is_duplicate(table, state[each].view, view)]
-            winner, is_equal = (stand_ins or winners)[0], bool(stand_ins)
+            survivors = [each for each in candidates if _is_duplicate(table, state[each].view, view)]
+            winner, is_equal = (survivors or winners)[0], bool(survivors)
             stage = (strikes[winner] == 1, not is_equal)
             losers.setdefault(stage, {})[name] = Outcome(view, "duplicate" if is_equal else "clash", winner)
         if not losers:
@@ -80,15 +80,15 @@ def _follow(schema, rows, state, name, group):
         ]
         if any(not state[each].hidden and state[each].view[target] == row[column] for each in named):
             continue
-        stand_ins = [found for each in named if (found := _stand_in(state, each))]
-        if stand_ins or set_null:
-            view[column] = state[stand_ins[0]].view[target] if stand_ins else None
+        survivors = [found for each in named if (found := _survivor(state, each))]
+        if survivors or set_null:
+            view[column] = state[survivors[0]].view[target] if survivors else None
         else:
             hidden = "orphan"
     return Outcome(view, hidden) if table.check(view) else Outcome(row, "orphan")
 
 
-def _stand_in(state, name):
+def _survivor(state, name):
     while state[name].hidden == "duplicate":
         name = state[name].winner
     return None if state[name].hidden else name
@@ -120,7 +120,7 @@ def _precedence(schema, state, shown, strikes, name):
 
 
 def _lost_for_nothing(schema, rows, state, name, group):
-    if state[name].winner is None or _stand_in(state, name):
+    if state[name].winner is None or _survivor(state, name):
         return False
     view = _follow(schema, rows, state, name, group).view
     return not any(_clash(schema, view, each.view) for each in state.values() if not each.hidden)

@@ -145,5 +145,5 @@ class RowChecks:
 
 
 def _unavailable(*_arguments: Any) -> None:
-    """Stand in for a missing SQL function, so that only the expressions which call it fail."""
+    """Replace a missing SQL function, so that only the expressions which call it fail."""
     raise NotImplementedError

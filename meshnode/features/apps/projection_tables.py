@@ -23,7 +23,7 @@ from meshnode.store.tables.whole_rows import COPIED_INCOMPLETE, COPIED_WHOLE
 
 SCHEMA: Final = "main"  # regardless of the schema on the node
 
-_PLACEHOLDER: Final = b"\0"  # stands in for a clock; only its presence matters here
+_PLACEHOLDER: Final = b"\0"  # instead of a clock; only its presence matters here
 _AT_ONCE: Final = 256  # keys per read
 
 
@@ -268,7 +268,7 @@ class SnapshotPruner:
 
 def _state_of(row: RowView) -> RowState:
     """Build a state that distinguishes written, cleared and unmaterialized columns (SSP/1 §13.6)."""
-    # A copy has no clocks. These stand-in ranks only record whether the row was deleted once, and is whole.
+    # A copy has no clocks. These placeholder ranks only record whether the row was deleted once, and is whole.
     rank = COPIED_INCOMPLETE if row.incomplete else COPIED_WHOLE if row.cleared else _PLACEHOLDER
     written = dict.fromkeys((name for name in row.columns if name not in row.cleared), rank)
     return RowState(COPIED_WHOLE if row.cleared else None, rank, written)

@@ -200,7 +200,7 @@ class Causes:
         """Return the conflict that keeps a row out of its file, or None."""
         for entry in (each for each in conflict_store.of_file_row(self.tx, row) if each.active):
             # The file still shows the row if only a cell is held back, if it was merged into a duplicate, or if an
-            # earlier valid version, the second side, stands in for it.
+            # earlier valid version, the second side, is used instead.
             shows_valid_version = entry.kind is Kind.INVALID and entry.sides[1].is_write
             if entry.kind not in (Kind.CELL, Kind.DUPLICATE) and not shows_valid_version:
                 return entry

@@ -173,7 +173,7 @@ def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
     for entry in group.described[:_ROWS]:
         write = load_side(causes.tx, SiteNumbers(), entry.write, None)
         now = causes.values(entry.row)
-        # The write has no cells if its content is missing; the current values then stand in.
+        # The write has no cells if its content is missing; the current values are then used.
         written = write.value if isinstance(write.value, dict) else {}
         cells = {**now, **written}
         # The row before this write, as it would be without its last delete.

@@ -205,7 +205,7 @@ class TableHistory:
     def past(self, key: bytes, state: RowState, current: Values, cutoff: Cutoff) -> PastRow:
         """Replay a row without the events that the cutoff excludes, and judge whether the result is certain."""
         unchanged = {name: rank for name, rank in state.columns.items() if not cutoff.excludes(rank)}
-        # The events of unchanged cells may have been evicted, so the current row stands in for them.
+        # The events of unchanged cells may have been evicted, so take those cells from the current row.
         # Each item is a rank with the cells that it wrote, or with None for a delete.
         known: list[tuple[Rank | None, Mapping[str, Any] | None]] = [(state.tombstone, None), (state.upsert, {})]
         known += [(rank, {name: current[name]}) for name, rank in unchanged.items() if name in current]

@@ -35,7 +35,7 @@ class Holdings(msgspec.Struct, frozen=True):
         """Look up a table by its tag.
 
         A table that this node has never seen can still be checked against its scope: the scope's names are hashed to
-        find a match, and `*` stands in for any other name.
+        find a match, and `*` represents any other name.
         """
         if tag in self.tables:
             return self.tables[tag]

@@ -27,7 +27,7 @@ from meshnode.features.table_files.workbook_archive import SHEET_ROWS, CheckedAr
 from meshnode.limits import IMPORTED_ROW_BYTES, MIB
 
 _RANGES_LISTED: Final = 5
-# Stand-ins for the built-in East Asian and Thai formats, which openpyxl lacks (ECMA-376 part 1, 18.8.30).
+# Approximations of the built-in East Asian and Thai formats, which openpyxl lacks (ECMA-376 part 1, 18.8.30).
 _LOCAL_FORMATS: Final = dict.fromkeys((*range(27, 37), *range(50, 59), *range(71, 82)), "y-m-d") | {79: "[h]:mm:ss"}
 # Literal text, padding, colours, locales, fractions of a second, and names of the default format.
 _DECORATION: Final = re.compile(r'"[^"]*"|[\\_*].|\[(?![hms]+\])[^\[\]]*\]|(?<=[s\]])\\?[.,]0+|general|standard')

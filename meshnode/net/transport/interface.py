@@ -62,7 +62,7 @@ class Route(StrEnum):
 
 
 class Tunnel(NamedTuple):
-    """A Hyperswarm connection, which stands in for a socket address. It is useless once closed, so never stored."""
+    """A Hyperswarm connection, used as a socket address. It is useless once closed, so never stored."""
 
     host: str  # the peer's address as this device sees it
     port: int

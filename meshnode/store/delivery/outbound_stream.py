@@ -165,7 +165,7 @@ def read_staged(tx: Queryable, stream: Stream, outbound: Outbound) -> list[Stage
         StagedRow(no, digest, cursor, record_cursor, unpack_items(stream, items), *rest)
         for no, digest, cursor, record_cursor, items, *rest in rows
     ]
-    # A stand-in for the last settled frame. From there, numbers must be consecutive and no cursor may move back.
+    # A placeholder for the last settled frame. From there, numbers must be consecutive and no cursor may move back.
     previous = StagedRow(
         outbound.settled_no,
         b"",

@@ -134,7 +134,7 @@ class HeadReader:
         return (event for _, event in logged if event.rank not in waiting and self._table.takes(event))
 
     def of_events(self, state: RowState, events: Iterable[Event]) -> RowHeads:
-        """Return the heads among these events, with stand-ins for the winners that are not among them."""
+        """Return the heads among these events, with placeholders for the winners that are not among them."""
         writes = {write.rank: write for write in map(self.write_of, events)}
         # The merge state still names a winner whose event was evicted, but not its values or ancestry.
         for rank in state.ranks() - writes.keys():

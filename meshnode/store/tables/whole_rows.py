@@ -33,7 +33,7 @@ _SAMPLE: Final = 256  # rows whose columns are taken as examples of an insert
 
 COPIED_WHOLE: Final = bytes(64)
 COPIED_INCOMPLETE: Final = bytes(16) + b"\1" * 48
-"""Stand-in ranks with which a copy that has no log, such as an attached app's, records the node's verdict."""
+"""Placeholder ranks with which a copy that has no log, such as an attached app's, records the node's verdict."""
 
 
 def is_whole(state: RowState, columns: Iterable[str]) -> bool:

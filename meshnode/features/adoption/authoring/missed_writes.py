@@ -59,8 +59,8 @@ def _list_missed_deletes(workspace: Workspace, row: RowId, deletes: list[Write])
         return
     site, table = workspace.context.site, workspace.tables[row[0]]
     merges = (each.detail for each in conflict_store.of_file_row(workspace.tx, row))
-    stand_ins = (each.rival for each in merges if each.kind == Hidden.DUPLICATE and each.rival)
-    if any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in stand_ins):
+    survivors = (each.rival for each in merges if each.kind == Hidden.DUPLICATE and each.rival)
+    if any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in survivors):
         return  # changing a row's key also deletes its hidden duplicates
     for own, other in permutations(deletes, 2):
         if own.site == site != other.site and key_changes.trace(workspace, table, row[1], own.rank) is Fate.DELETED:

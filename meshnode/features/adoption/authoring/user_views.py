@@ -34,10 +34,10 @@ def unseen_by_user(
         return []
     base = base_rows.get(tx, row) or BaseRow({})
     unseen = Comparison(workspace, row, base, stored, workspace.now_ms).missed_by(changes)
-    # The versions of the row whose values are kept or decided: the new one, a stand-in's, and the conflicts' sides.
+    # The versions of the row whose values are kept or decided: the new one, a survivor's, and the conflicts' sides.
     versions: list[Values] = [dict(each.columns or {}) for each in changes]
-    if base.hidden is Hidden.DUPLICATE and (stand_in := store_rows.load(tx, table, base.rival or b"")):
-        versions.append(stand_in.values)
+    if base.hidden is Hidden.DUPLICATE and (survivor := store_rows.load(tx, table, base.rival or b"")):
+        versions.append(survivor.values)
     listed = set()
     for each in decided:
         if each.between_events:
@@ -57,7 +57,7 @@ def unseen_by_user(
 
 
 def _is_shown(base: BaseRow, decided: Sequence[Conflict]) -> bool:
-    """Return whether the user has seen a row's base: in the file, in the conflict that hides it, or as its stand-in."""
+    """Return whether the user has seen a row's base: in the file, in the conflict that hides it, or as its survivor."""
     # A conflict about a value lists only its own version of the row, and one between events only their cells.
     kinds = {each.detail.kind for each in decided if not each.between_events}
     return not base.hidden or bool(kinds - {VALUE}) or (base.hidden is Hidden.DUPLICATE and not kinds)

@@ -164,7 +164,7 @@ def _open_conflicts(workspace: Workspace, row: RowId) -> list[Conflict]:
 
 
 def _is_repeat(workspace: Workspace, conflict: Conflict) -> bool:
-    """Return whether a hidden duplicate's conflict is listed under its stand-in, so that a move may end it."""
+    """Return whether a hidden duplicate's conflict is listed under its survivor, so that a move may end it."""
     listed = conflict_store.get(workspace.tx, conflict.joined) if conflict.joined else None
     return listed is not None and listed.row != conflict.row
 

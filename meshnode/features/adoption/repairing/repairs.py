@@ -11,7 +11,7 @@
 | Was renumbered without a write        | The write's author      | Repeats it (`missed_writes.py`)       |
 | Is merged into a row that differs     | Each value's author     | Carries it over (`merged_rows.py`)    |
 | Equals its rival but for an edit      | The edit's author       | Copies the edit (`equal_rows.py`)     |
-| Is a duplicate that no longer clashes | The edit's author       | Moves it onto its former stand-in     |
+| Is a duplicate that no longer clashes | The edit's author       | Moves it onto its former survivor     |
 | Has lost a value to a default         | The value's author      | Repeats it (`initial_values.py`)      |
 | Is invalid after two valid edits      | The later edit's author | Writes its own version of what broke  |
 | Has a value under a column's old name | The value's author      | Writes it under the column's new name |
@@ -176,7 +176,7 @@ class Repairs:
             for reference in unmet:
                 if cells := self._follow_parent(row, base, reference, renamed):
                     wanted.setdefault(row, {}).update(cells)
-            if key := self._former_stand_in(row, base):
+            if key := self._former_survivor(row, base):
                 wanted[row] = key
         for row, new_id in self._new_ids(verdicts):
             column = workspace.tables[row[0]].key_names[0]
@@ -267,7 +267,7 @@ class Repairs:
         self._followed.add((row, reference.cell))
         return pointing_to(workspace, table, reference, parent)
 
-    def _former_stand_in(self, row: RowId, base: BaseRow) -> Values | None:
+    def _former_survivor(self, row: RowId, base: BaseRow) -> Values | None:
         """Return the key of the row that stood for a duplicate, if this device's edit of both has ended their clash.
 
         Setting their unique value to null would otherwise turn what the user sees as one row into two.

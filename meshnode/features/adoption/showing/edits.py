@@ -131,8 +131,8 @@ class FileEdits:
         if old is None or new is None or new.hidden is not Hidden.DUPLICATE or new.rival is None:
             return None
         parked = self._with_parking_id(row, old)
-        stand_in = self._parent_for_children((row[0], new.rival))
-        return Edit(row, table.app, None, None, predecessor=parked, successor=stand_in, is_remapped=True)
+        survivor = self._parent_for_children((row[0], new.rival))
+        return Edit(row, table.app, None, None, predecessor=parked, successor=survivor, is_remapped=True)
 
     def _trace(self, row: RowId) -> bytes | Fate:
         """Return the new key of a row whose key is gone, or else whether it is known to have been deleted."""

@@ -3,8 +3,8 @@
 Rows that were valid on their own devices may not be valid together. Two things hide one:
 
 - A *clash*: a row that comes earlier in `_in_order` has one of its unique values. If the two are equal apart from
-  their keys, or that value's rule is `merge`, the loser is a duplicate, and the winner stands in for it.
-- A missing parent, unless a stand-in or ON DELETE SET NULL gives the reference another value. That *maps* the row,
+  their keys, or that value's rule is `merge`, the loser is a duplicate, and the winner is its survivor.
+- A missing parent, unless a survivor or ON DELETE SET NULL gives the reference another value. That *maps* the row,
   which may change its unique values, and so cause or end a clash.
 
 Tables are decided in groups, parents first. Within a group, an attempt starts with every row shown, and only ever
@@ -56,7 +56,7 @@ class World(NamedTuple):
     tables: Mapping[str, BoundTable]  # by name, those outside the group too
     group: Collection[int]  # the numbers of the tables to decide
     rows: Mapping[RowId, BaseRow]  # an unfit or unsigned one stays as it is
-    settled: Mapping[RowId, BaseRow]  # the other rows that they refer to, and the stand-ins of those
+    settled: Mapping[RowId, BaseRow]  # the other rows that they refer to, and the survivors of those
     optional: Collection[tuple[RowId, str]] = ()  # the references, by their cells, that need no parent
 
 
@@ -161,7 +161,7 @@ class _Row:
             self.claims = self.table.checks.claims(self.file_row) if self.mapped else self.own_claims
             self.had.update(self.claims)
 
-    def stand_in(self) -> _Row | None:
+    def survivor(self) -> _Row | None:
         """Return this row if it is shown, or the shown row that it duplicates."""
         row = self
         while row.hidden is Hidden.DUPLICATE and row.rival is not None:
@@ -171,7 +171,7 @@ class _Row:
     def verdict(self) -> Verdict:
         """Return the outcome, with the parents and former claims by which a later change finds the row again."""
         parents = {link.claim for link in self.links}
-        # A mapped row depends on the parent that it names, and on the stand-in that the file shows.
+        # A mapped row depends on the parent that it names, and on the survivor that the file shows.
         for link in self.links if self.mapped else ():
             if (claim := link.reference.claim(self.file_row)) is not None:
                 parents.add((link.claim[0], claim))
@@ -259,7 +259,7 @@ class _Followed(NamedTuple):
 
 
 def _follow(row: _Row) -> _Followed:
-    """Lead each reference to its parent, else to its stand-in, else to null. Otherwise the row is an orphan.
+    """Lead each reference to its parent, else to its survivor, else to null. Otherwise the row is an orphan.
 
     A link is optional if the application itself left it dangling, or if it is undeclared and its parent never existed.
     """
@@ -271,7 +271,7 @@ def _follow(row: _Row) -> _Followed:
         reference = link.reference
         if any(not parent.hidden and _has_referenced_values(parent, link) for parent in link.named):
             parent_claims[reference] = link.claim[1]
-        elif parent := next(filter(None, map(_Row.stand_in, link.named)), None):
+        elif parent := next(filter(None, map(_Row.survivor, link.named)), None):
             values = [parent.file_row.get(name) for name in reference.parent_columns]
             mapped.update(zip(reference.columns, values, strict=True))
             parent_claims[reference] = reference.target.claim(values)
@@ -341,7 +341,7 @@ class _Attempt:
             followed = self._cascade([child for row in hidden for child in self._children[row]])
             self._find_clashes({*hidden, *followed})
         # Read every outcome first, because updating one row's reason would change the next one's.
-        outcomes = [(row, _follow(row), row.stand_in()) for row in self._rows if row.hidden]
+        outcomes = [(row, _follow(row), row.survivor()) for row in self._rows if row.hidden]
         return {failed_winner for each in outcomes if (failed_winner := self._update_reason(*each))}
 
     def _cascade(self, rows: Iterable[_Row]) -> set[_Row]:
@@ -403,10 +403,10 @@ class _Attempt:
             ]
             # Under a profile's rules, a row often loses its id to one row and is a duplicate of another.
             candidates = winners if row.table.app.rules else winners[:1]
-            stand_in = next((each for each in candidates if _is_duplicate(each, row)), None)
-            winner = stand_in or winners[0]
+            survivor = next((each for each in candidates if _is_duplicate(each, row)), None)
+            winner = survivor or winners[0]
             # The stages are duplicates, other clashes, and then the same two for winners that an earlier attempt hid.
-            stage_no = (2 if winner.failed_wins == _DEFERRED else 0) + (1 if stand_in is None else 0)
+            stage_no = (2 if winner.failed_wins == _DEFERRED else 0) + (1 if survivor is None else 0)
             self._stages[stage_no][row] = winner
 
     def _contenders(self, claims: list[_Claim]) -> set[_Row]:
@@ -420,20 +420,20 @@ class _Attempt:
                 claims += [(row.id[0], each) for row in rows for each in row.claims]
         return contenders
 
-    def _update_reason(self, row: _Row, followed: _Followed, stand_in: _Row | None) -> _Row | None:
+    def _update_reason(self, row: _Row, followed: _Followed, survivor: _Row | None) -> _Row | None:
         """Bring a hidden row's reason up to date. If no shown row is in its way, return the one that it lost to."""
         row.mapped, row.unmet = followed.mapped, followed.unmet
         row.update_claims()
         winner = row.rival
         holders = {each for claim in row.claims for each in self._holders[row.id[0], claim]}
-        if stand_in is not None:  # a duplicate, perhaps of another duplicate
-            row.rival = stand_in
+        if survivor is not None:  # a duplicate, perhaps of another duplicate
+            row.rival = survivor
         elif winner is None or followed.is_orphan:
             row.hidden, row.rival = Hidden.ORPHAN, None
         else:  # it lost a clash, but another row may have taken the value from the winner since
             row.rival = winner if winner in holders or not holders else _in_order(holders)[0]
             row.hidden = _clash_kind(row.rival, row)
-        return None if stand_in or holders else winner
+        return None if survivor or holders else winner
 
 
 def _in_order(rows: Iterable[_Row]) -> list[_Row]:

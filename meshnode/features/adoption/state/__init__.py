@@ -12,8 +12,8 @@ that each cell shows, which is the start of its rank. Any other write is *unseen
 | `RowId`         | A table number and an encoded key, so `row[0]` is the table and `row[1]` the key    |
 | verdict         | Whether the file shows a row, and if not, why                                       |
 | group           | The tables that refer to each other in a circle, or else one table                  |
-| stand-in        | The shown row that takes the place of a hidden duplicate                            |
-| mapped          | The file has another key or reference than the mesh, for example that of a stand-in |
+| survivor        | The shown row that takes the place of a hidden duplicate                            |
+| mapped          | The file has another key or reference than the mesh, for example that of a survivor |
 | alias           | A claim that a row had before its references were mapped                            |
 | found           | The row was in the file before it had a base, so its values may be old or new       |
 | written         | A changed value that is known to be a user's edit                                   |
