@@ -18,7 +18,7 @@ from meshnode.features.members.record_acks import is_acknowledged
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot
 from meshnode.home.directory import Home
-from meshnode.model.authorization import NO_MEMBER_HERE, RETIRED_HERE, authorities, site_label
+from meshnode.model.authorization import NO_MEMBER_HERE, RETIRED_HERE, authorities
 from meshnode.model.membership import Member, Membership
 from meshnode.model.progress_report import ID_BYTES
 from meshnode.model.record import Record, Retirement
@@ -73,7 +73,8 @@ def member_views(mesh: MeshSnapshot) -> list[MemberView]:
     return sorted(views, key=lambda each: (each.retired, each.seniority or len(views), each.since_ms, each.site))
 
 
-def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[str]:
+def membership_warnings(home: Home, mesh: MeshSnapshot) -> list[str]:
+    membership, own = mesh.membership, mesh.own
     if membership.retired(own) is not None:
         return [RETIRED_HERE]
     warnings = [] if own in membership.by_site else [NO_MEMBER_HERE]
@@ -88,7 +89,7 @@ def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[
         )
     elif [each.site for each in active] == [own]:
         warnings.append(
-            f"{site_label(membership, active[0].site)} is the only device that can add or retire devices: use "
+            f"{mesh.label_of(own)} is the only device that can add or retire devices: use "
             "`meshnode role DEVICE authority` to appoint another"
         )
     return warnings

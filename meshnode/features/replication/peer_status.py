@@ -116,6 +116,9 @@ class MeshSnapshot:
             self._names[site] = announced or (member.name if member else short_text(site))
         return self._names[site]
 
+    def label_of(self, site: bytes) -> str:
+        return f"{self.name_of(site)!r} ({short_text(site)})"
+
     def others(self) -> list[Member]:
         return [member for member in self.membership.members() if member.site != self.own]
 

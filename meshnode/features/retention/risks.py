@@ -8,7 +8,6 @@ from meshnode.api.views.common import RetirementPreview, table_text
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.errors import CorruptStateError
 from meshnode.features.replication.peer_status import MeshSnapshot, peer_views
-from meshnode.model.authorization import site_label
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
@@ -71,7 +70,7 @@ def _admitted_after(membership: Membership, site: bytes, cutoff: Hlc) -> list[by
 
 
 def _history_warning(mesh: MeshSnapshot, tables: list[str], cause: str, others: list[bytes]) -> str:
-    names = ", ".join(site_label(mesh.membership, site) for site in others)
+    names = ", ".join(mesh.label_of(site) for site in others)
     outlook = f"Unless another device has kept them ({names})," if others else "No other device remains, so"
     return (
         f"this retirement reverts writes to {', '.join(tables)}, and this device may lack the values they replaced "
@@ -141,7 +140,7 @@ def _first_unconfirmed_by_author(
 
 
 def eviction_warning(mesh: MeshSnapshot, table: str, lacking: list[bytes]) -> str:
-    names = ", ".join(site_label(mesh.membership, site) for site in lacking)
+    names = ", ".join(mesh.label_of(site) for site in lacking)
     return (
         f"{pluralize(len(lacking), 'device')} had not confirmed changes evicted from {table}: {names}. Unless "
         "another device supplies those changes, they will miss writes and keep deleted rows. `meshnode verify` "

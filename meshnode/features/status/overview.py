@@ -88,7 +88,7 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
         notices=row_queries.notice_views(tx),
         warnings=[
             *filter(None, [clock]),
-            *membership_warnings(home, mesh.membership, mesh.own),
+            *membership_warnings(home, mesh),
             *whole_status.warnings(tx),
         ],
         clock_warning=clock,

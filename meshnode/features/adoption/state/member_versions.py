@@ -8,6 +8,7 @@ from meshnode.engine.members.membership import stored_membership
 from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.features.definitions.versions import AppVersion, Order
 from meshnode.model.site import short_text
+from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -55,7 +56,8 @@ def version_differences(tx: Tx, file: AdoptedFile) -> dict[str, Order]:
         other: order for other, each in others.items() if (order := mesh.versions.compare(each, own)) in _VERSION_TEXTS
     }
     membership = stored_membership(tx) if orders else None
-    active = {each.site: each.name for each in membership.members() if each.cutoff is None} if membership else {}
+    members = named_sites(tx, membership.members()) if membership else []
+    active = {each.site: each.name for each in members if each.current}
     texts = {}
     for other, order in sorted(orders.items()):
         if other in active and other != site:
