@@ -5,7 +5,7 @@ writes name their *parents*. An edit names the write whose value it changed. A w
 Following those links from a losing head, as far as the winner's ancestry, gives each missing edit exactly once.
 
 Two merges may put concurrently added lines in different orders. An edit of one result then seems to meet moved lines in
-the other. That is no conflict if the log shows that no user has moved any.
+the other. That is no conflict if the log shows that all concurrent edits have only added lines.
 
 Two devices can make the same inverse. Such *twins* count once, and concurrent inverses that disagree are a conflict.
 
@@ -16,13 +16,13 @@ unless both sides have set the same value, and that is not a sum which may hold 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from meshnode.limits import MERGE_STEPS
-from meshnode.merge.differences import Budget, UnmergeableError
+from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.heads import Kind, RowHeads, Write
 from meshnode.merge.rules import merged_value
-from meshnode.merge.text import moves_lines
+from meshnode.merge.text import only_adds_lines
 from meshnode.model.ancestry import NOTHING, PREVIOUS_WRITE, UNKNOWN_WRITE, Ranges
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell
@@ -90,25 +90,24 @@ class CellHistory:
         try:
             return self.apply(self.joined(missing), value)
         except UnmergeableError:
-            if self.rule is not MergeRule.TEXT or self._may_have_moved_lines(missing, merged | included):
+            if self.rule is not MergeRule.TEXT or not self._have_only_added_lines(missing, merged | included):
                 raise
             return self.apply(self.joined(missing), value, by_merges=True)
 
-    def _may_have_moved_lines(self, edits: Sequence[Write], among: Ranges) -> bool:
-        """Return whether a user may have moved lines, in a write `among` these that one of the edits had not seen."""
-        budget = Budget(MERGE_STEPS)
+    def _have_only_added_lines(self, edits: Sequence[Write], among: Ranges) -> bool:
+        """Return whether the edits only add lines, as does each write `among` these that one of them had not seen."""
 
         def is_unseen(clock: bytes) -> bool:
             return clock in among and any(clock not in each.included(self.column) for each in edits)
 
-        for write in (each for each in self.writes.values() if is_unseen(each.rank)):
-            links = self.links(write) or []
-            if self.is_root(write) or any(clock not in self.writes and is_unseen(clock) for clock in links):
-                return True
-            for edit in () if write.is_write_back(self.column) else self.joined([write]):
-                before, after = self.load(edit.before) or "", self.load(edit.after)
-                if not (isinstance(before, str) and isinstance(after, str)) or moves_lines(before, after, budget):
-                    return True
+        unseen = [each for each in self.writes.values() if is_unseen(each.rank)]
+        parents = (clock for each in unseen for clock in self.links(each) or ())
+        if any(map(self.is_root, unseen)) or any(clock not in self.writes and is_unseen(clock) for clock in parents):
+            return False
+        by_users = [*edits, *(each for each in unseen if not each.is_write_back(self.column))]
+        texts = ((self.load(x.before) or "", self.load(x.after)) for each in by_users for x in self.joined([each]))
+        with suppress(UnmergeableError):  # a value is missing, so the first attempt's reason stands
+            return all(type(old) is str and type(new) is str and only_adds_lines(old, new) for old, new in texts)
         return False
 
     def joined(self, edits: Iterable[Write]) -> list[ValueEdit]:

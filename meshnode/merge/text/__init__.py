@@ -16,6 +16,6 @@ case raises UnmergeableError.
 | parent | The heading, label or less indented line that a line is under                       |
 """
 
-from meshnode.merge.text.lines import merge_text, moves_lines
+from meshnode.merge.text.lines import merge_text, only_adds_lines
 
-__all__ = ["merge_text", "moves_lines"]
+__all__ = ["merge_text", "only_adds_lines"]

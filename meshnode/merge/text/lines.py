@@ -21,7 +21,7 @@ _LINE_STEPS: Final = 10
 def merge_text(ancestor: str, edit: str, winner: str, *, by_merges: bool = False) -> str:
     """Apply the changes from `ancestor` to `edit` to `winner`. Raises UnmergeableError.
 
-    `by_merges` says that no user has moved the winner's lines, so that only merges have put them in another order.
+    `by_merges` says that users have only added lines, so that only merges have put the winner's in another order.
     """
     texts, budget = (ancestor, winner, edit), Budget(MERGE_STEPS)
     budget.spend(_LINE_STEPS * sum(text.count("\n") for text in texts))
@@ -40,12 +40,10 @@ def merge_text(ancestor: str, edit: str, winner: str, *, by_merges: bool = False
     return merged
 
 
-def moves_lines(before: str, after: str, budget: Budget) -> bool:
-    """Return whether an edit may have moved a line, or cut one that a later edit pastes. Raises UnmergeableError."""
-    budget.spend(_LINE_STEPS * (before.count("\n") + after.count("\n")))
-    old, new = (Outline(text.replace("\r\n", "\n"), is_org=False, titles=()) for text in (before, after))
-    side = Side(old, new, len(old.lines), budget)
-    return bool(side.moved or side.doubtful or set(range(len(old.lines))) - side.index.keys())
+def only_adds_lines(before: str, after: str) -> bool:
+    """Return whether an edit keeps every line as it is, and in its order."""
+    remaining = iter(after.splitlines())
+    return all(line in remaining for line in before.splitlines())
 
 
 def _ending(text: str) -> str | None:

@@ -89,3 +89,17 @@ def test_a_line_beside_one_that_a_user_has_moved_stays_a_conflict(devices, steps
     append(c, "bread")
     sync(devices)
     assert [len(each.conflicts()) for each in devices] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("replacement", ["bread", "milk for the cat"])
+def test_a_delete_does_not_remove_a_line_that_was_written_over_and_added_again(devices, replacement):
+    a, b, _ = devices
+    append(a, "milk\ntea\nrice")
+    sync(devices)
+    a.write({"text": "# List\ntea\nrice\n"})
+    a.time.now_ms += 10
+    b.write({"text": f"# List\n{replacement}\ntea\nrice\n"})
+    append(b, "milk")
+    sync(devices)
+    assert "milk" in a.shown()["text"].splitlines()
+    assert len(a.conflicts()) == 1
