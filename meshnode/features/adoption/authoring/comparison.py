@@ -203,7 +203,7 @@ class Comparison:
         if unsigned.action is Action.FOUND:
             return Source.FOUND
         former = self._copied_from(unsigned, name, value)
-        if self._repeats_migration(name, value) and not (former and self._was_set_back(former, name, value)):
+        if self._repeats_migration(name, value) and not (former and self._was_set_back(former, value)):
             return Source.GENERATED
         if former:
             # If the write that it copies has been replaced, that author will copy its own, unless it has migrated.
@@ -225,11 +225,13 @@ class Comparison:
         writes = (each for each in self._writes_of(name, value) if each.site != self._site)
         return any(self._provenance.came_with_migration(each.rank) for each in writes)
 
-    def _was_set_back(self, former: str, name: str, value: Any) -> bool:
-        """Return whether a value has been replaced under its former name since it was moved, and so is an edit now."""
-        moved = self._writes_of(name, value)[-1].rank
-        later = (each.columns or {} for each in self._history if each.rank > moved)
-        return any(not same_value(each.get(former, value), value) for each in later)
+    def _was_set_back(self, former: str, value: Any) -> bool:
+        """Return whether users have replaced a value under a column's former name, and then written it again."""
+        if not self._is_shown(former, self._stored.state.columns.get(former)):
+            return False
+        values = [cells[former] for each in self._history if former in (cells := each.columns or {})]
+        first = next((at for at, each in enumerate(values) if same_value(each, value)), 0)
+        return any(not same_value(each, value) for each in values[first:])
 
     def _repeats_insert(self, name: str, edit: Rank) -> bool:
         """Return whether the file's new row equals the one that the store's began as, before this edit of a cell."""

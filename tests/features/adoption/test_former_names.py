@@ -1,0 +1,41 @@
+"""Values under a renamed column's former name."""
+
+import pytest
+from support.working_copies import agreed, contested, migrate, sync, with_profile
+
+SCHEMA, ROW = "CREATE TABLE t (id TEXT PRIMARY KEY, a, other)", "INSERT INTO t VALUES (1, 'v2', 0)"
+RENAME = "ALTER TABLE t RENAME a TO title"
+
+
+def do(device, sql):
+    device.do(sql)
+    device.settle()
+
+
+@pytest.mark.parametrize("record", ["PRAGMA user_version = {}", "SELECT {}"], ids=["version", "no-version"])
+def test_an_unedited_copy_yields_although_a_third_device_has_edited_the_former_name(tmp_path, record):
+    devices = a, b, c = with_profile(tmp_path, SCHEMA, None, ROW, 3)
+    migrate(a, RENAME, record=record)
+    do(a, "UPDATE t SET title = 'v3'")
+    do(c, "UPDATE t SET a = 'v4'")
+    b.receive(a)
+    b.receive(c)
+    migrate(b, RENAME, record=record, stopped=True)
+    assert b.query("SELECT title FROM t") != [("v2",)]
+    sync(*devices, strict=False)
+    migrate(c, RENAME, record=record)
+    assert "v2" not in contested(devices)
+
+
+@pytest.mark.parametrize("has_later_write", [False, True])
+def test_a_value_that_was_set_back_before_the_rename_is_kept(tmp_path, has_later_write):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, ROW)
+    do(b, "UPDATE t SET a = 'v4'")
+    do(b, "UPDATE t SET a = 'v2'")
+    if has_later_write:
+        do(a, "UPDATE t SET other = 1")
+    migrate(a, RENAME)
+    do(a, "UPDATE t SET title = 'v3'")
+    sync(*devices, strict=False)
+    migrate(b, RENAME)
+    assert "v2" in contested(devices) | set(*agreed(devices, "SELECT title FROM t"))
