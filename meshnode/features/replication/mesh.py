@@ -57,7 +57,8 @@ class Mesh:
     def detach(self, problem: str = "") -> Network | None:
         self.is_online = self.is_online and not problem
         self.network_problem = problem
-        self._last_states = {site: replace(state, linked=False) for site, state in self.peer_states.items()}
+        states = self.peer_states.items()
+        self._last_states = {site: replace(state, linked=False, links=frozenset()) for site, state in states}
         network, self.network = self.network, None
         self._runtime.peers = Offline()
         return network

@@ -18,8 +18,8 @@ from meshnode.model.schema_records import DatabaseState
 
 _WITHOUT_FILE: Final = (DatabaseState.NOT_ADDED, DatabaseState.RELEASED)
 _NEW_FORMAT: Final = (
-    "Its format has changed since it was last saved here, probably because the application was upgraded on another "
-    "device. First make sure that it is upgraded here too. Then you may open it here"
+    "Its format has changed since it was last saved here. If the application was upgraded on another device, "
+    "first upgrade it here too. Then you may open it here"
 )
 
 

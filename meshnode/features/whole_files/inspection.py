@@ -24,6 +24,7 @@ from meshnode.util.sqlite_uri import sqlite_uri
 _DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _LEAKED_PAGE: Final = re.compile(r"Page (\d+)(?::| is) never used")
 _MAX_FAULTS: Final = 1_000_000  # that are read from one check
+_QUEUE_NAME: Final = re.compile("dirty|dirtied|queue|pending", re.IGNORECASE)
 _MISSING_CODE: Final = re.compile(r"no such collation sequence: (.+)|(?:unknown|no such) function: (.+?)(?:\(\))?")
 
 
@@ -122,8 +123,10 @@ def format_of(copy: Path) -> str:
     return ""  # any member may have written it, and the next reading reports the damage
 
 
-def is_list_of_ids(db: sqlite3.Connection, table: str) -> bool:
-    """Return whether each row has only one integer, apart from its id, as in an application's work queue."""
+def is_work_queue(db: sqlite3.Connection, table: str) -> bool:
+    """Return whether a table is named like a queue, and each row has only one integer apart from its id."""
+    if not _QUEUE_NAME.search(table):  # a user's ratings or favorites have the same columns
+        return False
     columns = db.execute("SELECT upper(type), pk FROM pragma_table_info(?)", (table,)).fetchall()
     has_id = sum(pk for _, pk in columns) == 1
     return 0 < len(columns) <= 1 + has_id and all("INT" in kind for kind, _ in columns)

@@ -185,7 +185,7 @@ def loss_notice(graph: Graph, base: Version | None, content: Content, copies: Ma
         if copy and content.files[file_no].is_database:
             with inspection.open_copy(copy) as db:
                 name = inspection.table_names(db).get(key)
-                if name and not after and inspection.is_list_of_ids(db, name):
+                if name and not after and inspection.is_work_queue(db, name):
                     continue
             what = f"rows of {quoted(name)}" if name else "rows of a dropped table"
         losses.append(f"{before - after:,} of {before:,} {what} in {snapshots.name_of(path)}")

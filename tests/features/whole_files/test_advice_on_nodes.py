@@ -36,6 +36,11 @@ async def test_a_relay_is_evidence_only_while_it_is_connected_and_it_passes_on_a
         assert (await lap.is_advised(INVITATION)).devices
         assert [each.via for each in (await lap.file()).devices if each.name == "desk"] == ["relay"]
 
+        await lap.node.set_online(False)
+        assert "unless it was changed on desk (not connected" in (await lap.file()).advice
+        await lap.node.set_online(True)
+        await lap.is_advised(INVITATION)
+
         await devices.stop("desk")
         await lap.is_advised("You may open it here, unless it was changed on desk (not connected, last heard from")
 
@@ -52,6 +57,13 @@ async def test_a_relay_is_evidence_only_while_it_is_connected_and_it_passes_on_a
         assert (await relay.retire("study")).name == "study"
     finally:
         await devices.stop()
+
+
+async def test_the_warning_about_the_only_authority_has_its_new_name(tmp_path):
+    for name in "desk", "study":
+        async with Node(tmp_path / "home", config=loopback(name=name)) as node:
+            (warning,) = [each for each in (await node.status()).warnings if "is the only device" in each]
+            assert warning.startswith(repr(name))
 
 
 async def test_a_paused_device_gives_a_caveat(pair):
@@ -116,8 +128,8 @@ async def test_an_emptied_queue_is_no_loss_but_a_dropped_table_is(mesh, tmp_path
 )
 def test_what_may_be_a_work_queue(columns, expected):
     with closing(sqlite3.connect(":memory:")) as db:
-        db.execute(f"CREATE TABLE t({columns})")
-        assert inspection.is_list_of_ids(db, "t") == expected
+        db.executescript(f"CREATE TABLE job_queue({columns}); CREATE TABLE rating({columns})")
+        assert [inspection.is_work_queue(db, table) for table in ("job_queue", "rating")] == [expected, False]
 
 
 @contextmanager
