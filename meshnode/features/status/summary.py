@@ -192,7 +192,7 @@ def _node_problems(status: Status) -> Iterator[Problem]:
     elif status.network_problem:
         yield Problem("network-failed", "The network could not start", detail=status.network_problem, is_severe=True)
     elif not status.online:
-        yield Problem("offline", "Syncing is paused on this device")
+        yield Problem("offline", "This device is offline, because syncing was paused here")
 
 
 def _data_problems(status: Status) -> Iterator[Problem]:
