@@ -1,12 +1,13 @@
 """Track which changesets lack events, and stop waiting for the events that will not come (protocol §4.6).
 
 An event's clock has a mark: its changeset, its place in it, and whether it is last. `count_arrivals` keeps a *tally*
-for each incomplete changeset, and removes it once the count has reached the last event's place. While a tally exists,
-`merge_gate` or a checkout holds back the changeset's rows.
+for each incomplete changeset, and removes it once all events have arrived; the last one's place tells how many there
+are. While a tally exists, `merge_gate` or a checkout holds back the changeset's rows.
 
 Some events never come, because they were compacted or are for tables that this device does not get. So `end_hopeless`
 also removes a tally if its author is retired, if `GIVE_UP_MS` has passed, or if a peer is *drained*: this device has
-everything that the peer reports having of that author, and that reaches past the changeset.
+everything that the peer reports having of that author, and the peer has got at least as far as the tally's newest
+event.
 
 Suppose that `desk` writes the rows A, B and C in one transaction. `lap` then overwrites B, and compacts `desk`'s write
 of it. A new device syncs with `lap`:
@@ -44,7 +45,7 @@ from meshnode.store.tables import pending_rows, row_states
 from meshnode.wire.frames import ALL_TABLES, Stage, WatermarkEntry
 
 GIVE_UP_MS: Final = 24 * 3_600_000  # after this long without another event, a changeset is shown as it is
-_GRACE_MS: Final = 5 * 60_000  # enough to reconnect and get delayed offers; a running node reviews more often
+_GRACE_MS: Final = 5 * 60_000  # the extra wait after a missed deadline, enough to reconnect and get delayed offers
 _RESUMED: Final = "changesets_resumed_ms"  # meta key: when this device last found that it had missed a deadline
 
 _Marked: TypeAlias = list[tuple[Mark, NewEvent]]
@@ -70,7 +71,9 @@ def count_arrivals(
     for changeset, marked in by_changeset.items():
         last_mark = marked[-1][0]
         is_whole = peer is None or (last_mark.last and last_mark.place == len(marked) - 1)
-        if stage is Stage.HISTORY and (tx.adopted or not is_whole):  # the rest may have come as current state
+        # A catch-up sends history after the current rows, so the changeset's other events may be here already. An event
+        # that no longer changes its row is therefore neither counted nor queued.
+        if stage is Stage.HISTORY and (tx.adopted or not is_whole):
             marked = [(mark, each) for mark, each in marked if _changes_row(tx, each)]
         if tx.adopted:
             pending_rows.add(tx, [(table_no, event.key_bytes) for _, (_, _, table_no, _, event) in marked], changeset)
@@ -91,9 +94,10 @@ def _changes_row(tx: Tx, logged: NewEvent) -> bool:
 
 
 def closing_entries(tx: Tx, sent: Sequence[Watermark], reported: Sequence[WatermarkEntry]) -> list[WatermarkEntry]:
-    """Return the entries that tell a peer to stop waiting, where the `reported` watermarks do not (protocol §30).
+    """Return the entries that tell a peer to stop waiting for an author's changesets (protocol §30).
 
-    That is so if an author's latest event in the `sent` groups is not reported, or is not the end of its changeset.
+    The `reported` watermarks usually do that. An author needs an entry if its latest event in the `sent` groups is not
+    among them, or is in the middle of a changeset, as when the transaction ended in a table that is not sent.
     """
     latest: dict[bytes, Hlc] = {}
     for each in sent:
@@ -137,7 +141,10 @@ def end_hopeless(context: Context, tx: Tx) -> list[bytes]:
 
 
 def _has_timed_out(tx: Tx, tally: Tally, now_ms: int) -> bool:
-    """Return whether to give up. A device that was off or asleep at the deadline extends it once, to reconnect."""
+    """Return whether to give up. A device that was off or asleep at the deadline extends it once, to reconnect.
+
+    A running node checks more often than `_GRACE_MS`, so a deadline that is longer ago than that was missed.
+    """
     deadline_ms = tally.seen_ms + GIVE_UP_MS
     if now_ms <= deadline_ms:
         return False
@@ -149,12 +156,17 @@ def _has_timed_out(tx: Tx, tally: Tally, now_ms: int) -> bool:
 
 
 def _unreplaced_until_ms(context: Context, tx: Tx, drained_peers: Callable[[bytes], _Drained], peer: bytes) -> int:
-    """Return the time up to which a peer may have left out events whose replacements have yet to arrive, or -1."""
+    """Return a time, or -1: the changesets dated up to then go on waiting, although `peer` is drained.
+
+    They may lack compacted events whose replacements have not arrived. In the module's example, this time covers
+    `desk`'s transaction until the new device has `lap`'s writes too.
+    """
 
     def is_outstanding(author: AuthorSum) -> bool:
         if author.site == context.site or context.membership.retired(author.site):
             return False
-        # The peer may have less than the member that compacted, which may be offline.
+        # It is enough to have all that `peer` has of this author, even if that ends before `newest`. The rest may be
+        # only on the member that compacted, which may be offline.
         return not any(source == peer or hlc >= author.newest for source, hlc in drained_peers(author.site))
 
     gaps = (gap for entry in _full_tables(context, tx) for gap in history_gaps.of_table(tx, entry))

@@ -7,13 +7,16 @@ An event waits:
 - while its row would need the content of a large value that has not arrived;
 - while it edits a row that has not arrived (`early_edits.py`);
 - behind an older waiting event of its row, because it may have been computed from that one;
-- with a waiting event of its changeset, unless the content that delays that one is not expected any more.
+- while another event of its changeset waits, unless that one lacks a large value that is no longer expected.
 
 Changesets do not delay adopted tables, whose checkout does the waiting. Nor do they delay this device's own events,
-because its next write would claim to have seen them.
+because its next write would claim to have seen them. Nor does any event wait for its changeset once more than
+`WAITING_EVENTS` are waiting.
 
 The gate lists each row's unmerged events, oldest first, with a count of how many are `ready`. It starts with all,
-and only ever lowers the counts, until no rule above applies to a ready event. The rest are stored as waiting.
+and only ever lowers the counts, until no rule above applies to a ready event. The rest are stored as waiting. A batch
+usually lists only the rows that it writes. A *review* lists every row with a waiting event, and so can release whole
+changesets.
 
 Suppose that a transfer is one changeset of two events, T1 for Ann's account and T2 for Bob's. T1 arrives with E, a
 later edit of Ann's account, and F, an edit of Cy's:
@@ -23,8 +26,8 @@ later edit of Ann's account, and F, an edit of Cy's:
 | Ann | T1, E  | 0     | The changeset lacks T2, and E is behind T1       |
 | Cy  | F      | 1     | Nothing connects it with the transfer            |
 
-The batch with T2 completes the changeset. The gate then adds the waiting events to its list, finds no reason to delay
-any, and yields T1 and E for Ann and T2 for Bob, which are merged in one transaction.
+The batch with T2 completes the changeset. The gate then reviews the waiting events, finds no reason to delay any, and
+yields T1 and E for Ann and T2 for Bob, which are merged in one transaction.
 """
 
 from __future__ import annotations
@@ -59,9 +62,9 @@ from meshnode.wire.frames import Stage
 
 Ranked: TypeAlias = list[tuple[Rank, Event]]
 
-LARGE_ROWS_PER_STEP: Final = 2  # each has at least a megabyte to write; only changesets make a step longer
+LARGE_ROWS_PER_STEP: Final = 2  # each has at least a megabyte to write; rows in a changeset are not counted
 _ROWS_PER_READ: Final = 16  # released rows whose events are read together; each may have a megabyte
-_REVIEW_RATIO: Final = 16  # a batch reviews all waiting events only if they are at most this many times its work
+_REVIEW_RATIO: Final = 16  # a batch starts a review only if at most this many events wait per row or event it handles
 
 
 class _Row(msgspec.Struct, gc=False):
@@ -73,7 +76,7 @@ class _Row(msgspec.Struct, gc=False):
     stored: Collection[Rank]  # the events that are stored as waiting
     changesets: list[bytes | None] = []  # by event, the changeset that it must be merged with
     ready: int = 0  # this many of the first events may be merged
-    checked: int = 0  # the value of `ready` when those were last found to lack no content
+    checked: int = 0  # the value of `ready` at the last check that found no blob missing
 
 
 class MergeGate:
@@ -92,7 +95,7 @@ class MergeGate:
         self._is_state = stage is Stage.STATE  # the batch has current rows of a catch-up
         self._rows: dict[RowId, _Row] = {}
         self._members: dict[bytes, list[tuple[_Row, int]]] = {}  # by changeset, each event's row and index there
-        self._sees_all = False  # every waiting event is in `_rows`
+        self._sees_all = False  # this is a review: every waiting event is in `_rows`
         self.has_more = False  # rows with large values were left for the next step
 
     def add(self, table: ReplicatedTable, events: Mapping[bytes, Ranked]) -> None:
@@ -146,7 +149,7 @@ class MergeGate:
             yield from self._with_events(ready[start : start + _ROWS_PER_READ])
 
     def _is_review_due(self, completed: Mapping[bytes, int], waiting: int) -> bool:
-        """Return whether this batch may release waiting events, and is worth looking at all of them."""
+        """Return whether to review now: this batch has completed a changeset, and the queue is not too long for it."""
         if not completed or (self._in_catch_up and self._newest_state):
             return False
         # Reviewing a long queue after every batch would take quadratic time. The peer's next watermarks review it.
@@ -157,7 +160,7 @@ class MergeGate:
         tx, delayed, released, pending = self._tx, [], [], self._context.pending
         for at, row in self._rows.items():
             if self._local and has_waiting and waiting_rows.make_due(tx, at):
-                pending.waiting_rows = True  # the write may have replaced the value that they wait for
+                pending.waiting_rows = True  # this write may have replaced the large value that the row waits for
             for index, rank in enumerate(row.blobs):
                 if index >= row.ready:
                     pending.has_waiting_rows = True
@@ -188,17 +191,20 @@ class MergeGate:
 
     def _blocked_events(self, completed: Collection[bytes]) -> Iterator[tuple[_Row, int]]:
         """Yield the row and index of the events that must wait, whatever becomes of the others."""
+        # Outside a review, even a completed changeset waits, because its earlier events may not be in `_rows`.
         for changeset in {*self._awaited(self._members), *(() if self._sees_all else completed)}:
             yield from self._members.get(changeset, ())
         for at in early_edits.waiting_among(self._tx, self._rows):
             yield self._rows[at], 0
-        # A catch-up's events carry no mark of it, so all that had to wait and are no newer than they count as its own.
+        # Nothing in an event says that it is among a catch-up's current rows. While those are arriving, an event counts
+        # as one if it is no newer than the newest of them, and either waits already or comes in a catch-up.
         for row in self._rows.values():
             for index, rank in enumerate(row.blobs) if row.stored or self._in_catch_up else ():
                 has_waited = rank not in row.arriving
                 is_state = (has_waited or self._in_catch_up) and rank[:CLOCK_BYTES] <= self._newest_state
                 if has_waited and row.changesets[index] and not self._sees_all:
-                    # Its changeset is out of view. A later review finds out if this batch has replaced a large value.
+                    # The rest of its changeset may not be in `_rows`, so only a review can release it. If it lacks a
+                    # blob, ask for a review, since this batch may have overwritten that value.
                     self._context.pending.waiting_rows |= row.blobs[rank] is not None
                     yield row, index
                 elif is_state and not self._is_exempt(row, rank):
@@ -214,6 +220,7 @@ class MergeGate:
         return row.table.no in self._tx.adopted or rank[SITE_OF_RANK] == self._context.site
 
     def _awaited(self, among: Iterable[bytes]) -> dict[bytes, Tally]:
+        """Return the tallies of those changesets that are incomplete, and not too large to wait for."""
         tallies = changesets.incomplete(self._tx, among)
         return {changeset: tally for changeset, tally in tallies.items() if tally.seen <= WAITING_EVENTS}
 
@@ -227,7 +234,11 @@ class MergeGate:
             row.ready = min(row.ready, index)
 
     def _early_edits(self) -> list[tuple[_Row, int]]:
-        """Return the edits that need no insert only thanks to later events, such as a delete, which are delayed."""
+        """Return the first event of each row whose ready events would create only part of it.
+
+        Suppose that an edit arrives without the row's insert, followed by a delete. Together they need no insert. But
+        if the delete waits for its changeset, the edit must wait too, or it would appear as a partial row.
+        """
         early = []
         for (table_no, key), row in self._rows.items():
             if 0 < row.ready < len(row.blobs):
@@ -239,7 +250,11 @@ class MergeGate:
     # --- Large values
 
     def _delay_for_content(self) -> None:
-        """Delay the rows that would lack a large value. That may shorten others, which are then checked again."""
+        """Delay the rows that would lack a large value, and their changesets while that value is still expected.
+
+        A row that thereby has fewer ready events is checked again: they may need a large value that a delayed event
+        would have overwritten.
+        """
         tx = self._tx
         rows = {at: row for at, row in self._rows.items() if row.ready and references.of_row_exist(tx, *at)}
         large_rows = 0
@@ -291,7 +306,7 @@ class MergeGate:
         return next((ranked for _, _, ranked in self._with_events([(key, row)])), [])
 
     def _with_events(self, rows: Sequence[tuple[bytes, _Row]]) -> Iterator[tuple[ReplicatedTable, bytes, Ranked]]:
-        """Yield these rows' ready events, except those that were removed or revoked meanwhile, or do not fit a key."""
+        """Yield these rows' ready events. Skip a waiting one that is gone, revoked or no longer fits the table."""
         keys = {rank: key for key, row in rows for rank in islice(row.blobs, row.ready) if rank not in row.arriving}
         logged, judge = self._parsed.take(self._tx, keys), self._context.membership.judge
         for key, row in rows:
