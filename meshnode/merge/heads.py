@@ -11,8 +11,9 @@ shows the last writer, so any other head with another value has lost without bei
 | Won, and the delete below it is a head as well  | The delete          | The row  |
 
 A delete counts as a write to every column. An *annotation* is an event that changes no cell. It holds the claims of a
-delete (as that delete's *carrier*), a value that had lost before it was signed, or a decision to keep the winner, with
-its value.
+delete (as that delete's *carrier*), a *lost value*, or a decision to keep the winner, with its value. If a user types
+C, but the store already has `lap`'s later B, then C is signed as a lost value: every device lists it in a conflict, and
+the cell keeps B although C's event has the higher rank.
 
 Inclusion is transitive, so the result is the same for any set of events that has the heads. That lets every device
 agree, whatever it has compacted. A write without ancestry counts as including all earlier ones, and is never listed as
@@ -58,7 +59,7 @@ class Write(msgspec.Struct, eq=False):
 
     rank: Rank
     kind: Kind
-    cells: Mapping[str, Cell]  # in an annotation, the values that had lost
+    cells: Mapping[str, Cell]  # in an annotation, its lost values
     claims: Claims | None  # None if it has no ancestry
     is_logged: bool = True  # otherwise it was evicted, and its values are unknown
     carrier: Write | None = None  # the annotation from which a delete has its claims
@@ -320,7 +321,7 @@ def _attach_carriers(oldest_first: Iterable[Write]) -> None:
         if carrier is None or not carrier.claims:
             continue
         claims = dict(carrier.claims)
-        # Values in the carrier had lost unseen. The delete must not include them, or their conflicts would vanish.
+        # The carrier's cells are lost values. The delete must not include them, or their conflicts would vanish.
         # With `own_after`, it includes only those of its author's writes that follow the carrier.
         for name in carrier.cells:
             claims[name] = msgspec.structs.replace(claims.get(name, claims[None]), own_after=reading_of(carrier.rank))

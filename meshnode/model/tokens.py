@@ -40,9 +40,9 @@ def before_token(key_bytes: bytes) -> bytes:
 
 
 def lost_name(column: str) -> str:
-    """Return the name of the cell for a write that a later one beat before it was signed (protocol §27.1).
+    """Return the name of the cell that carries a column's lost value, such as an edit that a later one has beaten.
 
-    Such a cell does not set the column. It only carries the value, so that it can be listed in a conflict.
+    Such a cell does not set the column. It only lets a conflict list the value (protocol §27.1).
     """
     return column + _LOST
 

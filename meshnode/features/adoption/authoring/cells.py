@@ -1,6 +1,6 @@
 """Decide between what a file has written and what the store has. `comparison` finds the facts, and the rules are here.
 
-A row is the source of the file's value, and a column that of the store's:
+The source of the file's value picks a line of this table, and the source of the store's picks a column:
 
 |           | Shown    | Generated | Migrated    | Edited         | Maybe cleared | Wrong input |
 |-----------|----------|-----------|-------------|----------------|---------------|-------------|
@@ -10,6 +10,9 @@ A row is the source of the file's value, and a column that of the store's:
 | Generated | Replaces | Yields    | Yields *    | Yields         | Replaces      | Replaces    |
 
 `decide_migrations` refines the entries marked *. A delete, on either side, counts as an edit of the whole row.
+
+Suppose that the file's migration has converted a price of 5 to 500, while `lap`'s user has changed it to 6. The file's
+value is migrated and the store's is edited, so the 500 loses: the 6 stays, and the 500 is kept as a conflict.
 
 Whatever loses is kept as a conflict. A value is dropped only if it is shown or generated, and both need proof. All else
 is a guess, which only picks the winner.
@@ -41,10 +44,10 @@ class Doubt(Enum):
 class Outcome(Enum):
     """What becomes of the file's value."""
 
-    REPLACES = auto()
-    WINS = auto()
-    LOSES = auto()
-    YIELDS = auto()
+    REPLACES = auto()  # it is signed, and the store's is dropped
+    WINS = auto()  # it is signed, and the store's becomes a conflict
+    LOSES = auto()  # the store's stays, and this one becomes a conflict
+    YIELDS = auto()  # the store's stays, and this one is dropped
 
     @property
     def is_signed(self) -> bool:
@@ -91,7 +94,7 @@ def decide_migrations(ours: Source, facts: Migrations) -> Outcome:
     if facts.seem_generated and facts.has_their_input:
         return Outcome.REPLACES  # ours may follow from an edit that theirs has missed, but not the reverse
     if facts.has_latest_input and not (facts.is_their_filler or facts.is_repeat):
-        return Outcome.WINS  # even if it looks like a filler, it may be computed from that edit
+        return Outcome.WINS  # even if ours looks like a filler, it may be computed from this device's edit
     has_more_input = facts.has_their_input and (facts.was_used_between or facts.has_unsigned_edit)
     has_newer_input = facts.has_latest_input or has_more_input
     return decide(ours, Source.MIGRATED, is_newer=has_newer_input or facts.seems_typed or facts.is_their_filler)
@@ -100,8 +103,9 @@ def decide_migrations(ours: Source, facts: Migrations) -> Outcome:
 def decide_delete(ours: Source, theirs: Source, *, is_newer: bool, is_listed: bool, is_whole: bool) -> Outcome:
     """Decide between the file's delete and the writes that it has not seen.
 
-    It beats even a later edit if the conflict then `is_listed` on every device: had it been signed in time, no file
-    would show the row either. Nor can it lose unless the store's row `is_whole`.
+    The delete beats even a later edit in two cases. If `is_listed`, every device will list their conflict, and no file
+    would show the row had the delete been signed in time. Unless `is_whole`, the store has only part of a row, which no
+    file can show.
     """
     return decide(ours, theirs, is_newer=is_newer or is_listed or not is_whole)
 

@@ -15,8 +15,12 @@ this store but not yet the file. Later, the application here writes the title "I
 
 Had `lap` written last, "Ideas" would be the conflict, and the next checkout would write "Plan" to the file.
 
-The row's history is read only to find that a value is generated, or to guess a winner. After compaction there may
-therefore be another conflict or another winner, but no value is lost.
+`ours` is the file's side, and `theirs` the store's. A column is `unproven` if no user is known to have written it: it
+was captured together with a migration, or found in a file without a base. A migration's *input* is the value that it
+converted, and its *result* is the value that it wrote.
+
+The row's history is read only to find that a value is generated, to guess a winner, or to see the columns that the file
+lacks. After compaction there may therefore be another conflict or another winner, but no value is lost.
 """
 
 from __future__ import annotations
@@ -76,7 +80,7 @@ class Comparison:
         return tombstone is not None and all(clock < tombstone for clock in self.clocks.values())
 
     def unseen(self, names: Iterable[str]) -> dict[str, Rank]:
-        """Return the store's writes in these columns that a write by the file must not include."""
+        """Return the unseen write in each of these columns, unless it may be replaced without a conflict."""
         writes = ((name, self._rank(name)) for name in names if name not in self._replaced and not is_internal(name))
         return {name: rank for name, rank in writes if rank and not self._is_expendable(name)}
 
@@ -90,12 +94,14 @@ class Comparison:
     def view(
         self, changes: Sequence[LocalChange], edited: Collection[str] = (), unshown: Mapping[str, Rank] | None = None
     ) -> FileView:
-        """Return the row's changes as made from the file, with the conflicts that have been recorded.
+        """Return a view that signs these changes with what the file had seen, and with the recorded conflicts.
 
-        The application is known to have written the `edited` columns. `unshown` has writes that only the base shows.
+        The application is known to have written the `edited` columns. The writes in `unshown` count as unseen although
+        the base has them, such as a hidden duplicate's values that have not reached the shown row.
         """
         key, unseen = self._table.change(self._stored.values, None).key, {**self.missed_by(changes), **(unshown or {})}
-        changes = [replace(each, view=CURRENT) if each.key == key else each for each in changes]  # not a duplicate's
+        # A change under another key is for a hidden duplicate, and has its own view.
+        changes = [replace(each, view=CURRENT) if each.key == key else each for each in changes]
         view = FileView(self._workspace, self._row, self._stored, changes, self._base, unseen)
         for column, ours, theirs in self.conflicts:
             view.add_conflict(column, Version.local(self._site, self._at_ms, ours), theirs, edited)
@@ -133,13 +139,17 @@ class Comparison:
             outcome = rules.decide_migrations(Source.MIGRATED, facts._replace(is_their_filler=False))
         elif theirs is Source.MIGRATED and ours in (Source.MIGRATED, Source.GENERATED):
             outcome = rules.decide_migrations(ours, self._migrations(unsigned, name, value, rank))
-        else:  # a renamed column's value is as old as the write that it copies
+        else:
+            # If a rename has moved the value from `title` to `heading`, it is as old as the last write to `title`.
             copied = self._stored.state.columns.get(self._copied_from(unsigned, name, value) or "")
             outcome = decide(ours, theirs, is_newer=rank < copied if copied else written_ms(rank) <= self._at_ms)
         return self._apply(outcome, {name: value}, rank)
 
     def group_wins(self, unsigned: Unsigned, cells: Values) -> bool:
-        """Return whether to sign some cells that form one value, or one cell with a default in the profile."""
+        """Return whether to sign the file's cells in a profile's `together` group, which win or lose as one.
+
+        A column in the profile's `defaults` counts as a group of one.
+        """
         stored, first = self._stored, next(iter(cells))
         ours = Source.FOUND if unsigned.action is Action.FOUND else Source.EDITED
         unseen = self.unseen(name for name in cells if name in stored.values)
@@ -187,13 +197,15 @@ class Comparison:
         if name not in shown and name in self._binding.once_dropped and provenance.order(rank) is Order.OLDER:
             return Source.SHOWN  # it belongs to a dropped column that had this name
         is_migrated = provenance.came_with_migration(rank)
-        # Neither a migration nor this node's own repair has chosen a value that the file shows already.
+        # If the file shows 5, and a migration or this node's own repair has written 5 again, no user has chosen that.
         is_repeat = name in shown and same_value(value, shown[name])
         if (is_repeat and (is_migrated or rank[SITE_OF_RANK] == self._site)) or provenance.is_filler(name, rank, value):
             return Source.GENERATED
         former = self._binding.renamed.get(name)
         if is_migrated and former and self._is_shown(former, self._stored.state.columns.get(former)):
-            # The write that it copies has been replaced by the one that the file showed, or is in conflict with that.
+            # `lap`'s migration has put A in `heading`, and the file showed the latest write to its former name `title`.
+            # If `title` ever had A, this is only a copy: the file showed A, or a write that replaced A or is in
+            # conflict with it already. Otherwise a user may have typed A.
             return Source.GENERATED if self._writes_of(former, value) else Source.EDITED
         return Source.MIGRATED if is_migrated else Source.EDITED
 
@@ -206,7 +218,9 @@ class Comparison:
         if self._repeats_migration(name, value) and not (former and self._was_set_back(former, value)):
             return Source.GENERATED
         if former:
-            # If the write that it copies has been replaced, that author will copy its own, unless it has migrated.
+            # The file's migration has moved A from `title` to `heading`. If `lap` has since written B to `title` at an
+            # older version, A is outdated, and `lap`'s own migration will move B. If `lap` had migrated already,
+            # nothing will move B, so A counts as an edit.
             rank = self._stored.state.columns.get(former)
             is_needed = rank and (self._is_shown(former, rank) or self._provenance.order(rank) is not Order.OLDER)
             return Source.EDITED if is_needed else Source.GENERATED
@@ -226,7 +240,11 @@ class Comparison:
         return any(self._provenance.came_with_migration(each.rank) for each in writes)
 
     def _was_set_back(self, former: str, value: Any) -> bool:
-        """Return whether users have replaced a value under a column's former name, and then written it again."""
+        """Return whether users have replaced a value under a column's former name, and then written it again.
+
+        Suppose that `title` went from A to B and back to A here, while `lap`'s migration moved the first A to
+        `heading`. The file's A then equals `lap`'s result, but it is a user's edit and must not be dropped.
+        """
         if not self._is_shown(former, self._stored.state.columns.get(former)):
             return False
         values = [cells[former] for each in self._history if former in (cells := each.columns or {})]
@@ -234,7 +252,11 @@ class Comparison:
         return any(not same_value(each, value) for each in values[first:])
 
     def _repeats_insert(self, name: str, edit: Rank) -> bool:
-        """Return whether the file's new row equals the one that the store's began as, before this edit of a cell."""
+        """Return whether the file has inserted the same row as the store's first event, which `edit` then changed.
+
+        If two devices both insert an episode with `heard = 0`, and `lap` then sets `heard = 1`, the file's 0 yields
+        without a conflict, even if it was written later.
+        """
         if not self._history or self._stored.state.tombstone or self._history[0].rank >= edit:
             return False
         first, rules = self._history[0], self._workspace.merge_rules(self._table)
@@ -244,25 +266,35 @@ class Comparison:
         return is_equal and is_one_version and rules.get(name) is not MergeRule.SUM
 
     def _had_same_input(self, name: str, rank: Rank) -> bool:
-        """Return whether the migration at `rank` had the file's input. Its result then differs from what was typed."""
+        """Return whether the migration at `rank` converted the same write that the file showed in a cell.
+
+        If both started from 5 euros, and the store has 500 cents but the file 550, a user has probably typed the 550.
+        """
         inputs = [each.rank for each in self._history if each.rank < rank and name in (each.columns or ())]
         return bool(inputs) and self._is_shown(name, inputs[-1])
 
     def _may_be_cleared(self, unsigned: Unsigned, name: str, value: Any) -> bool:
+        """Return whether a cell without an event may be null on purpose: an insert omitted it, or a delete came."""
         if name in self._workspace.latest_columns(self._table):
             return False  # that rule would keep no conflict
         is_null = name in unsigned.nulls and not same_value(value, self._table.checks.defaults.get(name))
         return is_null or self._stored.state.tombstone is not None
 
     def _was_wrong_input(self, name: str, rank: Rank) -> bool:
-        """Return whether the file's migration has converted a value that was converted already, or not far enough."""
+        """Return whether the file's migration started from a value at the wrong version.
+
+        Either another device had converted it already, so that 500 cents became 50,000, or it had missed an earlier
+        migration.
+        """
         is_converted = self._provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
         if is_converted and self.own_block:
-            # A block need not change the version, so only another migration's update counts as converted.
+            # A declared migration may keep the version, so a write at the same version proves nothing. It counts as
+            # converted only if another device's migration wrote it to an existing row.
             is_update = any(each.rank < rank for each in self._history)
             is_converted = is_update and self._provenance.came_with_migration(rank)
         is_missed = name in self._base.unconverted or self._provenance.is_outdated(name, rank, already=True)
-        is_behind = is_missed and is_writer(self._workspace.context)  # a reader has converted it, without an event
+        # A reader's file has converted such a value in the earlier migration, and only could not sign the result.
+        is_behind = is_missed and is_writer(self._workspace.context)
         return name in self._base.values and (is_converted or is_behind)
 
     def _is_unedited(self, names: Collection[str]) -> bool:
@@ -288,7 +320,11 @@ class Comparison:
         return own.change if own is not None and own.change.declared else None
 
     def _is_computed_default(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
-        """Return whether two declared migrations have given a new column different values, one of them a default."""
+        """Return whether two declared migrations have given a new column different values, one of them a default.
+
+        A migration may add `position DEFAULT 0` and then number the rows. A 0 is then a result like any other, so it
+        conflicts with `lap`'s 1 instead of yielding as a filler.
+        """
         theirs, is_new = self._stored.values.get(name), name in unsigned.unproven and name not in self._base.values
         if not (self.own_block and is_new and rank[SITE_OF_RANK] != self._site and self._results.migrated_ms(rank)):
             return False
@@ -297,7 +333,10 @@ class Comparison:
         return any(self._provenance.is_default(name, each) for each in (value, theirs))
 
     def _shows_input(self, rank: Rank) -> bool:
-        """Return whether a write is a declared migration's, and the file has shown the row's edits before it."""
+        """Return whether a write is a declared migration's, and the file has shown every edit of the row before it.
+
+        If `lap` has converted 6 euros to 600 cents, and the file showed the 6, the 600 has nothing new for this user.
+        """
         return self._results.has_seen_input(rank, lambda name, edit: self.clocks.get(name, b"") >= edit[:CLOCK_BYTES])
 
     def _migrations(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> rules.Migrations:
@@ -344,6 +383,8 @@ class Comparison:
         is_inserted = written_ms(rank) <= written_ms(min(self._history[0].rank, self._stored.newest([])))
         is_dropped = not is_renamed and (name in self._binding.once_dropped or provenance.order(rank) is Order.OLDER)
         is_initial_value = provenance.is_default(name, write.value) and (is_inserted or is_migrated)
+        # Two values need no conflict: a null or default that came with the insert or a migration, and the insert's
+        # value in a column that the file has dropped.
         return not (is_initial_value or (is_inserted and is_dropped))
 
     # --- Whole rows
@@ -356,7 +397,8 @@ class Comparison:
         tombstone = stored.state.tombstone
         # The row has also been deleted in the store, no earlier than in the file.
         is_repeated = tombstone is not None and written_ms(tombstone) >= self._at_ms
-        # If a new row has followed that delete, signing ours in time would have changed nothing.
+        # Suppose that the file deleted the row at 10:00, and `lap` deleted it at 10:05 and inserted it again. Signed at
+        # 10:00, our delete would have left the new row alone, so it yields without a conflict.
         is_superseded = tombstone and is_repeated and stored.whole and self._is_derivable(tombstone)
         ranks = [each.rank for each in missed.values()]
         edits = [rank for rank in ranks if not self._provenance.came_with_migration(rank)]
@@ -395,13 +437,16 @@ class Comparison:
         return outcome.is_signed
 
     def _source_of_row(self, unsigned: Unsigned, row: Values) -> Source:
+        """Return the source of the file's row as a whole, to decide it against the store's delete."""
         if unsigned.action is Action.FOUND:
             return Source.FOUND
         if unsigned.action is Action.UPDATE:
             if not self._workspace.latest_columns(self._table) >= {*unsigned.written}:
                 return Source.EDITED
+            # A declared migration's result yields. If it converted a user's edit, that edit has its own conflict with
+            # the delete. But a value that it has moved here from another row has none.
             if self.own_block and not self.own_block.moves:
-                return Source.GENERATED  # an edit that the migration has converted has a conflict of its own
+                return Source.GENERATED
         filled = (name for name in unsigned.unproven if row.get(name) is not None)
         is_migrated = any(self._our_source(unsigned, name, row[name]) is Source.MIGRATED for name in filled)
         return Source.MIGRATED if is_migrated else Source.GENERATED

@@ -3,6 +3,9 @@
 Renumbering copies a row and deletes its old key. A write that the copy missed is concurrent with that delete (protocol
 §27), and its author repeats it on the copy. Without ancestry, an edit stays a conflict about the old key.
 
+Suppose that `desk` renumbers invoice 5 to 6, while `lap` changes the amount of invoice 5. When the renumbering reaches
+`lap`, it writes that amount to invoice 6, and deletes key 5 again so that it does not repeat the edit twice.
+
 After any other key change it is not certain that the row is still the same, so a missed delete becomes a conflict.
 """
 
@@ -130,7 +133,7 @@ class _Move:
         return [each for each in own if each.kind is Kind.UPSERT and name in each.cells]
 
     def _has_seen(self, write: Write, name: str) -> bool:
-        """Return whether a write to the old key had seen the value that the new key has in a column, if it has any."""
+        """Return whether the new key has no value in a column, or one that this write to the old key had seen."""
         included, values = write.included(name), self._new.values
         seen = (cells[name] for rank, cells in self._payloads.items() if name in cells and rank in included)
         return name not in values or any(same_value(values[name], each) for each in seen)
@@ -138,7 +141,8 @@ class _Move:
     def _delete_again(self, repeated: Iterable[Write]) -> LocalChange:
         """Return another delete of the old key, which replaces the `repeated` edits so that none is repeated twice.
 
-        It ends their conflicts with the move. It has read no other edits, so that their authors still repeat them.
+        It ends their conflicts with the move. It does not claim to have read other devices' edits of the old key, so
+        those devices still find them and repeat them.
         """
         ranks = {each.rank for each in repeated}
         found = conflict_store.derived(self._workspace.tx, *self._row)

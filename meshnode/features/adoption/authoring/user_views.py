@@ -1,7 +1,11 @@
 """Find what a user has seen of a row that the application did not write: a hidden duplicate, or one in a decision.
 
 `engine/apply/local_changes.py` explains views. A value needs no conflict if the file shows it, if a conflict that the
-user has decided lists it, or if it lives on.
+user has decided lists it, or if the changes or the row that is shown instead still have it.
+
+Suppose that row 7 is hidden as a duplicate of row 3, its *survivor*. The user deletes row 3, which deletes row 7 too.
+If a new title from `lap` has just reached row 7 in the store, the user has not seen it, so it conflicts with the
+delete.
 """
 
 from __future__ import annotations
@@ -57,7 +61,7 @@ def unseen_by_user(
 
 
 def _is_shown(base: BaseRow, decided: Sequence[Conflict]) -> bool:
-    """Return whether the user has seen a row's base: in the file, in the conflict that hides it, or as its survivor."""
-    # A conflict about a value lists only its own version of the row, and one between events only their cells.
+    """Return whether the user has seen a row's base: in the file, in the conflict that hides it, or in its survivor."""
+    # Only a conflict that hides the row presents its base. Any other lists just its own values.
     kinds = {each.detail.kind for each in decided if not each.between_events}
     return not base.hidden or bool(kinds - {VALUE}) or (base.hidden is Hidden.DUPLICATE and not kinds)

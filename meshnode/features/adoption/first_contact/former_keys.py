@@ -107,7 +107,8 @@ def _settle(workspace: Workspace, former: FormerKey, conflict: Conflict, stored:
     own, other = sorted(conflict.sides, key=lambda side: side.site != site)
     if conflict.active or own.site != site or other.site == site or not (own.kept and other.kept):
         return []
-    # A copy that lost before it was signed has the file's earlier date.
+    # Go on only if `own` is from this device's copy, and is no later edit. The copy was signed with the migration, or
+    # else it lost to the store's value and is dated by the file, before the key changed.
     if written_ms(own.rank) >= former.changed_ms and not workspace.provenance(table).came_with_migration(own.rank):
         return []
     if _was_replaced(workspace, conflict, own, other):

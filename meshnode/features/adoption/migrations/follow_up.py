@@ -5,15 +5,17 @@ conflict. `restore_edits` looks at each such conflict in which a migration wrote
 
 Suppose that two devices are apart, and `lap`'s user makes a note red. A migration on `desk` writes the same cell:
 
-| `desk`'s write                           | Is      | Then                                                          |
-|------------------------------------------|---------|---------------------------------------------------------------|
-| Grey, which it gave to every row         | Earlier | Every device ends the conflict, since grey is only a filler   |
-| The same                                 | Later   | `lap` writes red again, and the conflict ends                 |
-| Blue, which it computed from the note    | Earlier | Nothing: red is shown, and blue stays listed                  |
-| The same                                 | Later   | `lap` writes red again, and blue stays listed                 |
+| `desk` writes                         | Later write | Then                                                        |
+|---------------------------------------|-------------|-------------------------------------------------------------|
+| Grey, which it gave to every row      | Red         | Every device ends the conflict, since grey is only a filler |
+| Grey, which it gave to every row      | Grey        | `lap` writes red again, and the conflict ends               |
+| Blue, which it computed from the note | Red         | Nothing: red is shown, and blue stays listed                |
+| Blue, which it computed from the note | Blue        | `lap` writes red again, and blue stays listed               |
+
+In the last case, `lap` writes nothing if its own file has been migrated since the edit: red may be in an old format.
 
 Only the author of a losing value writes it again, so that two devices never both do. A side's *rival* is the other side
-of its conflict.
+of its conflict. A side is *expendable* if it has nothing that a user could lose.
 """
 
 from __future__ import annotations
@@ -69,7 +71,7 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
 
 
 def restore_edits(workspace: Workspace, state: FileState) -> None:
-    """Apply the table in `cells` to the conflicts with a migration's value that the clocks have decided.
+    """Decide again, by the table in `cells`, the conflicts with a migration's value that the later clock has won.
 
     `state.seen_conflict` is a cursor, so each call examines only the conflicts that have changed since the last.
     """
@@ -83,7 +85,7 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
 
 
 def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
-    """End a conflict whose loser is expendable, or return the writes with which this device's loser wins."""
+    """End a conflict if its loser is expendable. If this device's value should have won, return a new write of it."""
     table, column, row = workspace.tables[conflict.table_no], conflict.column, (conflict.table_no, conflict.key_bytes)
     provenance, site = workspace.provenance(table), workspace.context.site
     loser, winner = sorted((conflict.ours, conflict.theirs), key=lambda side: side.rank)
@@ -91,8 +93,9 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
         return []
     stored = store_rows.load(workspace.tx, table, row[1])
     if stored is None or workspace.merge_rules(table).get(column or "") is MergeRule.SUM:
-        return []  # two devices with one result may each have added to it
-    # A side without an event is a file's value that `Comparison` did not sign. That decision stands.
+        return []  # a migrated sum may include a user's increment, even if both sides are equal
+    # If `Comparison` let a file's value lose, that decision stands. Such a value is unsigned, or travels in an
+    # annotation whose rank may be above the real winner's. The history omits annotations, so both cases end here.
     events = whole_rows.history(workspace.tx, *row)
     ranks = [each.rank for each in events]
     if loser.rank not in ranks or winner.rank not in ranks:
@@ -103,16 +106,19 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
     is_shown = winner.rank == (stored.latest if column is None else stored.state.columns.get(column))
     if not (is_shown and conflict.certain and loser.site == site and loser.kept and may_write(workspace.context)):
         return []
+    # If this device wrote 11 and then 12, and both lost, it writes only 12 again. If it wrote both, 12 would replace 11
+    # without a conflict.
     if any(each.rank > loser.rank and each.site == site and column in (each.columns or ()) for each in events):
-        return []  # this device has a later value, whose write would replace this one without a conflict
+        return []
     if _is_expendable(workspace, conflict, stored, winner, loser):
+        # In a conflict about the row, only this device's delete is repeated, and only if it removes nothing else.
         if column is None and (loser.is_write or _has_other_writes(workspace, conflict, stored, winner)):
             return []
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
         return [table.change(stored.values, None if column is None else {column: loser.value}, read=EVERYTHING)]
     if column is None or column not in table.app.columns:
         return []
-    # A value from an older version is in the old format, and the one that a row began with is no edit.
+    # Do not write euros again once this file has cents. Nor write a value from the row's insert, which is no edit.
     if provenance.order(loser.rank) is Order.OLDER or loser.rank == ranks[0]:
         return []
     ours, theirs = (
@@ -121,7 +127,7 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
     is_newer = ours is theirs and has_latest_input(workspace, row, stored, column, site)
     if not decide(ours, theirs, is_newer=is_newer).is_signed:
         return []
-    if not conflict.derived:  # the new write would itself end a derived conflict
+    if not conflict.derived:  # the new write ends a derived conflict, but an inferred one must be closed here
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
     base = BaseRow({column: loser.value}, usual_clock=loser.rank[:CLOCK_BYTES])
     view = FileView(workspace, row, stored, [table.change(stored.values, {column: loser.value})], base)
@@ -130,7 +136,12 @@ def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
 
 
 def _is_expendable(workspace: Workspace, conflict: Conflict, stored: StoreRow, side: Side, rival: Side) -> bool:
-    """Return whether a side has only fillers, or results of a declared migration that its rival makes needless."""
+    """Return whether a side can be dropped without a conflict. That is so in three cases:
+
+    - It has only fillers.
+    - Both sides are random ids or times that declared migrations have generated.
+    - Its rival is a delete, and it has only a declared migration's results, from edits that the deleter had seen.
+    """
     if _is_filler(workspace, conflict, stored, side, rival):
         return True
     results = Results(workspace, conflict.row)
@@ -153,11 +164,11 @@ def _is_filler(workspace: Workspace, conflict: Conflict, stored: StoreRow, side:
     if provenance.came_with_migration(rival.rank) and store_rows.has_edited_dropped(
         workspace.tx, table, stored, side.site
     ):
-        return False  # it may be computed from an edit that the rival's migration has missed
+        return False  # its author edited a column that is now dropped, and may have computed this value from that
     results = Results(workspace, conflict.row)
     is_default = conflict.column and side.value is not None and provenance.is_default(conflict.column, side.value)
     if is_default and all(results.migrated_ms(each.rank) for each in (side, rival)):
-        return False  # a declared migration signs a default only if it may have computed it
+        return False  # between two declared migrations, a default such as position 0 may be a computed result
     cells: Any = side.value if conflict.column is None else {conflict.column: side.value}
     is_known = side.kept and bool(cells)
     return is_known and all(provenance.is_filler(name, ranks.get(name, side.rank), cells[name]) for name in cells)

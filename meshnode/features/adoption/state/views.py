@@ -3,6 +3,13 @@
 If the file's value wins, its event leaves out the write that the file never showed, which makes the two concurrent. If
 it loses, it is signed as a *lost value*, which travels in an event without changing its cell. A conflict that cannot be
 signed in either way is listed only on this device, for example where ancestry is not in use.
+
+Suppose that the file shows the title A, the store has since received B from `lap`, and the user types C:
+
+| The later edit | This device signs                                    | Every device then              |
+|----------------|------------------------------------------------------|--------------------------------|
+| C              | C, with an ancestry that includes A but not B        | Shows C, and lists B as losing |
+| B              | An event that sets no cell, with C as its lost value | Shows B, and lists C as losing |
 """
 
 from __future__ import annotations
@@ -40,8 +47,8 @@ from meshnode.store.tables.row_heads import written_cells
 class FileView:
     """Adds conflicts to the changes for one row.
 
-    `unseen` has the store's writes that the changes must not include, by column. In their place they include the writes
-    that the `base` shows, and without one nothing.
+    `unseen` has, by column, the store's writes that the changes must leave out of their ancestry. In each such column,
+    the changes replace only the write that the `base` shows, or nothing if there is no base.
     """
 
     def __init__(
@@ -81,14 +88,16 @@ class FileView:
             file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms, status=Status.RESOLVED)
 
     def keep_open_conflicts(self, migrated: Collection[str]) -> None:
-        """Keep listing, on this device, the conflicts that writing a migration's values ends without a decision.
+        """Keep listing, on this device, the conflicts that signing a migration's values would end without a decision.
 
-        Those are the conflicts with a delete whose last cells it overwrites, and any that were only inferred.
+        - An edit conflicts with a delete, and the migration overwrites all that is left of the edit.
+        - An inferred conflict is about a cell that the migration converts. If 6 euros had won over 7, the 7 is listed
+          again, against 600 cents.
         """
         tx, state, now_ms = self._workspace.tx, self._stored.state, self._workspace.now_ms
         written = {name: value for each in self._changes for name, value in (each.columns or {}).items()}
         replaced = {name: state.columns.get(name) for name in migrated if name in written}
-        # Keeping the row must not write values from before a migration, so that side has only the key.
+        # The row's side gets only the key. Otherwise, choosing it would write back values from before the migration.
         key = {name: self._stored.values[name] for name in self._table.app.key_names}
         for each in conflict_store.watched(tx, *self._row) if replaced else ():
             loser, winner = sorted((each.ours, each.theirs), key=lambda side: side.rank)
@@ -107,7 +116,7 @@ class FileView:
     def changes(self, edited: Collection[str] = (), uncertain: Collection[str] = ()) -> list[LocalChange]:
         """Return the changes to sign. A user changed the `edited` columns, and perhaps the `uncertain` ones."""
         changes = list(self._changes)
-        # A merge rule must also know the edits.
+        # Even if nothing is unseen, a merge rule must be told which columns a user has edited.
         if self._unseen or uncertain or (edited and self._workspace.merge_rules(self._table)):
             marks = {"stale": self._stale(self._unseen), "edits": edited, "uncertain": uncertain}
             key = self._table.change(self._stored.values, None).key  # other keys are those of hidden duplicates
@@ -165,7 +174,7 @@ class FileView:
             return is_edit and self._can_lose_to(column, rank) and self._add_lost_values({column: value})
         if not self._can_share(rank):
             return False
-        if column is None and value is None:  # our delete against their edits, which it leaves out already
+        if column is None and value is None:  # our delete against their edits, which are in `_unseen` already
             return bool(self._unseen) and all(map(self._can_share, self._unseen.values()))
         if column is None and self._changes:  # our row beats their delete
             return self._share_restored_row(rank)
@@ -178,14 +187,16 @@ class FileView:
         return True
 
     def _can_lose_to(self, column: str, rank: Rank) -> bool:
-        """Return whether other devices would list a lost value against what the write `rank` has left in its cell."""
+        """Return whether other devices would list a conflict if the file's value were signed as lost to `rank`."""
         workspace, stored = self._workspace, self._stored
         winner = stored.state.columns.get(column, stored.state.tombstone)
         if rank == winner and self._can_share(rank):
             return True
         if not (stored.whole and may_write(workspace.context) and writes_ancestry(workspace.context, workspace.tx)):
             return False
-        if winner is None:  # the other side is listed as null, so the files must not show another value there
+        # No event has written the cell, so the winner would be listed as null. That is wrong if files show a default
+        # there, or the value under the column's former name.
+        if winner is None:
             has_default = workspace.implied_defaults(self._table).get(column) is not None
             return not has_default and column not in workspace.former_names(self._table)
         # A winning upsert needs no ancestry, but its value is read from the log.
