@@ -10,7 +10,8 @@ Creating a `Plan` only reads, in three steps:
 `carry_out` then closes the conflicts and signs all writes as one changeset. Each event names the conflicts that it
 settles, so that other devices close them too.
 
-Suppose that `desk` deletes a list with its tasks Milk and Tea, while `lap` renames Milk to Oat milk:
+Steps 2 and 3 need an adopted file, which has the foreign keys and constraints. Suppose that in such a file `desk`
+deletes a list with its tasks Milk and Tea, while `lap` renames Milk to Oat milk:
 
 | The user picks | The plan writes                                                                          |
 |----------------|------------------------------------------------------------------------------------------|
@@ -118,7 +119,7 @@ class Plan:
     """
 
     def __init__(self, scope: Scope, picks: Sequence[Pick], *, verbatim: bool = False) -> None:
-        self.keeps_edits = False  # a chosen side takes such edits
+        self.keeps_edits = False  # a merge rule has added other edits to a chosen value
         self._is_verbatim = verbatim
         self._undoes = defaultdict[RowId, dict[str, Ranges]](dict)  # the rejected edits, by row and column with a rule
         self.changes: dict[RowId, list[LocalChange]] = {}  # by row
@@ -126,7 +127,7 @@ class Plan:
         copies = [each for pick in picks for each in _for_duplicates(scope.causes.tx, pick)]
         picks = [*picks, *copies]
         self._scope, self._tx, self._picks = scope, scope.causes.tx, picks
-        self._ordered: list[LocalChange] = []  # the order of a key change has a meaning
+        self._ordered: list[LocalChange] = []  # as they are signed; peers recognize a key change by this order
         self._moved: dict[RowId, RowId] = {}  # the present key of each picked row that has got another
         self._cell_picks = defaultdict[RowId, list[Pick]](list)  # those of one row make one write
         self._picked = defaultdict[RowId, list[Pick]](list)
@@ -161,7 +162,7 @@ class Plan:
 
     @property
     def orphaned(self) -> list[RowId]:
-        """The rows that remain, and that a file cannot show without the deleted ones."""
+        """The rows that the plan does not delete, but that a file would hide because it deletes an ancestor."""
         workspace = self._scope.workspace
         return [] if workspace is None else shown_descendants(workspace, self.deleted)
 
@@ -204,7 +205,8 @@ class Plan:
             event = events[-1] if events else None
         else:
             event = file_resolution.sign_now(workspace, changes)
-            for entry, choice in self._picks:  # leaving a row hidden needs no event, so that is published separately
+            # If the user leaves one of two rows with a unique value hidden, no event says so. Publish that choice.
+            for entry, choice in self._picks:
                 if not entry.between_events and isinstance(choice, Side):
                     file_resolution.share_choice(workspace, entry, prefer_first=choice is entry.sides[0])
         return event if self.changes else None
@@ -213,7 +215,7 @@ class Plan:
         """Return a change with what the user has seen, and with the conflicts that other devices are to close."""
         workspace, row = self._scope.workspace, self._row_of(change)
         settled, picks = settled_ids.get(row, set()), self._picked[row]
-        if change.view is None:  # otherwise it copies or repeats values, and has said which
+        if change.view is None:  # a change that has a view, such as a moved edit, already says what it has read
             unread = self._undecided_edits(row, settled) if picks else []
             if workspace is not None:
                 decided = [each.entry for each in picks]
@@ -225,7 +227,11 @@ class Plan:
         return change.marked(settles=settles, deliberate=deliberate, undoes=self._undoes[row])
 
     def _undecided_edits(self, row: RowId, settled: set[bytes]) -> list[str]:
-        """Return the cells that deleting a row clears, although they belong to a conflict that stays open."""
+        """Return the columns that the plan's delete of a row clears, although their conflict stays open.
+
+        If `lap` and `tab` have each edited a deleted row, the user may accept the delete over `lap`'s edit only. The
+        new delete must not claim to have read `tab`'s cells, or it would end that conflict too.
+        """
         state = row_states.get(self._tx, *row)
         if state is None or row not in self.changes or self.changes[row][-1].columns is not None:
             return []
@@ -254,7 +260,7 @@ class Plan:
             elif entry.kind is Kind.ORIGIN:  # this choice stays on the device
                 assert isinstance(choice, Side)
                 choose_origin(context, tx, entry.row, choice.site)
-            else:  # recorded by an adopted file, and perhaps listed in place of derived conflicts
+            else:  # an adopted file has recorded it; also end the derived conflicts in whose place it is listed
                 settled_ids[entry.row] |= {each.id for each in conflict_store.joined_with(tx, entry.id) if each.derived}
                 # A hidden row is the first side, so any choice but the second side asks for it to be shown.
                 file_resolution.close(tx, entry, wants_row=choice is not entry.sides[1])
@@ -264,6 +270,7 @@ class Plan:
     def _writes(self, entry: Conflict) -> bool:
         """Return whether the plan writes what a conflict is about, so that it needs no confirmation."""
         changes = self.changes.get(entry.row, ())
+        # If the user has picked in other columns of the row too, the changes may be for those alone.
         if all(each.entry.column == entry.column for each in self._cell_picks[entry.row]):
             return bool(changes)
         return any(each.columns is None or entry.column in each.columns for each in changes)
@@ -277,7 +284,8 @@ class Plan:
                 by_row[pick.entry.row].append(pick)
         for row, picks in by_row.items():
             moved = moved_edits.find(workspace, self._scope.causes, [entry for entry, _ in picks])
-            # The new key takes one row's edits only, but those of a duplicate are the same.
+            # Only one old key's edits are written to a new key. A hidden duplicate has the same edits, so it counts as
+            # moved too.
             if moved is not None and (moved.row not in self.changes or row in duplicates):
                 self._moved[row] = moved.row
                 self._add(moved.decide(entry for entry, choice in picks if choice is entry.write))
@@ -301,7 +309,7 @@ class Plan:
         """Return the cells that the picks in this one's row ask for, or None for a delete."""
         cells: Values = {}
         for entry, choice in self._cell_picks[pick.entry.row] if pick.entry.kind is Kind.CELL else [pick]:
-            # A conflict between events may have to read a value from the log. Any other has its values whole.
+            # A conflict between events may have to read the value from the log. One that a file recorded has it.
             if entry.between_events:
                 chosen = resolution.chosen_cells(self._scope.context, self._tx, entry, choice)
             else:
@@ -366,10 +374,10 @@ class Plan:
                     file_resolution.restore_parents(workspace, row, BaseRow(self._planned_values(workspace, row)))
                 )
         deletes = [(row, rank) for row in self.restored if (rank := self._tombstone(row))]
-        # A row that outlived a delete needs no restoring, but that delete may still have removed its children.
+        # If the chosen edit has won already, its row needs no restoring, but the delete may have removed its children.
         kept = (entry for entry, choice in self._picks if entry.kind is Kind.DELETE and choice is entry.write)
         deletes += [(entry.row, entry.delete.rank) for entry in kept if entry.row not in self._moved]
-        # An author may have deleted the row repeatedly, and the children with any of those deletes.
+        # A device deletes a row again to sign a value that lost to its delete, so search its earlier deletes too.
         deletes = [(row, each) for row, rank in deletes for each in family.repeated_deletes(row, rank)]
         children = dict.fromkeys(child for each in deletes for child in family.deleted_with(*each))
         waiting = [row for row in children if row not in self.changes and self._is_gone(workspace, row)]

@@ -12,11 +12,13 @@ Suppose that `desk` and `lap` both have version 1, with the content A, and take 
 | `desk` saves B as version 2        | 1    | A       | 2       | AWAIT_CONTENT  |
 | Its content arrives                | 1    | A       | 2       | INSTALL        |
 | The user saves C                   | 2    | C       | 2       | PUBLISH        |
+| C is published as version 3        | 3    | C       | 3       | NOTHING        |
 | `desk` has saved D, based on 2 too | 3    | C       | None    | AWAIT_DECISION |
 | The file is deleted                | 3    | Missing | None    | PAUSE          |
 
-An unpublished save always comes first, so an installation never replaces one. And files that may have lost their data
-are never published without the user: they are *suspect*, and pause.
+An unpublished save comes first, so an installation replaces one only if the files are to give way, as after
+`--existing replace`. Files that may have lost their data are never published without the user: they are *suspect*, and
+pause.
 """
 
 from __future__ import annotations
@@ -49,6 +51,7 @@ class Identity(msgspec.Struct, frozen=True):
     is_wal: bool = False  # then most commits leave the counter as it is
 
     def continues(self, earlier: Identity) -> bool:
+        """Return whether this is the same file as `earlier`, and SQLite may have committed to it since."""
         has_advanced = self.counter > earlier.counter or (self.is_wal and self.counter == earlier.counter)
         return bool(self.birth) and self.birth == earlier.birth and has_advanced
 
@@ -73,7 +76,7 @@ class Installation(msgspec.Struct, frozen=True):
     after: tuple[str, ...]
     uncut: tuple[str, ...]  # those that plain files have between being overwritten and truncated
     copies: tuple[str, ...]  # where the old files are kept, if anywhere
-    loss: str  # the notice about the tables that the version halves
+    loss: str  # the notice about the tables that lose half of their rows or more in this version
     formats: tuple[str, ...] = ()  # of the new files
 
     def can_resume(self, digests: tuple[str, ...]) -> bool:
@@ -82,7 +85,11 @@ class Installation(msgspec.Struct, frozen=True):
         return all(found in (old, new, *self.uncut) for found, old, new in files)
 
     def is_void(self, digests: tuple[str, ...]) -> bool:
-        """Return whether the files cannot be a mixture, and so can pass for the old ones or an edit of them."""
+        """Return whether the installation can be forgotten, because the files cannot be a mixture of two versions.
+
+        That is so if all are still the old ones. It is also so if it changes only one file, and something else has
+        written to the files since: they then count as an edit of the old version.
+        """
         changes_one = sum(old != new for old, new in zip(self.before, self.after, strict=True)) <= 1
         return digests == self.before or (changes_one and not self.can_resume(digests))
 
@@ -94,15 +101,15 @@ class FileState(msgspec.Struct, frozen=True, kw_only=True):
     reading: Reading = Defect.MISSING  # what the file held when it was last read
     digests: tuple[str, ...] = ()  # each file's digest or defect at that time, in this device's order
     formats: tuple[str, ...] = ()  # likewise; see `inspection.format_of`
-    own_formats: tuple[str, ...] = ()  # those that the application here last saved, once a version has replaced them
+    own_formats: tuple[str, ...] = ()  # the formats of the last save here, once another version has replaced it
     stamps: tuple[Stamp, ...] | None = None  # while the files have these, `reading` holds; None to read them again
-    identities: tuple[Identity, ...] = ()  # at the last reading, in its order
+    identities: tuple[Identity, ...] = ()  # at the last reading, in the order of the reading's files
     base_identities: tuple[Identity, ...] = ()  # when the files last had the base's content
     may_need_repair: bool = True  # until a reading finds none of the faults in `repair`; 0.4.0 did not store this
     gives_way: bool = False  # the file is to be replaced, whatever it holds
-    is_suspect: bool = False  # it has had a defect, so other content at its path may be an unrelated database
+    is_suspect: bool = False  # it has had a defect or lost much of its data, so its content may be another database
     is_confirmed: bool = False  # the user wants to sync what the next reading finds, even if it is suspect
-    confirmed: str = ""  # the digest of that reading
+    confirmed: str = ""  # the digest of the reading that the user has confirmed
     installation: Installation | None = None
     copy: str = ""  # the first of the latest copies in `before-adopt`
     warning: str = ""  # that this copy seems to be another application's database
@@ -155,7 +162,7 @@ def with_reading(state: FileState, reading: Reading) -> FileState:
 
 
 def is_only_repaired(earlier: FileState, identities: tuple[Identity, ...]) -> bool:
-    """Return whether files that counted as damaged, and have been repaired, are still those that had the base."""
+    """Return whether repaired files, last read as damaged, are the same files that had the base, and no substitutes."""
     if earlier.reading is not Defect.DAMAGED or len(identities) != len(earlier.base_identities):
         return False
     return all(
@@ -184,22 +191,27 @@ def recognized(state: FileState, graph: Graph) -> FileState:
     equal = graph.with_digest(reading.digest)
     if base is None:
         return at_version(state, equal[0]) if equal else state
+    # The file is unchanged. If a descendant of the base has the same content, the file has that version too.
     if reading.digest == base.digest:
         return at_version(state, next((each for each in equal if each.descends_from(base)), base))
+    # The file has changed to the content of a newer or concurrent version, as when it was copied from another device.
     if unseen := [each for each in equal if not base.supersedes(each)]:
         return at_version(state, unseen[0])
     if reading.digest == state.confirmed:
         return replace(state, is_suspect=False)
     if _looks_lost(reading, base.record.content, state):
         return replace(state, is_suspect=True)
-    # An earlier version in place of a lost file is a backup. In a healthy file, it is the application's own change.
+    # If `equal` has a version now, it is an earlier one. In a suspect file, that is a restored backup, so the base
+    # moves back to it. In a healthy file, the application has undone a change, which is published like any other.
     return at_version(state, equal[0]) if equal and state.is_suspect else state
 
 
 def _looks_lost(content: Content, earlier: Content, state: FileState) -> bool:
-    """Return whether a unit has lost all its rows, or one of its files may be another and has lost too much.
+    """Return whether a reading looks like lost data, rather than an edit of the `earlier` content. That is so if:
 
-    For a database, that is half of a table. A plain file is often saved under a new inode, so it must be empty.
+    - the unit had rows, and has none;
+    - a database may have been replaced by another file, and a table has lost half of its rows or more; or
+    - a plain file has been replaced by an empty one. A new inode alone means nothing, since many are saved that way.
     """
     identities = dict(enumerate(zip(state.identities, state.base_identities, strict=False)))
     for file_no, (new, old) in enumerate(zip(content.files, earlier.files, strict=False)):
@@ -213,7 +225,7 @@ def _looks_lost(content: Content, earlier: Content, state: FileState) -> bool:
 
 
 def model_for(state: FileState, graph: Graph, files: int) -> Content | None:
-    """Return the content that gives a reading of so many files their order and names."""
+    """Return a version's content with this number of files. A new reading takes their order and names from it."""
     versions = (state.installation and state.installation.version, state.base, *graph.versions)
     return next((each.record.content for each in versions if each and len(each.record.content.files) == files), None)
 
@@ -241,7 +253,11 @@ def next_step(state: FileState, graph: Graph) -> Step:
 
 
 def needs_copy(state: FileState, graph: Graph, target: Version) -> bool:
-    """Return whether replacing a file with `target` removes content that the application has not moved on from."""
+    """Return whether to keep a copy of the files before `target` replaces them.
+
+    None is needed if `target` was written on top of their content. One is if they have no base, or if they have the
+    side of a conflict that the user has overruled.
+    """
     if state.base is None:
         return True
     return not any(map(target.descends_from, (state.base, *graph.with_digest(state.base.digest))))
