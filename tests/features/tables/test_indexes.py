@@ -100,8 +100,9 @@ async def test_forget_erases_the_words_from_the_node_and_an_attached_app(tmp_pat
         await app.until("SELECT id FROM notes", when=lambda rows: len(rows) == 1, timeout_s=PATIENCE_S)
         await app.caught_up()
         assert await found(app, "soup") == await found(node, "soup") == ["2"]
-    stored = b"".join(path.read_bytes() for path in tmp_path.rglob("*.db*"))
-    assert [word for word in (b"soup", b"xylophone", b"zeppelin") if word in stored] == [b"soup"]
+    stored = {path.name: path.read_bytes() for path in tmp_path.rglob("*.db*")}
+    assert any(b"soup" in data for data in stored.values())
+    assert [name for name, data in stored.items() if b"xylophone" in data or b"zeppelin" in data] == []
 
 
 @pytest.mark.slow
