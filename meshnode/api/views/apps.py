@@ -47,6 +47,7 @@ class ProjectionPage(View, frozen=True, kw_only=True):
     current: bool = False  # no further changes were pending
     tables: list[TableShape] | None = None  # all tables, sent when they change
     changes: list[ProjectedChange] = msgspec.field(default_factory=list)
+    erasures: int = 0  # how often `forget` has erased a row of the schema; when it changes, erase the copy too
 
 
 class RowWrite(View, frozen=True, kw_only=True):

@@ -56,6 +56,18 @@ class ProjectionFollower:
         return position.seq >= written.receipt.seq or (node_restarted and self.current)
 
     async def run(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._finish_erasures())
+            await self._stay_connected()
+
+    async def _finish_erasures(self) -> None:
+        """Retry an erasure that a reader has prevented. No page may ever follow it."""
+        while True:
+            await self._changed.until(lambda: self._projection.has_traces)
+            await asyncio.sleep(REST_S)
+            await asyncio.get_running_loop().run_in_executor(self._thread, self._projection.erase_traces)
+
+    async def _stay_connected(self) -> None:
         while True:
             try:
                 client = await ControlClient.connect(self._home)
@@ -106,7 +118,7 @@ class ProjectionFollower:
                 held, held_bytes = [], 0
                 self.current = applied and page.current
                 self._changed.notify()
-                if not applied:  # `run` subscribes again from the copy's position
+                if not applied:  # the caller subscribes again from the copy's position
                     return
         raise TransportError("the node was stopped")
 

@@ -4,7 +4,7 @@ Pages are committed together with their position, so the app resumes correctly a
 disk, because the node resends whatever a power failure loses. Other tables in the file belong to the app.
 
 `page.rows` says which part of a snapshot a page is, and is empty in a page of changes. The copy is *erasing* from when
-the node erases a row until a snapshot has shown which row that was.
+the node erases a row until a snapshot has shown which row that was. The file is then rewritten, as the node's is.
 """
 
 from __future__ import annotations
@@ -17,10 +17,11 @@ from typing import Final
 import msgspec
 
 from meshnode.api.views.apps import ProjectionPage, TableShape
-from meshnode.errors import BusyError, ConfigError, CorruptStateError, StoreError
+from meshnode.errors import ConfigError, CorruptStateError, StoreError
 from meshnode.features.app_files import remnants
 from meshnode.features.apps import projection_tables
 from meshnode.features.apps.projection_tables import Feed, IncomingChange, Rows, SnapshotPruner
+from meshnode.features.retention import erasure
 from meshnode.features.retention.space_queries import vacuum
 from meshnode.features.tables.indexes import Indexes, set_indexes
 from meshnode.home.database_file import DatabaseFile
@@ -43,6 +44,7 @@ class CopyPosition(msgspec.Struct, frozen=True, kw_only=True):
     epoch: str = ""
     seq: int = 0
     erasing: bool = False  # the node erased a row, and only a snapshot reveals which one
+    erasures: int = 0  # the node's count of erased rows, as last seen
     shapes: list[TableShape] = []
 
     def without_position(self) -> CopyPosition:
@@ -50,7 +52,10 @@ class CopyPosition(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Projection:
-    """Writes the copy. Only `at`, its position, may be used from another thread. `_stored` is the position on disk."""
+    """Writes the copy. Other threads may read only `at`, its position, and `has_traces`.
+
+    `_stored` is the position on disk. `has_traces` says that free pages or the WAL may still hold an erased row.
+    """
 
     def __init__(self, file: DatabaseFile, schema_name: str, wall_ms: Callable[[], int]) -> None:
         """Open the copy. Raises ConfigError if the file serves another purpose, StoreError if it is unusable."""
@@ -60,11 +65,13 @@ class Projection:
             self._database.overwrite_deleted()  # so that erased rows leave no trace in the file
             with self._database.transaction() as tx:
                 self.at = _load_attachment(tx, file, schema_name, wall_ms)
+                self.has_traces = erasure.erasure_due(tx) is not None
         except BaseException:
             self._database.close()
             raise
         self._stored = self.at
         self._pruner: SnapshotPruner | None = None
+        self.erase_traces()
 
     def apply(self, *pages: ProjectionPage) -> bool:
         """Apply consecutive pages atomically. Return False if the caller must resubscribe from `at`.
@@ -76,11 +83,10 @@ class Projection:
         if all(map(self._is_idle, pages)):
             self.at = msgspec.structs.replace(self.at, seq=pages[-1].seq)
             return True
-        position, ends_erasure = self.at, False
+        position, is_retrying = self.at, self.has_traces
         try:
             with self._database.transaction() as tx:
                 for page in pages:
-                    ends_erasure |= position.erasing and page.rows in ("last", "all")
                     position, self._pruner = self._apply_page(tx, page, position)
                     # Without an epoch the position is unknown, which is expected only in the middle of a snapshot.
                     if not (continues := bool(position.epoch) or self._pruner is not None):
@@ -88,20 +94,34 @@ class Projection:
                 meta.write(tx, meta.MESH_ID, bytes.fromhex(position.mesh))
                 meta.write(tx, meta.SITE, bytes.fromhex(position.site))
                 meta.write(tx, _NAME, msgspec.json.encode(position))
+                self.has_traces = erasure.erasure_due(tx) is not None
         except BaseException:
             # The pruner removes the rows that a snapshot omits. It may have advanced past rows whose removal was rolled
             # back, so the snapshot must start again.
             self._pruner = None
             raise
         self.at = self._stored = position
-        if ends_erasure:
-            self._erase()
+        if not is_retrying:  # a rewrite that keeps failing must not delay every page
+            self.erase_traces()
         return continues
+
+    def erase_traces(self) -> None:
+        """Remove erased rows from free pages and the WAL. If a reader or a full disk prevents it, call again later."""
+        if not self.has_traces:
+            return
+        with suppress(StoreError):
+            if self._transact(erasure.erasure_due) == erasure.REWRITE:
+                vacuum(self._database, self._transact)
+                self._transact(lambda tx: erasure.record_erasure(tx, erasure.EMPTY_WAL))
+            self._database.empty_wal(wait_ms=0)
+            self._transact(erasure.end_erasure)
+            self.has_traces = False
 
     def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
         self._transact(lambda tx: set_indexes(tx, self._database.sqlite, name, indexes))
 
     def close(self) -> None:
+        self.erase_traces()
         with suppress(StoreError):
             if self.at != self._stored:
                 with self._database.transaction() as tx:
@@ -115,7 +135,8 @@ class Projection:
         """
         if page.changes or page.rows or page.tables is not None or page.site != self.at.site:
             return False
-        return page.epoch == self.at.epoch and page.seq - self._stored.seq < IDLE_PAGES
+        is_same_run = (page.epoch, page.erasures) == (self.at.epoch, self.at.erasures)
+        return is_same_run and page.seq - self._stored.seq < IDLE_PAGES
 
     def _apply_page(
         self, tx: Tx, page: ProjectionPage, position: CopyPosition
@@ -130,16 +151,25 @@ class Projection:
         if page.tables is not None:  # it carries the node's table definitions
             needs_snapshot = projection_tables.sync_tables(tx, known, page.tables) or needs_snapshot
             known.update({each.name: each for each in page.tables})
-        position = msgspec.structs.replace(position, mesh=page.mesh, site=page.site, shapes=list(known.values()))
-        if needs_snapshot and not begins_snapshot:
-            return position.without_position(), None
+        # No page names the erased row, so only a snapshot can show which it was. 0.4.0 does not count its erasures.
+        forgot = page.erasures != position.erasures or any(each.change.op == changes.FORGET for each in page.changes)
+        position = msgspec.structs.replace(
+            position,
+            mesh=page.mesh,
+            site=page.site,
+            shapes=list(known.values()),
+            erasing=position.erasing or forgot,
+            erasures=page.erasures,
+        )
         feed = Feed(tx)  # the copy's own change feed, which queues entries until `end`
-        if not page.rows:
-            forgot = _apply_changes(tx, feed, page)
+        if not page.rows and not needs_snapshot:
+            _apply_changes(tx, feed, page)
             feed.end()
-            if forgot:  # the change does not name the erased row, so only a snapshot can show which it was
-                return msgspec.structs.replace(position.without_position(), erasing=True), None
-            return msgspec.structs.replace(position, epoch=page.epoch, seq=page.seq), None
+            position = msgspec.structs.replace(position, epoch=page.epoch, seq=page.seq)
+        if (needs_snapshot or forgot) and not begins_snapshot:
+            return position.without_position(), None
+        if not page.rows:
+            return position, None
         pruner = SnapshotPruner() if begins_snapshot or self._pruner is None else self._pruner
         return self._apply_snapshot(tx, feed, page, position, pruner)
 
@@ -165,22 +195,17 @@ class Projection:
                 if not isinstance(table, str):
                     search_index.erase_deleted(tx, table)
             remnants.erase(tx, self._database.sqlite)
+            erasure.record_erasure(tx, erasure.REWRITE)
         feed.end()
         return msgspec.structs.replace(position, epoch=page.epoch, seq=page.seq, erasing=False), None
-
-    def _erase(self) -> None:
-        """Remove erased data from free pages and the WAL, unless other connections prevent it."""
-        with suppress(StoreError, BusyError):
-            vacuum(self._database, self._transact)
-            self._database.empty_wal(wait_ms=0)
 
     def _transact(self, work: Callable[[Tx], object]) -> object:
         with self._database.transaction() as tx:
             return work(tx)
 
 
-def _apply_changes(tx: Tx, feed: Feed, page: ProjectionPage) -> bool:
-    """Record each change and write its row. Return whether the node erased a row."""
+def _apply_changes(tx: Tx, feed: Feed, page: ProjectionPage) -> None:
+    """Record each change and write its row."""
     tables: dict[str, tuple[Rows, list[IncomingChange]]] = {}
     for each in page.changes:
         name = each.change.table
@@ -191,7 +216,6 @@ def _apply_changes(tx: Tx, feed: Feed, page: ProjectionPage) -> bool:
         feed.add_incoming(rows.number, change)
     for rows, incoming in tables.values():
         rows.write([each for each in incoming if each.change.op != changes.FORGET])
-    return any(each.change.op == changes.FORGET for each in page.changes)
 
 
 def _load_attachment(tx: Tx, file: DatabaseFile, schema_name: str, wall_ms: Callable[[], int]) -> CopyPosition:

@@ -24,6 +24,7 @@ from meshnode.api.views.apps import (
 )
 from meshnode.api.views.common import ChangeView, RowView, table_text
 from meshnode.errors import UsageError
+from meshnode.features.retention.erasure import count_erasures
 from meshnode.features.tables import change_feed
 from meshnode.features.tables.change_feed import CHANGE_PAGE
 from meshnode.features.tables.row_writes import Intent, RequestedWrite, receipt_of, write_rows
@@ -113,11 +114,12 @@ class _Schema(NamedTuple):
 
 
 class _Position(NamedTuple):
-    """An app's position in the change feed, and the table definitions last sent to it."""
+    """An app's position in the change feed, and what was last sent to it about the schema."""
 
     cursor: change_feed.ChangeCursor
     version: int = -1  # of the schema when `shapes` was read; -1 makes the first page read them
     shapes: list[TableShape] | None = None
+    erasures: int = 0
 
 
 def _begin(tx: Tx, epoch: bytes, since: int) -> change_feed.ChangeCursor:
@@ -142,8 +144,8 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
     # A column can gain a former name without a change to its SQL table.
     version = catalog.version_now(tx) + schema_records.generation(tx)
     shapes = position.shapes if version == position.version else _shapes(tx, schema)
-    reached = _Position(next_cursor, version, shapes)
-    if next_cursor == cursor and shapes == position.shapes:
+    reached = _Position(next_cursor, version, shapes, count_erasures(tx, schema.name))
+    if (next_cursor, shapes, reached.erasures) == (cursor, position.shapes, position.erasures):
         return None, reached
     page = ProjectionPage(
         mesh=meta.read_bytes(tx, meta.MESH_ID).hex(),
@@ -154,6 +156,7 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
         current=next_cursor.rows is None and next_cursor.seq >= queries.last_change(tx),
         tables=None if shapes == position.shapes else shapes,
         changes=[_projected(schema, change, row) for change, row in zip(page_changes, rows, strict=True)],
+        erasures=reached.erasures,
     )
     return page, reached
 

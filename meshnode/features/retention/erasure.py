@@ -67,6 +67,7 @@ REWRITE: Final = "rewrite"  # rewrite the file, then empty the WAL
 EMPTY_WAL: Final = "empty the WAL"  # deleted data remains only in pages that a checkpoint will overwrite
 
 _ERASURE: Final = "erasure"
+_ERASURES: Final = "erasures.{}"  # by schema
 
 
 def forget(
@@ -114,7 +115,7 @@ def erase(context: Context, wait_ms: int | None = None) -> None:
             _record_due_notice(context, str(error))
         raise
     with context.transaction() as tx:
-        meta.remove(tx, _ERASURE)
+        end_erasure(tx)
         notices.end(tx, ERASURE_DUE)
 
 
@@ -223,6 +224,7 @@ def _forget_row(
         # Subscribers learn that a row is gone, but not its key.
         gone = RowEffect(changes.FORGET, cbor.encode({}), {}, [], context.site, *context.clock)
         changes.append(tx, [changes.row(context.counters.allocate_change(), destination.no, gone)])
+    meta.write(tx, _ERASURES.format(entry.schema), count_erasures(tx, entry.schema) + 1)
     blank_notices(tx, entry.text, _key_texts(without_internal(key)))
     record_erasure(tx, REWRITE)
     return events
@@ -297,6 +299,15 @@ def erasure_due(tx: Tx) -> str | None:
 
 def record_erasure(tx: Tx, due: str) -> None:
     meta.write(tx, _ERASURE, due)
+
+
+def end_erasure(tx: Tx) -> None:
+    meta.remove(tx, _ERASURE)
+
+
+def count_erasures(tx: Tx, schema: str) -> int:
+    """Return how often a row of the schema was forgotten. An attached app's copy is erased whenever this changes."""
+    return int(meta.read(tx, _ERASURES.format(schema)) or 0)
 
 
 def streams_in_flight(tx: Tx, positions: Container[int], key_bytes: bytes) -> list[Stream]:

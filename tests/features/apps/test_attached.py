@@ -395,6 +395,55 @@ async def test_a_forgotten_row_is_erased_from_the_copy(node: Node, tmp_path: Pat
     assert b"unforgettable-title" not in (tmp_path / "notes.db").read_bytes()
 
 
+def files_with(word, folder):
+    return [path.name for path in folder.glob("notes.db*") if word in path.read_bytes()]
+
+
+async def test_an_erasure_that_a_reader_prevents_is_finished_later(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(attached_follower, "REST_S", 0.05)
+    async with attached(tmp_path, node.home.path) as app:
+        items = await app.table("items", Item).create(key="id")
+        await items.upsert(Item("a", "secret-title"), Item("b"))
+        with closing(sqlite3.connect(tmp_path / "notes.db")) as reader:
+            reader.executescript("BEGIN; SELECT * FROM items")
+            await node.forget("notes.items", {"id": "a"})
+            await shows(app, lambda found: found.keys() == {"b"})
+            await app.caught_up()
+        async with asyncio.timeout(PATIENCE_S):
+            while files_with(b"secret-title", tmp_path):  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+
+
+async def test_an_erasure_that_was_interrupted_is_finished_at_the_next_start(node, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "notes.db")) as reader:
+        async with attached(tmp_path, node.home.path) as app:
+            items = await app.table("items", Item).create(key="id")
+            await items.upsert(Item("a", "secret-title"), Item("b"))
+            reader.executescript("BEGIN; SELECT * FROM items")
+            await node.forget("notes.items", {"id": "a"})
+            await shows(app, lambda found: found.keys() == {"b"})
+        reader.rollback()
+        async with attached(tmp_path, node.home.path):
+            assert files_with(b"secret-title", tmp_path) == []
+
+
+@pytest.mark.parametrize("meanwhile", ["edited", "deleted", "altered"])
+async def test_a_row_that_was_forgotten_while_the_app_was_closed_is_erased(node, tmp_path, meanwhile):
+    async with attached(tmp_path, node.home.path) as app:
+        items = await app.table("items", Item).create(key="id")
+        await items.upsert(Item("a", "secret-title"))
+    if meanwhile == "edited":  # the feed then starts after the app's position
+        await node.put("notes.items", {"id": "a"}, {"number": 1})
+    elif meanwhile == "deleted":  # the feed does not mention the erasure of a row that was not shown
+        await node.remove("notes.items", {"id": "a"})
+    else:  # the copy needs a snapshot before it can read on
+        await node.alter_table("notes.items", add_columns={"more": "TEXT"})
+    await node.forget("notes.items", {"id": "a"})
+    async with attached(tmp_path, node.home.path):
+        pass
+    assert files_with(b"secret-title", tmp_path) == []
+
+
 async def test_erasure_preserves_the_rowids_and_schema_of_app_tables(node: Node, tmp_path: Path) -> None:
     file, schema = tmp_path / "notes.db", "SELECT name, sql FROM sqlite_master ORDER BY name"
     async with attached(tmp_path, node.home.path) as app:
