@@ -126,11 +126,12 @@ class AncestryWriter:
             return
         keys = {index: encode_key(changes[index].key) for index in indexes}
         rows = self._shared_rows(entry, table, list(keys.values()), {keys[index] for index in special})
-        # A row that was not loaded, such as a new one, still needs claims if they are explicit or it sets a sum.
-        if table.merge_rules or self._is_explicit:
-            for index, key in keys.items():
-                if key not in rows and (self._is_explicit or self._inserted_sums(table, changes[index])):
-                    rows[key] = _Row(entry, table, self._reader(table), key, RowState(), None, {})
+        # A row that was not loaded, such as a new one, needs claims if they are explicit or deliberate, or for a sum.
+        for index in indexes if table.merge_rules or self._is_explicit else special:
+            change, key = changes[index], keys[index]
+            is_deliberate = change.view is not None and change.view.deliberate
+            if key not in rows and (self._is_explicit or is_deliberate or self._inserted_sums(table, change)):
+                rows[key] = _Row(entry, table, self._reader(table), key, RowState(), None, {})
         if rows:
             for index, key in keys.items():
                 if key in rows:

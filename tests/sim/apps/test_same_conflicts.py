@@ -283,3 +283,20 @@ def test_a_cycle_that_is_captured_together_with_a_migration_is_deliberate():
         assert await a.node.conflicts() == await b.node.conflicts() == []
 
     assert play(script, "migrations", schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("reinserts", [False, True])
+def test_a_cycle_that_an_insert_closes_over_a_dangling_reference_is_deliberate(reinserts):
+    async def script(mesh):
+        a, b = mesh.members
+        if reinserts:
+            await mesh.execute(b, "INSERT INTO t0 (id) VALUES ('k')")
+        await mesh.execute(b, "INSERT INTO t0 (id, r0) VALUES ('l', 'k')")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "DELETE FROM t0 WHERE id = 'k'")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "INSERT INTO t0 (id, r0) VALUES ('k', 'l')")
+        await act(mesh, a, "sync")
+        assert await a.node.conflicts() == await b.node.conflicts() == []
+
+    assert play(script, "dangling", schema=TEXT_KEYS).findings == []

@@ -33,7 +33,7 @@ from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.log import event_log, history_gaps
-from meshnode.store.tables import pending_rows, row_heads, whole_rows
+from meshnode.store.tables import pending_rows, row_heads, row_states, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
 
@@ -52,7 +52,7 @@ class FileCycles:
         self._found: list[RowId] = []
 
     def examine(self, page: SigningPage) -> None:
-        """Look for cycles through the page's rows that have been moved, or matched with the store's."""
+        """Look for cycles through the page's rows that have been moved, inserted or matched with the store's."""
         for table in self._workspace.tables.values():
             for reference in _self_references(table):
                 changes = dict(page.changes_to_known_rows(table.no))
@@ -60,11 +60,20 @@ class FileCycles:
                 found = {key for key, each in changes.items() if each.action is Action.FOUND}
                 columns = set(reference.columns)
                 moved = (key for key, each in changes.items() if columns.intersection([*each.written, *each.unproven]))
-                for cycle in _cycles(_Parents(self._workspace, table, reference, {}).of, sorted({*found, *moved})):
+                starts = {*found, *moved, *self._children_of_new_rows(page, table, reference)}
+                for cycle in _cycles(_Parents(self._workspace, table, reference, {}).of, sorted(starts)):
                     for key in cycle:
                         self._columns.setdefault((table.no, key), set()).update(columns)
                     if not found.isdisjoint(cycle):
                         self._found += [(table.no, key) for key in cycle]
+
+    def _children_of_new_rows(self, page: SigningPage, table: BoundTable, reference: Reference) -> Iterable[bytes]:
+        """Return the synced rows whose dangling reference an insert has filled, which can close a cycle too."""
+        tx = self._workspace.tx
+        with_parent = (base for base in page.new_rows(table.no) if reference.claim(base.file_row))
+        claims = [claim for base in with_parent for claim in base.claims]
+        children = base_rows.linked_to_any(tx, table.no, claims, Role.CHILD, Role.CHILD)
+        return row_states.load(tx, table.no, [key for table_no, key in children if table_no == table.no])
 
     def mark(self, row: RowId, change: LocalChange) -> LocalChange:
         """Return a change to a row, marked as deliberate in the columns by which the row is in a cycle."""
