@@ -33,8 +33,8 @@ class Files(Protocol):
     def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
         """Return whether these cells would make a valid row break a constraint of its file."""
 
-    def dropped_columns(self, table_no: int) -> set[str]:
-        """Return the columns that a migration has removed from a table's file. The store keeps them."""
+    def dropped_columns(self, table_no: int, names: set[str]) -> set[str]:
+        """Return those of a table's columns that its file lacks since a migration. The store keeps them."""
 
 
 class NoFiles:
@@ -47,7 +47,7 @@ class NoFiles:
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         return {}
 
-    def dropped_columns(self, table_no: int) -> set[str]:
+    def dropped_columns(self, table_no: int, names: set[str]) -> set[str]:
         return set()
 
     def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:

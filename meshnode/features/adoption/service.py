@@ -33,6 +33,7 @@ from meshnode.home.application_setup import Setup
 from meshnode.home.database_file import DatabaseFile, adopted_database, database_of
 from meshnode.model.declarations import Declarations
 from meshnode.model.formatting import quoted
+from meshnode.model.tokens import is_internal
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
@@ -308,10 +309,11 @@ class AdoptionService:
             return bool(checks.problem({**shown, **cells})) and not checks.problem(shown)
         return False
 
-    def dropped_columns(self, table_no: int) -> set[str]:
-        """Return the columns that a migration has removed from a table's file. The store keeps them."""
+    def dropped_columns(self, table_no: int, names: set[str]) -> set[str]:
+        """Return those of a table's columns that its file lacks since a migration. The store keeps them."""
         bindings = (each.copy.session.bindings.get(table_no) for each in list(self._followers.values()))
-        return {name for each in bindings if each for name in each.once_dropped if name not in each.columns}
+        lacking = (names.difference(each.key, each.columns, each.local) for each in bindings if each)
+        return {name for each in lacking for name in each if not is_internal(name)}
 
     async def run_for_table(self, table_no: int, job: Callable[[Workspace, Session], T], *, writes: bool = True) -> T:
         """Run a job for the file that shows a table, between two rounds, and then write its changes to the file.

@@ -170,7 +170,7 @@ def _dropped_column_warnings(context: Context, files: Files, events: Sequence[Ev
         entry = context.tables.cached(schema, table)
         if entry is None or entry.no is None:
             continue
-        for name in sorted(columns & files.dropped_columns(entry.no)):
+        for name in sorted(files.dropped_columns(entry.no, columns)):
             yield (
                 f"the adopted file no longer has column {name!r} of table {entry.text!r}, so the value may appear only "
                 "on devices that have not migrated; if the column was renamed, use its new name"

@@ -300,3 +300,25 @@ def test_a_cycle_that_an_insert_closes_over_a_dangling_reference_is_deliberate(r
         assert await a.node.conflicts() == await b.node.conflicts() == []
 
     assert play(script, "dangling", schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("lost", ["UPDATE t0 SET a = 'v4'", DELETE], ids=["edit", "delete"])
+def test_a_device_that_never_had_a_renamed_column_lists_its_conflicts(lost):
+    async def script(mesh):
+        a, b, c = mesh.devices
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(b, lost)
+        await mesh.execute(a, EDIT)
+        async with mesh.pairing_later(c, release=1):
+            pass
+        await act(mesh, a, "sync")
+        for device in (a, b):
+            await mesh.migrate(device)
+        await act(mesh, a, "sync")
+        (conflict,) = await a.node.conflicts()
+        assert [each.id for each in await c.node.conflicts()] == [conflict.id]
+        async with c.undone():
+            assert "use its new name" in (await c.node.put("t0", {"id": "k"}, {"a": "v5"})).warnings[0]
+
+    assert play(script, "migrations", "late_join", "database", devices=3, schema=RENAMING).findings == []

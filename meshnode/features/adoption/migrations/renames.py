@@ -23,8 +23,9 @@ from msgspec.structs import replace
 
 from meshnode.errors import UsageError
 from meshnode.features.adoption.state import base_rows
-from meshnode.features.adoption.state.bindings import Binding, BoundTable
+from meshnode.features.adoption.state.bindings import Binding, BoundTable, register
 from meshnode.features.adoption.state.session import Session
+from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import app_file
 from meshnode.features.app_files.row_checks import RowChecks
 from meshnode.features.app_files.tables import AppTable, Values, same_value
@@ -134,6 +135,26 @@ def _rarity(value: Any) -> int:
     if len(value) < _WORD_LENGTH or value.lower() in _STOCK_WORDS:
         return 0
     return _COLUMN_BITS if len(value) < _PHRASE_LENGTH else _TABLE_BITS
+
+
+def add_former_columns(session: Session) -> None:
+    """Give the store's tables the columns that members have renamed and that this file never had.
+
+    Conflicts are found only in the columns that the store has, and every device must list the same ones.
+    """
+
+    def add(workspace: Workspace) -> bool:
+        context, tx, has_added = workspace.context, workspace.tx, False
+        for table in workspace.tables.values():
+            stored = context.destination(tx, context.tables.numbered(tx, table.no))
+            reported = workspace.reported_renames(table)
+            if missed := {old: new for new, old in reported if stored and old not in stored.columns}:
+                register(context, tx, table, missed)
+                has_added = True
+        return has_added
+
+    if session.run(add):
+        session.fill_new_columns()
 
 
 # --- Stated renames, which may come before or after the migration
