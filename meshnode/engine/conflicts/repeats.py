@@ -132,8 +132,10 @@ def _has_hidden_edit(tx: Tx, listed: Conflict, repeat: Conflict) -> bool:
     if active.kind is Kind.CELL:
         return listed is active and _have_same_values(tx, listed, repeat)
     state = row_states.get(tx, *active.row)
-    if state is None or derived.write.rank < derived.delete.rank:
+    if state is None:
         return False
+    if derived.write.rank < derived.delete.rank:  # another edit has outlived the delete, and may offer the same row
+        return listed is active and same_value(_edited_cells(tx, derived), _offered_cells(active))
     if listed is active:
         left = {name: value for name, value in active.detail.first.value.items() if name in state.columns}
         return (cells := _edited_cells(tx, derived)) is not None and _has_cells(left, cells)
@@ -187,6 +189,12 @@ def _edited_cells(tx: Tx, conflict: Conflict) -> dict[str, Any] | None:
     """Return the cells that conflict with a delete, or None if the log lacks one."""
     cells = lookup_side(tx, SiteNumbers(), conflict.write, None).value
     return cells if isinstance(cells, dict) else None
+
+
+def _offered_cells(conflict: Conflict) -> dict[str, Any]:
+    """Return the values that a hidden row would come back with, besides its key."""
+    key = queries.key_of(conflict.key_bytes)
+    return {name: each for name, each in conflict.detail.first.value.items() if name not in key and each is not None}
 
 
 def _has_cells(row: Mapping[str, Any], cells: Any) -> bool:

@@ -322,3 +322,20 @@ def test_a_device_that_never_had_a_renamed_column_lists_its_conflicts(lost):
             assert "use its new name" in (await c.node.put("t0", {"id": "k"}, {"a": "v5"})).warnings[0]
 
     assert play(script, "migrations", "late_join", "database", devices=3, schema=RENAMING).findings == []
+
+
+def test_an_edit_that_a_delete_has_replaced_is_listed_once_with_the_row_that_a_later_write_hides():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES (1)", "INSERT INTO t1 (id) VALUES (3)")
+        await mesh.execute(a, "INSERT INTO j (x, y) VALUES (1, 3)")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(c, "UPDATE j SET tag = 'v1'")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "DELETE FROM j")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "DELETE FROM t0")  # b records in the link that its parent is gone
+        await act(mesh, a, "sync")
+        assert len(await a.node.conflicts()) == 1
+
+    assert play(script, "dangling", devices=3).findings == []
