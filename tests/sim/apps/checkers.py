@@ -347,7 +347,7 @@ async def listed_once(state: State) -> Findings:
                 continue
             if one.kind == other.kind == "write" and _cleared(one) != _cleared(other):
                 continue  # two devices have cleared different cells of a row that a third has deleted
-            if _parents_meant(state, one) and _parents_meant(state, one).isdisjoint(_parents_meant(state, other)):
+            if len(_parents_meant(state, one) | _parents_meant(state, other)) > 1:
                 continue  # the references are equal, but lead to two rows that had one id
             twins = (x for x in state.conflicts[device] if x.kind == "duplicate" and x.ours.value == x.theirs.value)
             sharing = [*twins, *(each for each in listed if each.kind == "id")]

@@ -339,3 +339,20 @@ def test_an_edit_that_a_delete_has_replaced_is_listed_once_with_the_row_that_a_l
         assert len(await a.node.conflicts()) == 1
 
     assert play(script, "dangling", devices=3).findings == []
+
+
+def test_equal_references_to_two_rows_that_had_one_id_are_two_conflicts():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES (1), (2), (3)", "INSERT INTO t1 (id) VALUES (5)")
+        for parent in (2, 3):
+            await act(mesh, a, "sync", "cut")
+            await mesh.execute(a, "DELETE FROM t0 WHERE id = 1")
+            await act(mesh, a, "sync", "cut")
+            await mesh.execute(a, f"INSERT INTO t0 (id, tag) VALUES (1, 'v{parent}')", "UPDATE t1 SET r1 = 1")
+            await asyncio.sleep(1)
+            await mesh.execute(b, f"UPDATE t1 SET r1 = {parent}")
+        await act(mesh, a, "sync")
+        assert [(each.ours.value, each.theirs.value) for each in await a.node.conflicts()] == [(1, 3), (1, 3)]
+
+    assert play(script).findings == []
