@@ -42,6 +42,7 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.wire.frames import ALL_TABLES, Stage, WatermarkEntry
 
 GIVE_UP_MS: Final = 24 * 3_600_000  # after this long without another event, a changeset is shown as it is
@@ -76,7 +77,9 @@ def count_arrivals(
         if stage is Stage.HISTORY and (tx.adopted or not is_whole):
             marked = [(mark, each) for mark, each in marked if _changes_row(tx, each)]
         if tx.adopted:
-            pending_rows.add(tx, [(table_no, event.key_bytes) for _, (_, _, table_no, _, event) in marked], changeset)
+            pending_rows.add(
+                tx, [RowId(table_no, event.key_bytes) for _, (_, _, table_no, _, event) in marked], changeset
+            )
         if marked and not is_whole:
             total = next((mark.place + 1 for mark, _ in marked if mark.last), None)
             newest = clock_bytes(*max((each[-1].hlc, each[-1].site) for _, each in marked))

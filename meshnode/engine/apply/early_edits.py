@@ -40,7 +40,7 @@ def waiting_among(tx: Tx, rows: Iterable[RowId]) -> list[RowId]:
 
 def track(context: Context, tx: Tx, table: ReplicatedTable, events: _ByRow, *, may_wait: bool) -> list[bytes]:
     """Start or end the waits of the rows that have these new events. Return the ids of those that have ended."""
-    waited = {key for _, key in waiting_among(tx, ((table.no, key) for key in events))}
+    waited = {key for _, key in waiting_among(tx, (RowId(table.no, key) for key in events))}
     edited = _with_claims(events) if may_wait else set()
     states = row_states.load(tx, table.no, sorted(waited | edited))
     ended = []

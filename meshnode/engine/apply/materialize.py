@@ -45,6 +45,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import pending_rows, row_states, withholding
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import old_values, visible_rows, written_columns
 from meshnode.store.tables.table_writer import MergedRow, TableWriter, Upsert
 from meshnode.store.tables.withholding import Cause
@@ -210,7 +211,7 @@ class Materializer:
             elif merge.state.exists and merge.state.tombstone is not None:
                 # Even a write that has lost can show that the row was inserted again (`whole_rows.py`).
                 # Queue the row, so that an adopted file is updated.
-                pending_rows.add(self._tx, [(destination.no, key_bytes)])
+                pending_rows.add(self._tx, [RowId(destination.no, key_bytes)])
         return writes, changing
 
     def _old_values(self, destination: ReplicatedTable, changing: Sequence[tuple[MergedRow | Upsert, RowState]]) -> Old:

@@ -109,7 +109,7 @@ class MergeGate:
         for key, ranked in events.items():
             arriving = dict(ranked)  # a replayed event may be waiting already
             blobs = {**waiting.get(key, {}), **dict.fromkeys(arriving)}
-            self._rows[table.no, key] = _Row(table, blobs, arriving, waiting.get(key, ()))
+            self._rows[RowId(table.no, key)] = _Row(table, blobs, arriving, waiting.get(key, ()))
 
     def add_all_waiting(self) -> None:
         """Add the waiting events of all usable tables, so that any of them can be released."""
@@ -118,7 +118,7 @@ class MergeGate:
         for entry in self._context.tables.registered(self._tx):
             if table := self._context.destination(self._tx, entry):
                 for key, blobs in waiting_rows.of_rows(self._tx, table.no).items():
-                    self._rows.setdefault((table.no, key), _Row(table, blobs, {}, stored=blobs))
+                    self._rows.setdefault(RowId(table.no, key), _Row(table, blobs, {}, stored=blobs))
 
     def admit(self, completed: Mapping[bytes, int]) -> Iterator[tuple[ReplicatedTable, bytes, Ranked]]:
         """Yield each row's events that are to be merged now, and store the others as waiting.
@@ -267,7 +267,7 @@ class MergeGate:
                     if large_rows > LARGE_ROWS_PER_STEP:
                         self.has_more, row.ready = True, 0
                         continue
-                if blob_no is None and (blob_no := self._missing_blob(at[1], row)) is not None:
+                if blob_no is None and (blob_no := self._missing_blob(at.key, row)) is not None:
                     waiting_rows.add(tx, [(*at, rank) for rank in ranks], blob_no)
                 if blob_no is None:
                     row.checked = row.ready

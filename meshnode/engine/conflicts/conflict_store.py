@@ -356,7 +356,7 @@ def _conflict(row: Sequence[Any]) -> Conflict:
         if packed is not None:
             detail = msgspec.msgpack.decode(packed, type=Detail)
             more = {"change": change, "joined": joined, "effect": Effect(active)}
-            return RowConflict.of(conflict_id, (table_no, key), detail, Status(status), recorded_ms, **more)
+            return RowConflict.of(conflict_id, RowId(table_no, key), detail, Status(status), recorded_ms, **more)
         ours, theirs = _side(ours, our_value, cells), _side(theirs, their_value, cells)
         of_events = position, their_no, bool(certain), reason, bool(is_watched), bool(is_derived)
         return EventConflict(

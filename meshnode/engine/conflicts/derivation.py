@@ -46,6 +46,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import merge_queue, row_heads, row_states
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_heads import HeadReader
 
 
@@ -288,7 +289,7 @@ class Derivation:
         if stored:
             self._end_derived(key, stored.values(), new)
         if clashes or stored:
-            repeats.join(tx, (self._table.no, key))
+            repeats.join(tx, RowId(self._table.no, key))
 
     def _end_derived(self, key: bytes, conflicts: Iterable[EventConflict], new: Sequence[Event]) -> None:
         """End conflicts that no longer follow from ancestry after the `new` events.

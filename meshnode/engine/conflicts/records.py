@@ -50,12 +50,12 @@ class _Record(ABC):
 
     @property
     def row(self) -> RowId:
-        return self.table_no, self.key_bytes
+        return RowId(self.table_no, self.key_bytes)
 
     @property
     def rival(self) -> RowId:
         """The other row in the conflict, such as the one with the same unique value, or else the row itself."""
-        return self.table_no, self.detail.rival or self.key_bytes
+        return RowId(self.table_no, self.detail.rival or self.key_bytes)
 
     @property
     def sides(self) -> tuple[Side, Side]:

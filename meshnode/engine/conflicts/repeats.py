@@ -33,7 +33,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import queries, row_states, whole_rows
 from meshnode.store.tables.eligibility import open_replicated_table
-from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.pending_rows import RowId, row_ids
 from meshnode.store.tables.value_lookup import lookup_side
 
 _UNDECIDED: Final = "(watched OR active OR status = 'open')"
@@ -41,7 +41,7 @@ _UNDECIDED: Final = "(watched OR active OR status = 'open')"
 
 def join_all(tx: Tx) -> None:
     """Join the repeats in a conflict store that was migrated or salvaged."""
-    for row in tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE status = 'open'").fetchall():
+    for row in row_ids(tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE status = 'open'")):
         join(tx, row)
 
 
@@ -81,7 +81,7 @@ def _with_merged_rows(tx: Tx, row: RowId) -> tuple[list[Conflict], dict[bytes, b
     found = conflict_store.select(
         tx, f"table_no = ? AND key BETWEEN ? AND ? AND {_UNDECIDED}", table_no, plain, plain + b"\xff"
     )
-    shown = next((each.rival[1] for each in found if each.row == row and _hides_duplicate(each)), key)
+    shown = next((each.rival.key for each in found if each.row == row and _hides_duplicate(each)), key)
     rivals = conflict_store.select(tx, "rival = ? AND +table_no = ? AND active", shown, table_no)
     shown_keys = {each.key_bytes: shown for each in rivals if _hides_duplicate(each)}
     for other in sorted({shown, *shown_keys} - {each.key_bytes for each in found} - {key}):

@@ -64,17 +64,17 @@ def _edited_rows(context: Context, after: Membership, cutoff: Hlc, tx: Tx) -> li
             for position, table_no, _, _ in clock_ranges.events_within(tx, site_no, span, -1):
                 with suppress(*_FAILURES):
                     if table_no in with_rules and (event := event_log.read_row(tx, position)):
-                        rows[table_no, event.key_bytes] = None
+                        rows[RowId(table_no, event.key_bytes)] = None
     return list(rows)
 
 
 def _corrections(context: Context, tx: Tx, after: Membership, since: Reading, row: RowId) -> Iterator[LocalChange]:
     """Yield an inverse for each cell of a row in which a valid write includes a revoked one."""
-    entry = context.tables.numbered(tx, row[0])
+    entry = context.tables.numbered(tx, row.table_no)
     table = context.destination(tx, entry)
     assert table is not None
     heads = HeadReader(tx, context.sites, table, periods(context, tx)).of_history(
-        row[1], row_states.get(tx, *row) or RowState()
+        row.key, row_states.get(tx, *row) or RowState()
     )
     for name in sorted(table.merged_columns):
         if (winner := heads.winner(name)) is None or winner.kind is not Kind.UPSERT:
@@ -95,4 +95,4 @@ def _corrections(context: Context, tx: Tx, after: Membership, since: Reading, ro
                 # It is written even if it changes nothing, so that other devices know the value to be clean.
                 value = cell.without(winner, after.is_revoked, since).value
                 view = View(EVERYTHING, undoes={name: undoes})
-                yield LocalChange(entry.schema, entry.name, queries.key_of(row[1]), {name: value}, view=view)
+                yield LocalChange(entry.schema, entry.name, queries.key_of(row.key), {name: value}, view=view)

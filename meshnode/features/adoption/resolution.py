@@ -68,7 +68,7 @@ __all__ = [
 def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool) -> list[LocalChange]:
     """Return the changes that make one side of a conflict current, and write nothing. Raises UsageError."""
     detail, row = conflict.detail, conflict.row
-    table, base = workspace.tables[row[0]], base_rows.get(workspace.tx, row)
+    table, base = workspace.tables[row.table_no], base_rows.get(workspace.tx, row)
     if detail.kind == file_conflicts.VALUE:
         value = (detail.first if prefer_first else detail.second).value
         cells = value if detail.column is None else {detail.column: value}
@@ -101,7 +101,7 @@ def _show_hidden_row(workspace: Workspace, table: BoundTable, conflict: Conflict
         # The user wanted the values that the valid version replaces. Leaving them unread keeps them as conflicts.
         return [each.marked(read=()) for each in _make_valid(workspace, table, row, base, prefer_first=True)]
     if kind == Hidden.INCOMPLETE:
-        return restore_row(workspace, table, row[1], base)
+        return restore_row(workspace, table, row.key, base)
     return restore_parents(workspace, row, base)
 
 
@@ -122,8 +122,8 @@ def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Va
     That is so if the choice has another value under the new name, or only other members have recognized the rename.
     `cells` is the version of the row that the user chose, and `chosen` is its rank.
     """
-    table = workspace.tables[row[0]]
-    followed, stored = workspace.former_names(table), store_rows.load(workspace.tx, table, row[1])
+    table = workspace.tables[row.table_no]
+    followed, stored = workspace.former_names(table), store_rows.load(workspace.tx, table, row.key)
     current = stored.values if stored else {}
     for name, former in (dict(workspace.reported_renames(table)) | followed).items():
         # A former name that the table uses again belongs to another column.
@@ -148,7 +148,7 @@ def _was_carried_over(tx: Tx, row: RowId, name: str, former: str, value: Cell) -
 
 def require_column(workspace: Workspace, row: RowId, column: str) -> None:
     """Raise UsageError if a chosen value would be lost, because it is not known what became of its column."""
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     if not workspace.bindings[table.no].has_had(column) and column not in workspace.former_names(table).values():
         raise UsageError(
             f"table {table.app.name!r} has no column {column!r} in this file: if it was renamed, first run "
@@ -164,19 +164,19 @@ def share_choice(workspace: Workspace, conflict: Conflict, *, prefer_first: bool
     if not prefer_first:
         unique_choices.leave_hidden(workspace, row, rival)
     elif not renumbered(workspace, row):  # with a new number, both rows are shown
-        unique_choices.leave_hidden(workspace, (row[0], rival), row[1])
+        unique_choices.leave_hidden(workspace, RowId(row.table_no, rival), row.key)
 
 
 def renumbered(workspace: Workspace, row: RowId) -> Values:
     """Return the column and new number that a profile's `renumber` rule would give a hidden row, or else `{}`."""
     base = base_rows.get(workspace.tx, row)
-    return {} if base is None else renumbering.next_free_number(workspace, workspace.tables[row[0]], base)
+    return {} if base is None else renumbering.next_free_number(workspace, workspace.tables[row.table_no], base)
 
 
 def fails_checks(workspace: Workspace, row: RowId) -> bool:
     """Return whether a constraint refuses the store's version of an invalid row. Otherwise a trigger has."""
-    table, base = workspace.tables[row[0]], base_rows.get(workspace.tx, row)
-    stored = store_rows.load(workspace.tx, table, row[1])
+    table, base = workspace.tables[row.table_no], base_rows.get(workspace.tx, row)
+    stored = store_rows.load(workspace.tx, table, row.key)
     return stored is not None and bool(table.checks.problem({**stored.values, **(base.kept if base else {})}))
 
 
@@ -198,10 +198,10 @@ def write_version(
 
     `cells` is None for a delete. `deleted_row` is the row as the file last had it.
     """
-    table = workspace.tables[row[0]]
-    stored = store_rows.load(workspace.tx, table, row[1])
+    table = workspace.tables[row.table_no]
+    stored = store_rows.load(workspace.tx, table, row.key)
     base = base_rows.get(workspace.tx, row)
-    if cells is not None and key_of(row[1]).keys() != set(table.key_names):
+    if cells is not None and key_of(row.key).keys() != set(table.key_names):
         raise UsageError(
             f"a migration has changed the primary key of table {table.app.name!r}: enter these values in your "
             "application, and dismiss the conflict"
@@ -217,7 +217,7 @@ def write_version(
     if not stored.whole:
         if deleted_row is not None and (base is None or base.values.keys() <= stored.values.keys()):
             base = BaseRow(deleted_row)  # the file has not shown the row since
-        return restore_row(workspace, table, row[1], base, cells)
+        return restore_row(workspace, table, row.key, base, cells)
     # The file shows an `outdated` column's value only once it is written again, even if the store has it already.
     # Writing an `unconverted` one confirms it.
     names = {*differing(cells, stored.values, cells), *(base.outdated + base.unconverted if base else ())}
@@ -225,7 +225,7 @@ def write_version(
     writes = [(stored.values, changed)]
     for _, duplicate in base_rows.rows_with(workspace.tx, *row, Role.DUPLICATE):  # so that they stay one row
         writes.append((duplicate.values, merged_rows.shared_cells(table.app, duplicate, changed)))
-    return [table.change(key, part) for key, each in writes for part in limits.payloads(each, len(row[1])) if part]
+    return [table.change(key, part) for key, each in writes for part in limits.payloads(each, len(row.key)) if part]
 
 
 def _swap(workspace: Workspace, table: BoundTable, conflict: Conflict) -> list[LocalChange]:
@@ -247,7 +247,7 @@ def _make_valid(
     workspace: Workspace, table: BoundTable, row: RowId, base: BaseRow, *, prefer_first: bool
 ) -> list[LocalChange]:
     """Return the changes that put an invalid row back to a valid version, or delete a hidden one that is not wanted."""
-    stored = store_rows.load(workspace.tx, table, row[1])
+    stored = store_rows.load(workspace.tx, table, row.key)
     if stored is None or not fails_checks(workspace, row):
         return []  # a trigger has refused it, so the next checkout just tries again
     if not base.hidden:  # the file still shows a valid version
@@ -270,7 +270,7 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
     followed = dict[RowId, Values]()  # the new foreign key values of rows whose parent has changed its key
     while todo:
         row, base = todo.pop()
-        table = workspace.tables[row[0]]
+        table = workspace.tables[row.table_no]
         for reference in missing_parents(workspace, row, base):
             if moved := moved_parent(workspace, reference, base):
                 cells = {**followed.get(row, {}), **pointing_to(workspace, table, reference, moved)}
@@ -285,10 +285,10 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
                     f"cannot find the row that this one refers to in {parents.text!r}: undo its delete with "
                     "`meshnode revert`, or create it again"
                 )
-            if (parents.no, key) in seen:
+            if RowId(parents.no, key) in seen:
                 continue
-            seen.add((parents.no, key))
-            parent = base_rows.get(workspace.tx, (parents.no, key))
+            seen.add(RowId(parents.no, key))
+            parent = base_rows.get(workspace.tx, RowId(parents.no, key))
             if not stored.whole:
                 restored = restore_row(workspace, parents, key, parent)
                 changes += restored
@@ -300,7 +300,7 @@ def restore_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
                     f"the row that this one refers to in {parents.text!r} is hidden: resolve its conflict first"
                 )
             if parent is not None:  # it may lack a parent of its own
-                todo.append(((parents.no, key), parent))
+                todo.append((RowId(parents.no, key), parent))
     return [*changes, *_move(workspace, followed)]
 
 

@@ -50,8 +50,8 @@ def holdings(tx: Tx, blobs: Sequence[Blob], allowed: TableFilter) -> bytes:
 
 def _rows_lacking_content(tx: Tx) -> set[RowId]:
     tables = {each.no for each in replicated_tables(tx) if each.registered and each.no is not None}
-    rows = {(table_no, key) for table_no in tables for key in waiting_rows.keys(tx, table_no)}
-    conflicts = {row: blobs for row, blobs in RowNeeds(tx).of_conflicts.items() if row[0] in tables}
+    rows = {RowId(table_no, key) for table_no in tables for key in waiting_rows.keys(tx, table_no)}
+    conflicts = {row: blobs for row, blobs in RowNeeds(tx).of_conflicts.items() if row.table_no in tables}
     # No member has a LOST blob, so a conflict no longer waits for it.
     lacking = {each.blob for each in wanted_blobs(tx) if each.problem is not Problem.LOST} if conflicts else set()
     return rows | {row for row, blobs in conflicts.items() if not lacking.isdisjoint(blobs)}

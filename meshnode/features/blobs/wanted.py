@@ -169,12 +169,12 @@ class RowNeeds:
     def includes(self, stored: StoredBlob) -> bool:
         """Return whether a missing blob is a row's current value, a waiting value, or part of an open conflict."""
         return self.is_row_value(stored) or any(
-            stored.blob in self._conflicts.blobs(row) for row in references.rows(self._tx, stored.no)
+            stored.blob in self._conflicts.blobs(RowId(*row)) for row in references.rows(self._tx, stored.no)
         )
 
     def is_row_value(self, stored: StoredBlob) -> bool:
         return waiting_rows.wait_for(self._tx, stored.no) or any(
-            stored.blob in self._blobs_of_values(row) for row in references.rows(self._tx, stored.no)
+            stored.blob in self._blobs_of_values(RowId(*row)) for row in references.rows(self._tx, stored.no)
         )
 
     @cached_property

@@ -79,7 +79,7 @@ def _editable_column(entry: Conflict) -> str | None:
     """
     if entry.kind not in (Kind.UNIQUE, Kind.INVALID):
         return entry.column
-    names = [name for name in clashing_columns(entry) if name not in queries.key_of(entry.row[1])]
+    names = [name for name in clashing_columns(entry) if name not in queries.key_of(entry.row.key)]
     texts = [name for name in names if isinstance(entry.detail.first.value.get(name), str)]
     return (texts or names)[-1] if names else None
 
@@ -139,7 +139,7 @@ class Card:
         workspace, lead = self._scope.workspace, self._lead
         if workspace is None or not lead.is_undecided:
             return False
-        known = workspace.provenance(workspace.tables[lead.row[0]])
+        known = workspace.provenance(workspace.tables[lead.row.table_no])
         return lead.column in known.rewritten and any(known.order(each.rank).is_ahead for each in lead.sides)
 
     @cached_property
@@ -148,7 +148,7 @@ class Card:
         workspace, group = self._scope.workspace, self._group
         deletes = [each for each in group.entries if each.row == group.row and each.kind is Kind.DELETE]
         moved = moved_edits.find(workspace, self._causes, deletes) if workspace and deletes else None
-        return key_text(without_internal(queries.key_of(moved.row[1]))) if moved else ""
+        return key_text(without_internal(queries.key_of(moved.row.key))) if moved else ""
 
     def _title(self) -> str:
         lead, row = self._lead, self._group.row
@@ -467,7 +467,7 @@ class Card:
 
     def _lacks_file(self) -> bool:
         """Return whether the row belongs to an adopted file that cannot be used now, so no new value can be checked."""
-        is_of_file = self._group.row[0] in self._scope.context.adopted or not self._lead.between_events
+        is_of_file = self._group.row.table_no in self._scope.context.adopted or not self._lead.between_events
         return is_of_file and self._scope.workspace is None
 
 

@@ -212,10 +212,10 @@ class Causes:
         return self._devices.get(side.site) or short_text(side.site)
 
     def schema(self, row: RowId) -> str:
-        return self._tables.numbered(self.tx, row[0]).schema
+        return self._tables.numbered(self.tx, row.table_no).schema
 
     def table(self, row: RowId) -> str:
-        return self._tables.numbered(self.tx, row[0]).text
+        return self._tables.numbered(self.tx, row.table_no).text
 
     def noun(self, row: RowId) -> str:
         return row_noun(self.table(row))
@@ -230,7 +230,7 @@ class Causes:
         """Name any number of rows in a sentence, by table."""
         by_table, parts = defaultdict(list), []
         for row in rows:
-            by_table[row[0]].append(row)
+            by_table[row.table_no].append(row)
         for group in by_table.values():
             names = ", ".join(map(self.name, group[:_NAMED_ROWS])) + (", …" if len(group) > _NAMED_ROWS else "")
             plural = self.table(group[0]) + (" rows" if self.noun(group[0]) == "row" else "")
@@ -242,7 +242,7 @@ class Causes:
         try:
             return self.family.last_values(row)
         except _UNREADABLE:
-            return queries.key_of(row[1])
+            return queries.key_of(row.key)
 
     def parent_names(self, row: RowId, cells: dict[str, Any]) -> dict[str, str]:
         """Return the names of the rows that a row would refer to with these cells, by column.
@@ -264,12 +264,12 @@ class Causes:
         row = entry.row if side is entry.sides[0] else entry.rival
         cells = side.value if isinstance(side.value, dict) else {}
         # A side's cells are its row's key and the foreign key that it changed.
-        foreign_key = cells.keys() - queries.key_of(row[1]).keys()
+        foreign_key = cells.keys() - queries.key_of(row.key).keys()
         parents = (name for column, name in self.parent_names(row, cells).items() if column in foreign_key)
         return f"{self.name(row)} into {next(parents, 'another row')}"
 
     def _name(self, row: RowId) -> str:
-        return row_name(queries.key_of(row[1]), self.values(row))
+        return row_name(queries.key_of(row.key), self.values(row))
 
     @cached_property
     def _devices(self) -> dict[bytes, str]:
@@ -286,12 +286,12 @@ class Causes:
             delete = state.tombstone
         if delete is None:
             return DELETED
-        entry = self._tables.numbered(self.tx, row[0])
+        entry = self._tables.numbered(self.tx, row.table_no)
         try:
-            found = key_marks.read(self.tx, SiteNumbers(), (entry.schema, entry.name), row[1], delete)
+            found = key_marks.read(self.tx, SiteNumbers(), (entry.schema, entry.name), row.key, delete)
         except _UNREADABLE:
             return DELETED
-        if found.written is None or found.written == row[1]:
+        if found.written is None or found.written == row.key:
             return DELETED
         if found.is_marked:
             return _MOVED._replace(new_key=key_text(without_internal(queries.key_of(found.written))))

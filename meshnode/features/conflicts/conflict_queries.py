@@ -184,7 +184,7 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[Confli
 
 def open_row(tx: Tx, row: RowId) -> tuple[TableEntry, ReplicatedTable, RowState, HeadReader] | None:
     """Return a row's table and state, and a reader of its history. Return None if the row or the table is gone."""
-    entry = TableNumbers().numbered(tx, row[0])
+    entry = TableNumbers().numbered(tx, row.table_no)
     table, state = open_replicated_table(tx, entry), row_states.get(tx, *row)
     if isinstance(table, str) or state is None:
         return None
@@ -197,7 +197,7 @@ def _ancestor(tx: Tx, found: Conflict) -> Side | None:
     if found.column is None or not found.derived:
         return None
     with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not hide the conflict
-        if (opened := open_row(tx, (found.table_no, found.key_bytes))) is None:
+        if (opened := open_row(tx, RowId(found.table_no, found.key_bytes))) is None:
             return None
         _, _, state, reader = opened
         ranks = (found.ours.rank, found.theirs.rank)

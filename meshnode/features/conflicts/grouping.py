@@ -55,7 +55,7 @@ def _in_same_runs(causes: Causes, groups: Iterable[Group]) -> list[Conflict]:
     entries = [each for group in groups if _can_join(causes, group.entries) for each in group.entries]
     if not entries:
         return []
-    runs = {_run(side.rank, each.row[0]) for each in entries for side in each.sides}
+    runs = {_run(side.rank, each.row.table_no) for each in entries for side in each.sides}
     known = {each.id for each in entries}
     found = (
         conflict_store.get(tx, conflict_id)
@@ -79,7 +79,7 @@ def _join(causes: Causes, by_cause: dict[str, list[Conflict]]) -> dict[str, str]
     joined = {each: each for each in by_cause}
     for cause_id, entries in joinable.items():
         row = entries[0].row
-        place = causes.schema(row) if row[0] in adopted else None  # a decision is carried out in one file
+        place = causes.schema(row) if row.table_no in adopted else None  # a decision is carried out in one file
         between = frozenset(transaction_of[side.rank] for each in entries for side in each.sides)
         joined[cause_id] = first.setdefault((place, between), cause_id)
     return joined
@@ -101,7 +101,7 @@ def _transactions(tx: Tx, entries: Iterable[Conflict]) -> dict[Rank, Rank]:
     runs = defaultdict[object, set[Rank]](set)
     for entry in entries:
         for side in entry.sides:
-            runs[_run(side.rank, entry.row[0])].add(side.rank)
+            runs[_run(side.rank, entry.row.table_no)].add(side.rank)
     found = {}
     for run, ranks in runs.items():
         first = previous = min(ranks)

@@ -33,7 +33,7 @@ from meshnode.store.tables.value_lookup import lookup_values
 def find(workspace: Workspace, causes: Causes, entries: Sequence[Conflict]) -> MovedRow | None:
     """Return the shown row that takes the edits in one row's conflicts, or None if they are not about a key change."""
     context, tx, row = workspace.context, workspace.tx, entries[0].row
-    if row[0] not in workspace.tables or not all(map(_is_signed_edit, entries)):
+    if row.table_no not in workspace.tables or not all(map(_is_signed_edit, entries)):
         return None
     state = row_states.get(tx, *row)
     if state is None or (heads := workspace.heads(row, state)) is None:
@@ -41,9 +41,14 @@ def find(workspace: Workspace, causes: Causes, entries: Sequence[Conflict]) -> M
     if (found := _last_move(workspace, row, heads)) is None:
         return None
     move, key = found
-    new = stored_row(tx, workspace.tables[row[0]], key)
+    new = stored_row(tx, workspace.tables[row.table_no], key)
     # After a later delete, the new key may belong to another row.
-    if new is None or not new.whole or causes.is_missing((row[0], key)) or (new.state.tombstone or b"") > move.rank:
+    if (
+        new is None
+        or not new.whole
+        or causes.is_missing(RowId(row.table_no, key))
+        or (new.state.tombstone or b"") > move.rank
+    ):
         return None
     ranks = (move.rank, *state.ranks(), *new.state.ranks())
     # Every write must have ancestry and be in the log, or the edit could overwrite a value without a conflict.
@@ -56,11 +61,11 @@ def find(workspace: Workspace, causes: Causes, entries: Sequence[Conflict]) -> M
 
 def find_cell(workspace: Workspace, causes: Causes, entry: Conflict) -> RowId | None:
     """Return the shown row to which a conflict's cell has moved, or None. A later edit of the cell also gives None."""
-    table, state = workspace.tables.get(entry.row[0]), row_states.get(workspace.tx, *entry.row)
+    table, state = workspace.tables.get(entry.row.table_no), row_states.get(workspace.tx, *entry.row)
     if entry.kind is not Kind.CELL or table is None or state is None or state.exists:
         return None
-    key = trace_key(workspace, table, entry.row[1])
-    if not isinstance(key, bytes) or causes.is_missing((table.no, key)):
+    key = trace_key(workspace, table, entry.row.key)
+    if not isinstance(key, bytes) or causes.is_missing(RowId(table.no, key)):
         return None
     stored = stored_row(workspace.tx, table, key)
     if stored is None or not stored.whole or entry.column not in table.app.columns:
@@ -68,7 +73,9 @@ def find_cell(workspace: Workspace, causes: Causes, entry: Conflict) -> RowId | 
     value = stored.values.get(entry.column)
     # A value that neither side wrote is a later edit.
     return (
-        (table.no, key) if any(side.kept and conflict.same_value(side.value, value) for side in entry.sides) else None
+        RowId(table.no, key)
+        if any(side.kept and conflict.same_value(side.value, value) for side in entry.sides)
+        else None
     )
 
 
@@ -76,7 +83,7 @@ def write_cell(workspace: Workspace, entry: Conflict, cells: Values | None, move
     """Return the changes that write the chosen cells to the row `moved`. Raises UsageError."""
     # The decision must travel in an event of the old key, so that key is deleted again. `mark` pairs the delete with
     # the write, so that other devices still see a key change.
-    delete = workspace.tables[moved[0]].change(queries.key_of(entry.row[1]), None)
+    delete = workspace.tables[moved.table_no].change(queries.key_of(entry.row.key), None)
     return mark_key_change(workspace, moved, delete, write_version(workspace, moved, cells))
 
 
@@ -94,8 +101,8 @@ def _last_move(workspace: Workspace, row: RowId, heads: RowHeads) -> tuple[Write
         elif write.kind is WriteKind.DELETE:
             if write.site in later_writers:  # the deleter has inserted the old key again
                 break
-            key = trace_key(workspace, workspace.tables[row[0]], row[1], write.rank)
-            if isinstance(key, bytes) and key != row[1]:
+            key = trace_key(workspace, workspace.tables[row.table_no], row.key, write.rank)
+            if isinstance(key, bytes) and key != row.key:
                 return write, key
     return None
 
@@ -119,12 +126,12 @@ class MovedRow:
 
     def __init__(self, workspace: Workspace, old: RowId, state: RowState, heads: RowHeads, new: StoreRow) -> None:
         self._workspace = workspace
-        self._table = workspace.tables[old[0]]
-        self._old_key = queries.key_of(old[1])
+        self._table = workspace.tables[old.table_no]
+        self._old_key = queries.key_of(old.key)
         self._state = state
         self._heads = heads
         self._new = new
-        self.row = (old[0], self._table.encode_key(new.values))
+        self.row = RowId(old.table_no, self._table.encode_key(new.values))
 
     def decide(self, chosen: Iterable[Conflict]) -> list[LocalChange]:
         """Return the changes that apply the `chosen` conflicts' edits and clear the old key. Raises UsageError."""

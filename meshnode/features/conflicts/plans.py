@@ -86,16 +86,16 @@ def needs_file(context: Context, tx: Tx, entry: Conflict, *, own_value: bool) ->
     """Return whether only an adopted file can tell how to carry out a decision, or check the user's own value."""
     if not entry.between_events:  # a file has recorded it, unless it is between origins
         return entry.kind is not Kind.ORIGIN
-    if entry.row[0] not in context.adopted:
+    if entry.row.table_no not in context.adopted:
         return False
     state = row_states.get(tx, *entry.row)
     # The user's value must pass the file's constraints, and a row that comes back may need its relatives.
     if own_value or entry.column is None or (state is not None and state.tombstone is not None):
         return True
     # If a migration has converted or renamed the column, what to write depends on the file's version.
-    table = context.tables.numbered(tx, entry.row[0])
+    table = context.tables.numbered(tx, entry.row.table_no)
     is_converted = entry.column in mesh_schema(context, tx).table(table.schema, table.name).rewritten_by
-    return is_converted or entry.column not in read_binding(tx, entry.row[0]).columns
+    return is_converted or entry.column not in read_binding(tx, entry.row.table_no).columns
 
 
 def dismiss(tx: Tx, entry: Conflict) -> None:
@@ -173,7 +173,7 @@ class Plan:
             is_value = entry.kind is Kind.CELL or isinstance(choice, dict)
             if workspace is None or entry.row not in self.changes or not is_value:
                 continue
-            table = workspace.tables[entry.row[0]]
+            table = workspace.tables[entry.row.table_no]
             if problem := table.checks.problem(self._planned_values(workspace, self._present(entry.row))):
                 raise UsageError(f"table {table.text!r} refuses this value: {problem}")
             # A value that is meant to end a clash on a unique index must not start another.
@@ -185,8 +185,8 @@ class Plan:
         workspace, row = self._scope.workspace, self._present(row)
         if workspace is None or row not in self.changes or self.changes[row][-1].columns is None:
             return []
-        claims = workspace.tables[row[0]].checks.claims(self._planned_values(workspace, row))
-        holders = (each for claim in claims for each in linked(self._tx, row[0], claim, Role.HOLDER))
+        claims = workspace.tables[row.table_no].checks.claims(self._planned_values(workspace, row))
+        holders = (each for claim in claims for each in linked(self._tx, row.table_no, claim, Role.HOLDER))
         return [each for each in dict.fromkeys(holders) if each != row]
 
     def delete_descendants(self) -> None:
@@ -348,7 +348,7 @@ class Plan:
         if workspace is not None and isinstance(choice, Side) and entry.kind in (Kind.CELL, Kind.DELETE):
             changes = self.changes.get(self._present(entry.row), ())
             ranks = {name: choice.rank for each in changes for name in each.columns or ()}
-            file_resolution.require_migrated(workspace, workspace.tables[entry.row[0]], ranks)
+            file_resolution.require_migrated(workspace, workspace.tables[entry.row.table_no], ranks)
 
     def _check_column(self, pick: Pick) -> None:
         """Raise UsageError if the file has no place for a chosen value that is not the cell's current one."""
@@ -391,10 +391,10 @@ class Plan:
 
     def _is_gone(self, workspace: Workspace, row: RowId) -> bool:
         """Return whether a row was deleted, rather than given another key or written again."""
-        table, state = workspace.tables.get(row[0]), row_states.get(self._tx, *row)
+        table, state = workspace.tables.get(row.table_no), row_states.get(self._tx, *row)
         if table is None or state is None or state.exists:
             return False
-        return not isinstance(file_resolution.trace_key(workspace, table, row[1]), bytes)
+        return not isinstance(file_resolution.trace_key(workspace, table, row.key), bytes)
 
     def _restore_child(self, workspace: Workspace, row: RowId) -> bool:
         """Plan to bring back a row. Return False if a parent that it needs stays deleted, or its values are gone."""
@@ -404,7 +404,7 @@ class Plan:
         if any(parent != row and parent not in self.changes and self._tombstone(parent) for parent in required_parents):
             return False
         try:
-            self._add(file_resolution.restore_row(workspace, workspace.tables[row[0]], row[1], None))
+            self._add(file_resolution.restore_row(workspace, workspace.tables[row.table_no], row.key, None))
         except file_resolution.MissingValuesError:
             return False
         return True
@@ -418,8 +418,8 @@ class Plan:
 
     def _planned_values(self, workspace: Workspace, row: RowId) -> Values:
         """Return the values that a row will have once the plan is carried out."""
-        table = workspace.tables[row[0]]
-        stored, base = stored_row(self._tx, table, row[1]), base_of(self._tx, row)
+        table = workspace.tables[row.table_no]
+        stored, base = stored_row(self._tx, table, row.key), base_of(self._tx, row)
         values = {
             **workspace.implied_defaults(table),
             **(base.mesh_row if base else {}),
@@ -436,13 +436,13 @@ class Plan:
     def _row_of(self, change: LocalChange) -> RowId:
         tables = self._scope.context.tables
         entry = tables.entry(self._tx, change.schema, change.table)
-        return tables.number(self._tx, entry), cbor.encode(dict(change.key))
+        return RowId(tables.number(self._tx, entry), cbor.encode(dict(change.key)))
 
 
 def choose_origin(context: Context, tx: Tx, row: RowId, site: bytes) -> list[bytes]:
     """Prefer a site's version of a row on this device, and return the IDs of the conflicts that this decides."""
-    entry = context.tables.numbered(tx, row[0])
-    found = versions.versions_of(tx, queries.Table(tx, entry.schema, entry.name), queries.key_of(row[1]))
+    entry = context.tables.numbered(tx, row.table_no)
+    found = versions.versions_of(tx, queries.Table(tx, entry.schema, entry.name), queries.key_of(row.key))
     return found.choose(site, context.env.wall_ms())
 
 
@@ -466,8 +466,8 @@ def shown_descendants(
     while todo:
         parent = base_of(tx, row := todo.pop())
         for claim in parent.claims if parent is not None and not parent.hidden else ():
-            for child in linked(tx, row[0], claim, Role.CHILD):
-                if child not in found and _depends_on(workspace, child, row[0], claim, needs_parent):
+            for child in linked(tx, row.table_no, claim, Role.CHILD):
+                if child not in found and _depends_on(workspace, child, row.table_no, claim, needs_parent):
                     found[child] = None
                     todo.append(child)
     return list(found)[len(rows) :]
@@ -475,7 +475,7 @@ def shown_descendants(
 
 def _depends_on(workspace: Workspace, row: RowId, table_no: int, claim: bytes, needs_parent: _NeedsParent) -> bool:
     """Return whether a shown row needs its parent: the row of that table with the unique value `claim`."""
-    base, table = base_of(workspace.tx, row), workspace.tables.get(row[0])
+    base, table = base_of(workspace.tx, row), workspace.tables.get(row.table_no)
     if base is None or base.hidden or table is None:
         return False
     return any(

@@ -49,7 +49,7 @@ def confirmation(context: Context, tx: Tx, row: RowId, columns: Collection[str])
     """
     if not (may_write(context) and writes_ancestry(context, tx)):
         return []
-    entry, key = context.tables.numbered(tx, row[0]), queries.key_of(row[1])
+    entry, key = context.tables.numbered(tx, row.table_no), queries.key_of(row.key)
     state = row_states.get(tx, *row) or RowState()
     # Writing the winner again could beat a later edit, or change which of two rows an adopted file shows.
     cells = {name: value for each in columns for name, value in _current_cells(context, tx, state, each).items()}

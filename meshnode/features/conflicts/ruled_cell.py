@@ -83,7 +83,7 @@ def _load(tx: Tx, entry: Conflict) -> tuple[InvertibleCell, RowHeads, Write] | N
     if not (column and row and column in row[1].merged_columns):
         return None
     _, table, state, reader = row
-    heads = reader.of_history(entry.row[1], state)
+    heads = reader.of_history(entry.row.key, state)
     if (winner := heads.winner(column)) is None or winner.kind is not Kind.UPSERT:
         return None
     return InvertibleCell(heads, column, table.merge_rules[column], partial(large_values.load, tx)), heads, winner

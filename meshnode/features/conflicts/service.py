@@ -82,7 +82,7 @@ class ConflictService:
         entry, choice, in_file = await self._runtime.storage.transact(find)
         if in_file:
             event = await self._adoption.run_for_table(
-                entry.row[0], lambda space, _: _resolve(_scope(space.context, space.tx, space), named.id, choice)
+                entry.row.table_no, lambda space, _: _resolve(_scope(space.context, space.tx, space), named.id, choice)
             )
         else:
             event = await self._runtime.write(lambda engine: resolve(engine.context, named.id, choice))
@@ -143,7 +143,7 @@ class ConflictService:
         parts = await self._read(lambda causes: batch_card.parts(causes, batch))
         ids, chunks = [each for part in parts for each in part.ids], defaultdict[object, list[Group]](list)
         for at, part in enumerate(each for each in parts if each.lead.kind is Kind.CELL):
-            chunks[part.row[0], at // _CELLS_AT_ONCE].append(part)
+            chunks[part.row.table_no, at // _CELLS_AT_ONCE].append(part)
         # Signing many cells at once is faster. The parts of a refused chunk are then tried one by one.
         await self._for_each_card([*chunks.values()], lambda card: card.settle(CURRENT), writes=True)
         rest = await self._read(lambda causes: [[each] for each in batch_card.parts(causes, batch)])

@@ -181,7 +181,7 @@ def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
             each for each in whole_rows.history(causes.tx, *entry.row) if each.rank < write.rank
         )
         # `before` lacks the key, and the columns that were null.
-        compared = {*before, *written}.difference(queries.key_of(entry.row[1])) if before else ()
+        compared = {*before, *written}.difference(queries.key_of(entry.row.key)) if before else ()
         edited = [name for name in compared if not same_value(before.get(name), cells.get(name))]
         heading = f"{causes.device(write)}'s {causes.noun(entry.row)}"
         is_shown = not gone and all(same_value(value, now.get(name)) for name, value in cells.items())
@@ -201,7 +201,7 @@ def _with_fields(
     Key columns, and columns that are null in both versions, are left out unless they clash or refer to a parent. A
     foreign key is shown as its parent's name.
     """
-    key, parents = queries.key_of(row[1]), causes.parent_names(row, cells)
+    key, parents = queries.key_of(row.key), causes.parent_names(row, cells)
     most = value_display.CHARACTERS if len(cells) == 1 else _CHARACTERS_IN_ROW
 
     def is_informative(name: str) -> bool:

@@ -55,6 +55,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import merge_queue, queries
 from meshnode.store.tables.merge_queue import QueuedRow
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.whole_rows import WholeRows
 
 EDITORS_FIRST_MS: Final = 3_000  # other devices wait, so that a large mesh does not write each merge many times
@@ -154,7 +155,7 @@ def _plan(tx: Tx, queued: QueuedRow, schema: Callable[[], MeshSchema]) -> _Plan:
     If only merge results have brought a deleted row back, the plan deletes it again: a merge is not a user's edit.
     """
     plan = _Plan(queued)
-    row = open_row(tx, (queued.table_no, queued.key))
+    row = open_row(tx, RowId(queued.table_no, queued.key))
     if row is None or not row[0].registered:  # the empty plan has its conflicts listed
         return plan
     entry, table, state, reader = row
@@ -262,7 +263,7 @@ def _carry_out(context: Context, tx: Tx, files: Files, plans: Sequence[_Plan], d
             changes.append(change)
         else:
             conflict_store.open_unmerged(tx, queued.table_no, queued.key)
-            repeats.join(tx, (queued.table_no, queued.key))
+            repeats.join(tx, RowId(queued.table_no, queued.key))
     if changes:
         write_changes(context, tx, changes)
         # Wakes `follow`, which looks at the queue again.

@@ -223,7 +223,7 @@ class _Describer:
     def view(self, transaction: LoggedTransaction) -> TransactionView | None:
         """Describe a transaction, unless it is held or revoked, or wrote only internal cells or merge results."""
         table_nos = [no for no in transaction.table_nos if no in self._tables]
-        rows = ((no, key) for no in table_nos for key in transaction.rows(self._tx, no))
+        rows = (RowId(no, key) for no in table_nos for key in transaction.rows(self._tx, no))
         listed = list(islice((each for row in rows for each in self._changed_row(transaction, *row)), _ROWS_LISTED))
         if not listed:
             return None
@@ -278,7 +278,7 @@ class _Describer:
 
     def _row_before(self, history: TableHistory, key: bytes, rank: Rank) -> RowMerge:
         """Return a whole row as it was before an event. Only the cells that changed since are looked up in the log."""
-        row_id = history.table.no, key
+        row_id = RowId(history.table.no, key)
         later_rank, later = self._earliest.get(row_id, (b"", None))
         if later is None or later_rank < rank:
             later = RowMerge(history.state(key))

@@ -52,6 +52,7 @@ from meshnode.store.blobs import large_values
 from meshnode.store.log import gaps
 from meshnode.store.sqlite import meta
 from meshnode.store.tables import pending_rows, queries
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import presentable
 
 MISSING_HISTORY: Final = "its history is incomplete on this device"
@@ -130,7 +131,7 @@ class RevertPlan:
     def _is_hidden(self, key_bytes: bytes) -> bool:
         """Return whether the store has a row that its adopted file leaves out, as when two rows have one id."""
         tx, table_no = self.history.tx, self.history.table.no
-        base = base_of(tx, (table_no, key_bytes))
+        base = base_of(tx, RowId(table_no, key_bytes))
         return table_no in pending_rows.adopted_tables(tx) and (base is None or bool(base.hidden))
 
     def _grouped_steps(self, states: Iterable[tuple[bytes, RowState]]) -> Iterator[list[RevertStep]]:

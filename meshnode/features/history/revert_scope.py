@@ -28,7 +28,7 @@ from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
 from meshnode.util.paths import path_of
 
-FIRST_ROW: Final[RowId] = (-1, b"")
+FIRST_ROW: Final = RowId(-1, b"")
 _PARTIAL: Final = "this device has only part of the transaction, and the rest is not undone"
 _ROWS_SHOWN: Final = 100
 
@@ -141,7 +141,7 @@ class Orphans:
         self._new_parents: dict[RowId, list[RowId]] = {}
 
     def add(self, step: RevertStep) -> None:
-        row = step.table_no, step.key_bytes
+        row = RowId(step.table_no, step.key_bytes)
         if step.view.action == "delete":
             self._deleted.add(row)
         elif step.view.action == "update":

@@ -85,7 +85,7 @@ class RevertService:
                 tally.add(row)
             if not more:
                 break
-            last = (batch[-1][-1].table_no, batch[-1][-1].key_bytes)
+            last = RowId(batch[-1][-1].table_no, batch[-1][-1].key_bytes)
             _, batch, more = await runtime.storage.read_isolated(partial(next_batch, last, tally))
         return with_reverts(await self._report(tally, hidden), await decisions.revert(runtime, whole_files))
 

@@ -33,6 +33,7 @@ from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log, held, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states, skipped_versions, token_keys, whole_files
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.whole_rows import WholeRows
 
 _RECENT_EVENTS: Final = 10_000  # with more events after a cutoff, a scan of the rows' states is likely to be quicker
@@ -264,7 +265,7 @@ class TableHistory:
         # The node can miss a version that the application overwrote quickly. That matters only when going back to a
         # time: going back to just before an event (`first`) always leads to a logged version.
         may_be_skipped = self._has_skipped_versions and cutoff.first is None
-        if may_be_skipped and skipped_versions.includes(self.tx, (self.table.no, key), cutoff.at_ms):
+        if may_be_skipped and skipped_versions.includes(self.tx, RowId(self.table.no, key), cutoff.at_ms):
             return {_SKIPPED}
         return set()
 

@@ -122,7 +122,7 @@ class KeptWrites:
         return ancestry.encode(claims, is_annotation=_is_annotation(write))
 
     def _last_accepted_write(self, write: OwnWrite) -> Reading:
-        row = self._context.tables.number(self._tx, write.table), encode_key(write.key)
+        row = RowId(self._context.tables.number(self._tx, write.table), encode_key(write.key))
         if row not in self._last_accepted:
             events = event_log.of_row(self._tx, *row, annotations=True)
             own = (event.hlc for _, event in events if event.site == self._former)

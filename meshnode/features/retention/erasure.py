@@ -54,6 +54,7 @@ from meshnode.store.tables import (
 )
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.table_writer import MergedRow, TableWriter
 from meshnode.store.tables.token_keys import complete_key
 from meshnode.wire.frame_decoder import decode_events_untrusted
@@ -217,7 +218,7 @@ def _forget_row(
     merge_queue.remove(tx, destination.no, key_bytes)
     row_heads.remove(tx, destination.no, key_bytes)
     waiting_rows.remove(tx, destination.no, key_bytes)
-    skipped_versions.remove(tx, (destination.no, key_bytes))
+    skipped_versions.remove(tx, RowId(destination.no, key_bytes))
     while garbage.collect(tx, context.env.wall_ms()):
         pass
     if was_visible:

@@ -30,6 +30,7 @@ from meshnode.store.tables import deleted_values
 from meshnode.store.tables.affinity import acceptance
 from meshnode.store.tables.conflict_needs import ConflictNeeds
 from meshnode.store.tables.eligibility import open_replicated_table
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.whole_rows import WholeRows, is_whole
 from meshnode.wire.stream_state import BUNDLE_PATH, PATH
 
@@ -91,7 +92,7 @@ class NeededByRow:
         """Return a row's filter. It keeps the values from before a delete only if they may have to be restored."""
         if state.tombstone is None:
             return NeededEvents()
-        restorable = self._conflicts.restores((self._table_no, key))
+        restorable = self._conflicts.restores(RowId(self._table_no, key))
         insert = None
         if not state.exists:
             restorable = restorable or self._is_unconfirmed(state.tombstone) or self._keeps_values(key)

@@ -35,6 +35,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import deleted_values, row_heads, row_states
 from meshnode.store.tables.conflict_needs import ConflictNeeds
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import waiting_events
 
 SCAN_ROWS: Final = 4096  # log rows per transaction
@@ -162,11 +163,11 @@ class Sweep:
                 loaded_key = key
                 state, withheld_reason = row_states.load(tx, self._table_no, [key]).get(key, (RowState(), None))
                 self._in_deleted_row = state.tombstone is not None
-                restorable = self._in_deleted_row and conflicts.restores((self._table_no, key))
+                restorable = self._in_deleted_row and conflicts.restores(RowId(self._table_no, key))
                 heads = row_heads.get(tx, self._table_no, key)  # writes that may yet be one side of a conflict
                 # The table lacks the values if a constraint refuses the row, it waits for a blob, or it is deleted.
                 only_in_log = withheld_reason is not None or key in waiting or restorable
-                in_conflict = conflicts.events((self._table_no, key))
+                in_conflict = conflicts.events(RowId(self._table_no, key))
             if key not in self._row_filters:  # kept across transactions, because it remembers the higher events
                 unmerged = self._waiting_events(tx, key) if key in waiting else []
                 self._row_filters[key] = (
@@ -217,7 +218,7 @@ class Sweep:
         writes = {at: each for at, each in event_log.of_row(tx, self._table_no, key) if each.columns is not None}
         return bool(writes) and (
             any(each.hlc.physical >= self._until_ms for each in writes.values())
-            or bool(conflicts.events((self._table_no, key)) or content.events(key))
+            or bool(conflicts.events(RowId(self._table_no, key)) or content.events(key))
             or bool(resend_queue.pending_among(tx, list(writes)))
         )
 

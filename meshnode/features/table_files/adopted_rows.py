@@ -21,6 +21,7 @@ from meshnode.model.event import Cell
 from meshnode.model.tokens import without_internal
 from meshnode.runtime.row_queries import row_view
 from meshnode.store.tables import file_rows
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import presentable
 
 
@@ -69,7 +70,7 @@ class AdoptedRows:
         stored = history.rows.get(row.key)
         if stored is None or without_internal(stored.columns) != row.columns:
             return {}  # a past version, or another row with its id
-        base = base_of(history.tx, (history.table.no, stored.key_bytes))
+        base = base_of(history.tx, RowId(history.table.no, stored.key_bytes))
         if base is None:
             return {}
         values = base.mesh_row

@@ -245,7 +245,7 @@ class _Plan:
         change = LocalChange(write.schema, write.table, key, None if write.intent is Intent.DELETE else columns)
         if not destination.resolves(complete_key(self._tx, destination, key)):
             return [change]  # the engine reports the invalid key
-        row_id = (destination.no, cbor.encode(key))
+        row_id = RowId(destination.no, cbor.encode(key))
         before = self._rows[row_id] if row_id in self._rows else _load_row(table, key, write.row_type)
         if write.base is None:  # later edits of these cells must not be merged with earlier ones
             self._rule_edits.overwrite(row_id, change.columns)
@@ -261,7 +261,7 @@ class _Plan:
         # An insert, or an upsert over what an offline edit has left of a deleted row.
         if before.row is None or (before.deleted_state is not None and write.intent is Intent.UPSERT):
             columns = {**_written_cells(before.row), **columns}
-            self._rows[row_id] = _Planned(queries.Row(key, columns, row_id[1], [], []))
+            self._rows[row_id] = _Planned(queries.Row(key, columns, row_id.key, [], []))
             change = replace(change, columns=columns)
             if before.deleted_state is None:
                 return [change]
@@ -277,7 +277,7 @@ class _Plan:
         self, write: RequestedWrite, table: ReplicatedTable, keys: list[dict[str, Any]]
     ) -> list[LocalChange]:
         """Plan the deletion of those of the rows that no earlier write has deleted."""
-        rows = [((table.no, cbor.encode(without_internal(key))), key) for key in keys]
+        rows = [(RowId(table.no, cbor.encode(without_internal(key))), key) for key in keys]
         deleted = _Planned(None)
         changes = [
             LocalChange(write.schema, write.table, key, None)
@@ -341,7 +341,7 @@ class _Plan:
     ) -> dict[str, Scalar]:
         """Merge the edits in `columns` with the `planned` row, in place. Return the cells that remain stale."""
         base = write.base or {}
-        conflicts = conflict_store.derived(self._tx, row_id[0], stored.key_bytes) if rules and stored else []
+        conflicts = conflict_store.derived(self._tx, row_id.table_no, stored.key_bytes) if rules and stored else []
         in_conflict = {each.column for each in conflicts}
         stale: dict[str, Scalar] = {}
         for name, rule in rules.items():

@@ -84,7 +84,7 @@ class ConflictNeeds:
         """Return whether resolving a conflict may bring back a row, with the values that a delete took from it."""
         if any(each.column is None for each in self._conflicts.get(row, ())):  # a conflict about the whole row
             return True
-        if not self._conflicts or (row not in self._conflicts and row[0] not in self._adopted):
+        if not self._conflicts or (row not in self._conflicts and row.table_no not in self._adopted):
             return False  # only a row of an adopted file can come back as the parent or child of another
         state = row_states.get(self._tx, *row)
         is_deleted = state is not None and state.tombstone is not None
@@ -155,7 +155,7 @@ class ConflictNeeds:
                 found = _Conflict(is_open, column, (ours, theirs, *_cell_ranks(cells)), has_values, derived)
             else:
                 found = _Conflict(is_open, hides_row=bool(active))
-            by_row[table_no, key].append(found)
+            by_row[RowId(table_no, key)].append(found)
         return dict(by_row)
 
     @cached_property
@@ -164,7 +164,7 @@ class ConflictNeeds:
         found: dict[RowId, set[Blob]] = {}
         for table_no, key, *encoded in self._tx.execute(_STORED_VALUES):
             if blobs := attachments_in(b"".join(each for each in encoded if isinstance(each, bytes))):
-                found.setdefault((table_no, key), set()).update(blobs)
+                found.setdefault(RowId(table_no, key), set()).update(blobs)
         return found
 
     @cached_property

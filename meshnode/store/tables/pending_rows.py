@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Container, Iterable, Iterator
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple
 
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
-RowId: TypeAlias = tuple[int, bytes]
-"""A table number and an encoded key."""
+
+class RowId(NamedTuple):
+    """Identifies a row on this device: the number of its table and its encoded key."""
+
+    table_no: int
+    key: bytes
+
 
 OF_FILE: Final = "table_no IN (SELECT table_no FROM meshnode_file_tables WHERE file_no = ?)"
 """An SQL condition for the rows of one file."""
@@ -29,7 +34,13 @@ BATCH_ROWS: Final = 2048
 _OF_CHANGESET: Final = "SELECT table_no, key FROM meshnode_pending WHERE changeset = ? AND changeset <> x''"
 
 
-def by_table(rows: Iterable[RowId]) -> dict[int, list[bytes]]:
+def row_ids(found: Iterable[tuple[int, bytes]]) -> list[RowId]:
+    """Convert the result of a query that selects a table number and a key."""
+    return [RowId(*each) for each in found]
+
+
+def by_table(rows: Iterable[tuple[int, bytes]]) -> dict[int, list[bytes]]:
+    """Group the keys of rows, or their claims, by table number."""
     keys: dict[int, list[bytes]] = {}
     for table_no, key in rows:
         keys.setdefault(table_no, []).append(key)
@@ -76,7 +87,7 @@ def add_table(tx: Tx, table_no: int) -> None:
 def of_file(tx: Tx, file_no: int) -> Iterable[RowId]:
     """Yield a file's queued rows, oldest first. A row appears once for each of its changesets."""
     sql = f"SELECT table_no, key FROM meshnode_pending NOT INDEXED WHERE {OF_FILE} ORDER BY seq"  # noqa: S608
-    yield from tx.execute(sql, (file_no,))
+    yield from map(RowId._make, tx.execute(sql, (file_no,)))
 
 
 class QueueReader:
@@ -92,7 +103,7 @@ class QueueReader:
         sql = f"SELECT seq, table_no, key FROM meshnode_pending NOT INDEXED WHERE {OF_FILE} AND seq > ? ORDER BY seq"  # noqa: S608
         entries = tx.execute(sql, (file_no, -math.inf))
         while entry := entries.fetchone():
-            seq, row = entry[0], entry[1:]
+            seq, row = entry[0], RowId(*entry[1:])
             if arriving and (changeset := next((each for each in changesets_of(tx, row) if each in arriving), None)):
                 last = self._runs[changeset, seq] = _end_of_run(tx, changeset, self._runs.get((changeset, seq), seq))
                 entries = tx.execute(sql, (file_no, last))
@@ -111,11 +122,11 @@ def _end_of_run(tx: Tx, changeset: bytes, seq: int) -> int:
 
 
 def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:
-    return list(tx.execute(_OF_CHANGESET, (changeset,)))
+    return row_ids(tx.execute(_OF_CHANGESET, (changeset,)))
 
 
 def any_row_of(tx: Tx, changeset: bytes, tables: Container[int]) -> RowId | None:
-    return next((row for row in tx.execute(_OF_CHANGESET, (changeset,)) if row[0] in tables), None)
+    return next((RowId(no, key) for no, key in tx.execute(_OF_CHANGESET, (changeset,)) if no in tables), None)
 
 
 def exist(tx: Tx, file_no: int) -> bool:

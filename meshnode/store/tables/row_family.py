@@ -105,7 +105,7 @@ class RowFamily:
         rows = self._tx.execute(f"SELECT {columns} FROM {table.quoted}")  # noqa: S608
         start = len(key_names)
         matching = (row for row in rows if _refers_to(tuple(map(fold, names, row[start:])), wanted))
-        return [(table_no, cbor.encode(dict(zip(key_names, row, strict=False)))) for row in matching]
+        return [RowId(table_no, cbor.encode(dict(zip(key_names, row, strict=False)))) for row in matching]
 
     def deleted_with(self, row: RowId, delete: Rank) -> list[RowId]:
         """Return the descendants that were deleted together with a row, and not again since. Parents come first."""
@@ -135,7 +135,7 @@ class RowFamily:
             deleted = [*filter(self._is_deleted, possible)]
             relatives.update(deleted)
             todo += deleted
-        for row in [each for each in relatives if each[0] in self._parent_tables]:
+        for row in [each for each in relatives if each.table_no in self._parent_tables]:
             for _, event in event_log.of_row(self._tx, *row):
                 if event.columns is None:  # a delete
                     relatives.update(self.deleted_with(row, event.rank))
@@ -150,14 +150,14 @@ class RowFamily:
     def _is_deleted(self, row: RowId) -> bool:
         """Return whether a row is deleted, or came back with only the columns of a concurrent edit."""
         state = row_states.get(self._tx, *row)
-        columns = (each.name for each in self._definitions[row[0]].columns if not is_internal(each.name))
+        columns = (each.name for each in self._definitions[row.table_no].columns if not is_internal(each.name))
         return state is not None and not (state.exists and whole_rows.is_whole(state, columns))
 
     def _children_deleted_with(self, row: RowId, delete: Rank) -> list[tuple[RowId, Rank]]:
         """Return the children that were deleted in the same changeset and at about the same time, with the ranks."""
         site, hlc = delete[SITE_OF_RANK], hlc_of_rank(delete)
         mark = mark_of(site, hlc)  # the clock encodes the changeset; None if the event has none
-        if mark is None or row[0] not in self._parent_tables:
+        if mark is None or row.table_no not in self._parent_tables:
             return []
         if (mark.changeset, hlc.physical) not in self._searched and self._index_deletes(site, hlc.physical):
             self._searched.add((mark.changeset, hlc.physical))
@@ -182,22 +182,22 @@ class RowFamily:
             event = event_log.read_row(self._tx, position)
             if event is None or event.columns is not None or (mark := mark_of(site, event.hlc)) is None:
                 continue  # not a delete within a changeset
-            child = (table_no, cbor.encode(event.key))
+            child = RowId(table_no, cbor.encode(event.key))
             if (state := row_states.get(self._tx, *child)) and state.tombstone == event.rank:  # not deleted again since
                 for _, parents in self._possible_parents(child, {}):
                     # A token names one row. Otherwise the parent is whichever spelling the changeset has deleted.
-                    has_token = is_internal(self._definitions[parents[0][0]].key[-1].name)
+                    has_token = is_internal(self._definitions[parents[0].table_no].key[-1].name)
                     for parent in parents[:1] if has_token else parents:
                         self._deleted_children[mark.changeset, parent].append((child, event.rank))
         return True
 
     def _possible_parents(self, row: RowId, cells: Mapping[str, Any]) -> Iterator[tuple[ForeignKey, list[RowId]]]:
         """Yield each foreign key of a row, after `cells` are applied, with the rows that it can name."""
-        references = self._references.get(row[0], ())
+        references = self._references.get(row.table_no, ())
         values = {**self.last_values(row), **cells} if references else {}
         for reference, no in references:
             if keys := self._parent_keys(no, reference, values):
-                yield reference, [(no, key) for key in keys]
+                yield reference, [RowId(no, key) for key in keys]
 
     def _parent_keys(self, table_no: int, reference: ForeignKey, child: Mapping[str, Any]) -> list[bytes]:
         """Return the keys of the rows that a foreign key can name. The one whose token it names comes first."""

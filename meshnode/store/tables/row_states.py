@@ -13,6 +13,7 @@ from meshnode.merge.rows import AFTER_ONE_RANK, ONE_WRITE, RowState, clock_group
 from meshnode.store.sqlite import layouts, stored_states
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import pending_rows, row_checksums
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.withholding import Cause
 
 StoredRow: TypeAlias = tuple[int, bytes, bytes, str | None]
@@ -102,7 +103,7 @@ def replace(tx: Tx, table_no: int, before: Iterable[bytes], rows: Sequence[Store
     This also updates the table's checksums, and queues the rows for its adopted file if it has one.
     """
     if rows:
-        pending_rows.add(tx, (row[:2] for row in rows))
+        pending_rows.add(tx, (RowId(table_no, row[1]) for row in rows))
         # Checksums are XORs, so one pass removes the old states and adds the new ones.
         row_checksums.update(tx, table_no, [*before, *[row[2] for row in rows]])
         if table_no in tx.adopted:  # a typed table's states are read with every row, which must stay fast
@@ -152,10 +153,10 @@ def keys_after(tx: Tx, table_no: int, after: bytes, limit: int) -> list[bytes]:
 
 def remove(tx: Tx, table_no: int, keys: Sequence[bytes]) -> None:
     """Delete the state of these rows, update the table's checksums, and queue the rows for any adopted file."""
-    pending_rows.add(tx, ((table_no, key) for key in keys))
+    pending_rows.add(tx, (RowId(table_no, key) for key in keys))
     if states := _packed(tx, table_no, keys):
         row_checksums.update(tx, table_no, states)
-    tx.executemany("DELETE FROM meshnode_rows WHERE table_no = ? AND key = ?", [(table_no, key) for key in keys])
+    tx.executemany("DELETE FROM meshnode_rows WHERE table_no = ? AND key = ?", [RowId(table_no, key) for key in keys])
 
 
 def rename_column(tx: Tx, table_no: int, old: str, new: str) -> None:

@@ -56,4 +56,4 @@ def _periods(tx: Tx, row: RowId) -> list[tuple[int, int]]:
 
 
 def _name(row: RowId) -> str:
-    return f"{_PREFIX}{row[0]}_{blake3_256(row[1])[:8].hex()}"
+    return f"{_PREFIX}{row.table_no}_{blake3_256(row.key)[:8].hex()}"

@@ -7,6 +7,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.features.adoption.repairing import moves
 from meshnode.features.adoption.showing import arrivals, batches
 from meshnode.features.adoption.state import base_rows, file_conflicts
+from meshnode.store.tables.pending_rows import RowId
 
 SCHEMA = """
     CREATE TABLE shelves (id INTEGER PRIMARY KEY, name TEXT UNIQUE, floor);
@@ -122,7 +123,7 @@ def test_a_waiting_row_is_listed_if_a_migration_changes_its_primary_key(overtake
 
 def test_a_waiting_row_can_be_given_a_new_id(overtaken):
     def new_keys(workspace):
-        (row,) = (each for each in file_conflicts.active_rows(workspace.tx) if each[0] == max(workspace.tables))
+        (row,) = (each for each in file_conflicts.active_rows(workspace.tx) if each.table_no == max(workspace.tables))
         return moves.move_if_safe(workspace, {row: {"id": 7}})
 
     assert overtaken[1].copy.session.run(new_keys)
@@ -140,7 +141,7 @@ def test_a_row_is_not_moved_while_its_edit_has_yet_to_win_over_an_equal_insert(t
     def new_keys(workspace):
         (table_no,) = workspace.tables
         ((key, _),) = base_rows.page(workspace.tx, table_no, b"", 9)
-        wanted = {(table_no, key): {"url": "b"}}
+        wanted = {RowId(table_no, key): {"url": "b"}}
         assert moves.move(workspace, wanted)
         return moves.move_if_safe(workspace, wanted)
 

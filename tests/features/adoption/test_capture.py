@@ -13,6 +13,7 @@ from meshnode.features.adoption import status
 from meshnode.features.adoption.rounds import working_copy
 from meshnode.features.retention.erasure import forget
 from meshnode.store.tables import skipped_versions
+from meshnode.store.tables.pending_rows import row_ids
 
 TABLE = "CREATE TABLE t (id TEXT PRIMARY KEY, a, b)"
 
@@ -412,6 +413,6 @@ def test_the_period_of_a_version_that_capture_missed_is_recorded(tmp_path, last)
     a.time.now_ms += 1000
     a.do(last)
     a.settle()
-    (row,) = a.bench.sql("SELECT table_no, key FROM meshnode_rows")
+    (row,) = row_ids(a.bench.sql("SELECT table_no, key FROM meshnode_rows"))
     times = edited_ms - 5, edited_ms + 500, a.time.now_ms + 5
     assert [a.bench.read(skipped_versions.includes, row, each) for each in times] == [False, True, False]

@@ -6,6 +6,7 @@ from meshnode.features.adoption.state import file_conflicts
 from meshnode.model.conflict import Status
 from meshnode.store.sqlite import meta
 from meshnode.store.tables import queries
+from meshnode.store.tables.pending_rows import RowId
 
 
 def test_only_old_resolved_conflicts_are_deleted(tmp_path):
@@ -13,7 +14,7 @@ def test_only_old_resolved_conflicts_are_deleted(tmp_path):
 
     def record(_, tx):
         table = queries.Table(tx, "main", "t")
-        row = table.destination.no, table.get({"id": "a"}).key_bytes
+        row = RowId(table.destination.no, table.get({"id": "a"}).key_bytes)
         statuses = {1: Status.OPEN, 2: Status.RESOLVED, 19_999: Status.RESOLVED, 20_000: Status.OPEN}
         for change, status in statuses.items():
             meta.write(tx, meta.NEXT_CONFLICT_CHANGE, change)

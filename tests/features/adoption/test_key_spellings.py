@@ -5,6 +5,7 @@ from support.working_copies import agreed, devices, listed, sync
 
 from meshnode.codec import cbor
 from meshnode.engine.core import ancestry_periods
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
 from meshnode.store.tables.row_family import RowFamily
 
@@ -85,5 +86,5 @@ def test_only_the_collation_makes_another_spelling_a_child(tmp_path, collation, 
     a.do("INSERT INTO child VALUES ('same', 'Wörk'), ('other', 'WöRK'), ('none', 'WÖRK')", foreign_keys=False)
     a.settle()
     (parents,) = (table.no for table in a.copy.session.tables if table.app.name == "parent")
-    found = a.bench.read(lambda tx: list(RowFamily(tx).children([(parents, cbor.encode({"name": "Wörk"}))])))
+    found = a.bench.read(lambda tx: list(RowFamily(tx).children([RowId(parents, cbor.encode({"name": "Wörk"}))])))
     assert sorted(key_of(key)["id"] for _, key in found) == children

@@ -8,6 +8,7 @@ from support.working_copies import agreed, contested, listed, migrate, sync, wit
 
 from meshnode.features.adoption.authoring.cells import Source, decide
 from meshnode.features.adoption.state import base_rows
+from meshnode.store.tables.pending_rows import RowId
 
 SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, x, y)"
 ROWS = "SELECT * FROM t ORDER BY id"
@@ -48,7 +49,7 @@ def test_writes_in_turn_raise_no_conflict(pair):
 def remove_clocks(workspace):
     for table_no in workspace.tables:
         for key, base in base_rows.page(workspace.tx, table_no, b"", 10):
-            base_rows.replace(workspace.tx, (table_no, key), base, replace(base, usual_clock=b"", other_clocks={}))
+            base_rows.replace(workspace.tx, RowId(table_no, key), base, replace(base, usual_clock=b"", other_clocks={}))
 
 
 @pytest.mark.parametrize(("column", "conflicts"), [("y", set()), ("x", {"theirs", "ours"})])

@@ -15,6 +15,7 @@ from meshnode.features.adoption.showing import visibility
 from meshnode.features.adoption.showing.affected_rows import AffectedRows, Change
 from meshnode.features.adoption.state import base_rows, references
 from meshnode.features.adoption.state.base_rows import BaseRow, Hidden
+from meshnode.store.tables.pending_rows import RowId
 
 pytestmark = pytest.mark.slow
 
@@ -147,7 +148,7 @@ def visit(workspace, worlds, sequence):
     by_name, seen = {table.app.name: table for table in workspace.tables.values()}, set()
     tables = {name: by_name[options[0]["table"]] for name, options in worlds.rows.items()}
     first = {name: to_base(table, worlds.rows[name][0]) for name, table in tables.items()}
-    ids = {name: (table.no, table.encode_key(first[name].values)) for name, table in tables.items()}
+    ids = {name: RowId(table.no, table.encode_key(first[name].values)) for name, table in tables.items()}
     before = {}
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
         db.executescript(worlds.sql)

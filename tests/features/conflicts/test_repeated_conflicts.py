@@ -17,6 +17,7 @@ from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.conflicts.service import _find_conflict
 from meshnode.model.conflict import Status, Version
 from meshnode.store.sqlite.reader import Reader
+from meshnode.store.tables.pending_rows import RowId
 
 pytestmark = pytest.mark.slow
 
@@ -86,7 +87,7 @@ def test_a_repeat_is_listed_when_the_other_conflict_is_deleted(tmp_path):
 
 def test_a_value_that_is_kept_twice_is_listed_under_its_first_id(tmp_path):
     (a,) = with_profile(tmp_path, SCHEMA, None, ROWS, count=1)
-    row = a.bench.sql("SELECT table_no, key FROM meshnode_base")[0]
+    row = RowId(*a.bench.sql("SELECT table_no, key FROM meshnode_base")[0])
     for at, loser in enumerate((5, 5, 6)):
         sides = [Version.local(a.bench.key.site, at, value) for value in (loser, 1)]
         a.transact(lambda _, tx, at=at, sides=sides: file_conflicts.keep_value(tx, row, "price", *sides, at))

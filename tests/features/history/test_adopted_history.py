@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 
 from meshnode.store.tables import row_states, skipped_versions
+from meshnode.store.tables.pending_rows import RowId
 
 pytestmark = pytest.mark.slow
 
@@ -137,7 +138,7 @@ async def test_a_version_that_was_never_captured_is_not_replaced_by_an_older_one
 
     def record(context, tx):
         no = context.tables.named(tx, "main", "items").no
-        skipped_versions.record(tx, (no, row_states.keys_after(tx, no, b"", 1)[0]), first, last)
+        skipped_versions.record(tx, RowId(no, row_states.keys_after(tx, no, b"", 1)[0]), first, last)
 
     await node._runtime.storage.transact(record)
     (page,) = [page async for page in node.find_rows("items", at_ms=between)]

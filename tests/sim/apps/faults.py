@@ -32,6 +32,7 @@ from meshnode.model import event
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Hlc
 from meshnode.store.delivery import peers
+from meshnode.store.tables.pending_rows import RowId
 
 Patch = AbstractContextManager[object]
 
@@ -157,7 +158,7 @@ def start_writes_a_row() -> Patch:
 
     def rewrite(workspace):
         for table_no, key in workspace.tx.execute("SELECT table_no, key FROM meshnode_base LIMIT 1").fetchall():
-            base, table = base_rows.get(workspace.tx, (table_no, key)), workspace.tables[table_no]
+            base, table = base_rows.get(workspace.tx, RowId(table_no, key)), workspace.tables[table_no]
             if "w" in table.app.columns and not base.hidden:
                 resolution.sign_now(workspace, [table.change(base.values, {"w": base.values.get("w")})])
 

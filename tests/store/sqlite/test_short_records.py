@@ -20,6 +20,7 @@ from meshnode.features.integrity.check_state import state_faults
 from meshnode.store.sqlite import layouts, migrations, shortening, stored_bases, stored_keys
 from meshnode.store.sqlite.database import Database, Tx, UnreadableText, no_fault
 from meshnode.store.tables import row_states
+from meshnode.store.tables.pending_rows import RowId
 
 SCHEMA = """CREATE TABLE tag (id INTEGER PRIMARY KEY, name TEXT UNIQUE);
 CREATE TABLE note (no INTEGER PRIMARY KEY, tag REFERENCES tag, title, body)"""
@@ -67,9 +68,9 @@ def tx():
 
 
 def stored_again(tx, base):
-    base_rows.replace(tx, (1, b"key"), None, base)
+    base_rows.replace(tx, RowId(1, b"key"), None, base)
     tx.cache.clear()
-    return base_rows.get(tx, (1, b"key"))
+    return base_rows.get(tx, RowId(1, b"key"))
 
 
 def records(device):
@@ -138,7 +139,7 @@ def test_a_layout_with_the_checksum_of_another_is_refused(tx):
 
 def test_a_layout_that_was_rolled_back_is_stored_again(tx):
     with pytest.raises(Killed), tx.savepoint():  # noqa: PT012
-        base_rows.replace(tx, (1, b"key"), None, SETTLED)
+        base_rows.replace(tx, RowId(1, b"key"), None, SETTLED)
         raise Killed
     assert stored_again(tx, SETTLED) == SETTLED
 
@@ -185,7 +186,7 @@ def test_a_record_without_an_intact_layout_is_an_error(tmp_path):
     (a,) = adopted(tmp_path, SCHEMA, ROWS, count=1)
     for table in layouts.TABLES:
         a.bench.sql(f"UPDATE {table} SET layout = CAST(layout || 'x' AS BLOB)")
-    row = a.bench.sql("SELECT table_no, key FROM meshnode_base")[0]
+    row = RowId(*a.bench.sql("SELECT table_no, key FROM meshnode_base")[0])
     for read in (lambda tx: base_rows.get(tx, row), lambda tx: row_states.get(tx, *row)):
         with pytest.raises(CorruptStateError, match="cannot be read"):
             a.bench.read(read)

@@ -4,6 +4,7 @@ import pytest
 from support.working_copies import adopted
 
 from meshnode.store.tables import queries
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
 
 SCHEMA = """CREATE TABLE parent (id INTEGER PRIMARY KEY, name TEXT);
@@ -13,7 +14,7 @@ CREATE TABLE child (id INTEGER PRIMARY KEY, parent_id REFERENCES parent)"""
 def only_row(tx, name):
     table = queries.Table(tx, "main", name)
     (row,) = table.every()
-    return table.destination.no, row.key_bytes
+    return RowId(table.destination.no, row.key_bytes)
 
 
 @pytest.mark.parametrize(("key", "value"), [(7, "7"), (-7, "-7"), (-7, -7.0)])

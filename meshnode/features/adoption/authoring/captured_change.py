@@ -29,7 +29,7 @@ class CapturedChange:
 
     def __init__(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow | None, at_ms: int) -> None:
         self.workspace = workspace
-        self.table = workspace.tables[row[0]]
+        self.table = workspace.tables[row.table_no]
         self.row = row
         self.base = base
         self.stored = stored
@@ -43,4 +43,4 @@ class CapturedChange:
 
     def can_carry(self, column: str, value: object) -> bool:
         """Return whether an event can carry a value. `unsynced_rows` reports those that it cannot."""
-        return not limits.value_problem(value, column, len(self.row[1]))
+        return not limits.value_problem(value, column, len(self.row.key))

@@ -66,7 +66,7 @@ class Comparison:
     def __init__(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, at_ms: int) -> None:
         self.conflicts: list[tuple[str | None, Any, Version]] = []
         self._workspace, self._row, self._base, self._stored, self._at_ms = workspace, row, base, stored, at_ms
-        self._table, self._binding = workspace.tables[row[0]], workspace.bindings[row[0]]
+        self._table, self._binding = workspace.tables[row.table_no], workspace.bindings[row.table_no]
         self._provenance = workspace.provenance(self._table)
         self._results = Results(workspace, row)
         self._site = workspace.context.site
@@ -454,8 +454,8 @@ class Comparison:
     def _can_return(self) -> bool:
         """Return whether a deleted row still has all its children, and does not live on under a new key."""
         tx = self._workspace.tx
-        children = list(base_rows.linked_to_any(tx, self._row[0], self._base.claims, Role.CHILD, Role.CHILD))
+        children = list(base_rows.linked_to_any(tx, self._row.table_no, self._base.claims, Role.CHILD, Role.CHILD))
         states = (row_states.get(tx, *child) for child in children if child != self._row)
         if any(state is not None and not state.exists for state in states):
             return False
-        return not isinstance(key_changes.trace(self._workspace, self._table, self._row[1]), bytes)
+        return not isinstance(key_changes.trace(self._workspace, self._table, self._row.key), bytes)

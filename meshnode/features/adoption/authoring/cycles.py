@@ -63,9 +63,9 @@ class FileCycles:
                 starts = {*found, *moved, *self._children_of_new_rows(page, table, reference)}
                 for cycle in _cycles(_Parents(self._workspace, table, reference, {}).of, sorted(starts)):
                     for key in cycle:
-                        self._columns.setdefault((table.no, key), set()).update(columns)
+                        self._columns.setdefault(RowId(table.no, key), set()).update(columns)
                     if not found.isdisjoint(cycle):
-                        self._found += [(table.no, key) for key in cycle]
+                        self._found += [RowId(table.no, key) for key in cycle]
 
     def _children_of_new_rows(self, page: SigningPage, table: BoundTable, reference: Reference) -> Iterable[bytes]:
         """Return the synced rows whose dangling reference an insert has filled, which can close a cycle too."""
@@ -93,16 +93,16 @@ def record(workspace: Workspace, before: Bases, after: Bases) -> None:
     for table in workspace.tables.values():
         references = _self_references(table)
         undecided = file_conflicts.undecided(tx, table.no, Kind.CYCLE) if references else []
-        known = {(each.row[1], each.detail.first.rank, each.detail.second.rank) for each in undecided}
+        known = {(each.row.key, each.detail.first.rank, each.detail.second.rank) for each in undecided}
         current = set()
         for reference in references:
-            for key, detail in _conflicts(workspace, table, reference, before, after, {x.row[1] for x in undecided}):
+            for key, detail in _conflicts(workspace, table, reference, before, after, {x.row.key for x in undecided}):
                 ranks = detail.first.rank, detail.second.rank
                 # Keep the former parents now, because compaction may drop them before the user decides.
                 sides = () if (key, *ranks) in known else ((key, ranks[0]), (detail.rival or b"", ranks[1]))
                 undo = [_former_parent(workspace, table, reference, *each) for each in sides]
                 with_undo = replace(detail, undo=undo)
-                current.add(file_conflicts.add(tx, (table.no, key), with_undo, workspace.now_ms, *ranks))
+                current.add(file_conflicts.add(tx, RowId(table.no, key), with_undo, workspace.now_ms, *ranks))
         # Close the conflicts whose cycle has ended, and reopen any that was closed while one of its rows was hidden.
         for conflict_id in sorted(current ^ {each.id for each in undecided}):
             conflict_store.set_status(tx, conflict_id, Status.OPEN if conflict_id in current else Status.RESOLVED)
@@ -115,7 +115,7 @@ def _conflicts(
     moved = set[bytes]()
     shown = {key: new for (table_no, key), new in after.items() if table_no == table.no and new and not new.hidden}
     for key, new in shown.items():
-        old = before[table.no, key]
+        old = before[RowId(table.no, key)]
         if old is not None and not old.hidden and differing(old.file_row, new.file_row, reference.columns):
             moved.add(key)
     parents = _Parents(workspace, table, reference, after)
@@ -129,7 +129,7 @@ def _conflicts(
         if other is None:
             continue
         moved_in_cycle = [key for key in cycle if key in moved]
-        ranks = [rank for key, move in moves for rank in _equal_moves(workspace, (table.no, key), reference, move)]
+        ranks = [rank for key, move in moves for rank in _equal_moves(workspace, RowId(table.no, key), reference, move)]
         is_deliberate = _is_deliberate(workspace, reference, ranks)
         if is_deliberate is None and listed.isdisjoint(cycle):  # it is the application's if the file had it before
             earlier = _cycles(former_parents.of, moved_in_cycle)
@@ -163,8 +163,8 @@ def undo_move(workspace: Workspace, conflict: Conflict, *, first: bool) -> list[
 
     `first` selects the row of the conflict's first side, which is the later move. Raises UsageError.
     """
-    table, detail = workspace.tables[conflict.row[0]], conflict.detail
-    keys = conflict.row[1], detail.rival or b""  # `rival` is the second side's row
+    table, detail = workspace.tables[conflict.row.table_no], conflict.detail
+    keys = conflict.row.key, detail.rival or b""  # `rival` is the second side's row
     key, kept_key = keys if first else keys[::-1]
     move = detail.first if first else detail.second
     references = (each for each in _self_references(table) if move.value.keys() >= set(each.columns))
@@ -194,7 +194,7 @@ class _Parents:
 
     def __init__(self, workspace: Workspace, table: BoundTable, reference: Reference, given: Bases) -> None:
         self._tx, self._table_no, self._reference = workspace.tx, table.no, reference
-        self._given = {row[1]: base for row, base in given.items() if row[0] == table.no}
+        self._given = {row.key: base for row, base in given.items() if row.table_no == table.no}
         shown = ((key, base) for key, base in self._given.items() if base and not base.hidden)
         self._holders = {claim: key for key, base in shown for claim in base.claims}
 
@@ -221,7 +221,7 @@ class _Parents:
         return (key for claim, key in self._holders.items() if earlier._holders.get(claim, key) != key)
 
     def _claim(self, key: bytes) -> bytes | None:
-        base = self._given[key] if key in self._given else base_rows.get(self._tx, (self._table_no, key))
+        base = self._given[key] if key in self._given else base_rows.get(self._tx, RowId(self._table_no, key))
         if base is None or base.hidden:
             return None
         return self._reference.target.claim(self._reference.parent_values(base.file_row))

@@ -59,8 +59,8 @@ class _Side:
 
     def __init__(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow) -> None:
         self.row, self.base, self.stored = row, base, stored
-        self._tx, self._defaults = workspace.tx, workspace.implied_defaults(workspace.tables[row[0]])
-        self._table = workspace.tables[row[0]]
+        self._tx, self._defaults = workspace.tx, workspace.implied_defaults(workspace.tables[row.table_no])
+        self._table = workspace.tables[row.table_no]
         self._initial = self._table.profile.defaults
 
     @cached_property
@@ -105,18 +105,18 @@ def shared_cells(table: AppTable, duplicate: BaseRow, written: Values) -> Values
 
 def find(workspace: Workspace, row: RowId, base: BaseRow) -> RowMerge | None:
     """Return a hidden row together with the one that stands for it, if it may have values to carry over."""
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     if not base.merged or base.rival is None:  # no `merge` rule hides it
         return None
-    rival = base_rows.get(workspace.tx, (table.no, base.rival))
+    rival = base_rows.get(workspace.tx, RowId(table.no, base.rival))
     has_sums = MergeRule.SUM in workspace.merge_rules(table).values()  # equal sums must still be added up
     if rival is None or not (has_sums or differing(base.file_row, rival.file_row, table.app.columns)):
         return None
-    stored = store_rows.load_all(workspace.tx, table, [row[1], base.rival])
+    stored = store_rows.load_all(workspace.tx, table, [row.key, base.rival])
     if len(stored) < 2 or not all(each.whole for each in stored.values()):  # one is not signed yet, or has been deleted
         return None
-    shown = _Side(workspace, (table.no, base.rival), rival, stored[base.rival])
-    return RowMerge(workspace, _Side(workspace, row, base, stored[row[1]]), shown)
+    shown = _Side(workspace, RowId(table.no, base.rival), rival, stored[base.rival])
+    return RowMerge(workspace, _Side(workspace, row, base, stored[row.key]), shown)
 
 
 def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[LocalChange]:
@@ -124,18 +124,18 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
 
     If two devices each add a song with `plays = 1`, the merged row has 1, although that may have been two plays.
     """
-    tx, table, site = workspace.tx, workspace.tables[row[0]], workspace.context.site
+    tx, table, site = workspace.tx, workspace.tables[row.table_no], workspace.context.site
     sums = [name for name, rule in workspace.merge_rules(table).items() if rule is MergeRule.SUM]
     if not sums or base.rival is None or store_rows.author(tx, row) != site:
         return []
     if table.token and not token_keys.born_ms(base.values[table.token]):  # it predates adoption, and may be a copy
         return []
-    rival = base_rows.get(tx, (table.no, base.rival))
-    stored = store_rows.load_all(tx, table, [row[1], base.rival])
+    rival = base_rows.get(tx, RowId(table.no, base.rival))
+    stored = store_rows.load_all(tx, table, [row.key, base.rival])
     if rival is None or len(stored) < 2 or not all(each.whole for each in stored.values()):
         return []
-    hidden = _Side(workspace, row, base, stored[row[1]])
-    shown = _Side(workspace, (table.no, base.rival), rival, stored[base.rival])
+    hidden = _Side(workspace, row, base, stored[row.key])
+    shown = _Side(workspace, RowId(table.no, base.rival), rival, stored[base.rival])
     # Without a `merge` rule nothing is carried over, so later increments count once too.
     counted_once = {name: hidden.history(name)[0] if base.merged else base.mesh_row.get(name) for name in sums}
     defaults = {**table.checks.defaults, **table.profile.defaults}
@@ -157,8 +157,10 @@ def delete_remainder(workspace: Workspace, row: RowId) -> dict[RowId, list[Local
     That happens if another device deletes the row while this one marks its values as handled. The change is
     keyed by its row, and the result is empty in any other case.
     """
-    table = workspace.tables[row[0]]
-    stored = store_rows.load(workspace.tx, table, row[1]) if table.app.merges and may_write(workspace.context) else None
+    table = workspace.tables[row.table_no]
+    stored = (
+        store_rows.load(workspace.tx, table, row.key) if table.app.merges and may_write(workspace.context) else None
+    )
     if stored is None or stored.whole or stored.state.columns.keys() != {MERGED}:
         return {}
     return {row: [table.change(stored.values, None)]} if stored.latest[SITE_OF_RANK] == workspace.context.site else {}
@@ -172,7 +174,7 @@ class RowMerge:
 
     def __init__(self, workspace: Workspace, hidden: _Side, shown: _Side) -> None:
         self._workspace, self._hidden, self._shown = workspace, hidden, shown
-        self._table = workspace.tables[hidden.row[0]]
+        self._table = workspace.tables[hidden.row.table_no]
         self._rules = workspace.merge_rules(self._table)
 
     @cached_property
@@ -329,7 +331,7 @@ class RowMerge:
         table, hidden_row = self._table, self._hidden.base.mesh_row
         cells = {**{each: self._shown.base.mesh_row.get(each) for name in cells for each in self._group(name)}, **cells}
         parents = {each.cell: hidden_row.get(each.cell) for each in table.app.references if cells.keys() & each.columns}
-        parts = limits.payloads({**cells, **parents}, len(self._shown.row[1])) if cells else ()
+        parts = limits.payloads({**cells, **parents}, len(self._shown.row.key)) if cells else ()
         return [table.change(self._shown.stored.values, part) for part in parts]
 
     def _mark_handled(self, names: Collection[str], written: Values) -> LocalChange:

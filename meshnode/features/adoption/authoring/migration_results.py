@@ -26,7 +26,7 @@ class Results:
     """Judges the writes to one row, by its history."""
 
     def __init__(self, workspace: Workspace, row: RowId) -> None:
-        self._workspace, self._row, self._table = workspace, row, workspace.tables[row[0]]
+        self._workspace, self._row, self._table = workspace, row, workspace.tables[row.table_no]
 
     def migrated_ms(self, rank: Rank) -> int | None:
         """Return the time of the declared migration that made a write, or None if none did."""
@@ -95,7 +95,7 @@ def has_latest_input(workspace: Workspace, row: RowId, stored: StoreRow, column:
 
     A device that has edited a price from 5 to 6 converts it to 600 cents, and one that has missed the edit to 500.
     """
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     later = whole_rows.history(workspace.tx, *row)[1:]  # no migration can have missed the insert
     writes = (each for each in later if column in (each.columns or ()))
     edits = [each for each in writes if not workspace.provenance(table).came_with_migration(each.rank)]

@@ -38,11 +38,11 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
 
     A missed delete that cannot be repeated is recorded as a conflict.
     """
-    context, tx, table = workspace.context, workspace.tx, workspace.tables[row[0]]
-    old = store_rows.load(tx, table, row[1])
+    context, tx, table = workspace.context, workspace.tx, workspace.tables[row.table_no]
+    old = store_rows.load(tx, table, row.key)
     if old is None or old.whole or (heads := workspace.heads(row, old.state)) is None:
         return {}
-    new_keys = {each: key_changes.renumbered(workspace, table, row[1], each.rank) for each in heads.heads(None)}
+    new_keys = {each: key_changes.renumbered(workspace, table, row.key, each.rank) for each in heads.heads(None)}
     # Only a move with ancestry (`claims`) shows which writes it has missed.
     key = next((key for each, key in new_keys.items() if key and each.site != context.site and each.claims), None)
     new = None if key is None else store_rows.load(tx, table, key)
@@ -53,30 +53,30 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
     delete = next((each for each in new_keys if each.site == context.site and not new_keys[each]), None)
     changes = move.repeat_edits() if delete is None else move.repeat_delete(delete)
     # The empty entry makes the caller decide again how the file shows the row under the new key.
-    return {row: changes, (table.no, key): []} if changes else {}
+    return {row: changes, RowId(table.no, key): []} if changes else {}
 
 
 def _list_missed_deletes(workspace: Workspace, row: RowId, deletes: list[Write]) -> None:
     """Record a conflict if a row's concurrent deletes are a plain one by this device, and another's key change."""
     if len(deletes) < 2:
         return
-    site, table = workspace.context.site, workspace.tables[row[0]]
+    site, table = workspace.context.site, workspace.tables[row.table_no]
     merges = (each.detail for each in conflict_store.of_file_row(workspace.tx, row))
     survivors = (each.rival for each in merges if each.kind == Hidden.DUPLICATE and each.rival)
     if any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in survivors):
         return  # changing a row's key also deletes its hidden duplicates
     for own, other in permutations(deletes, 2):
-        if own.site == site != other.site and key_changes.trace(workspace, table, row[1], own.rank) is Fate.DELETED:
+        if own.site == site != other.site and key_changes.trace(workspace, table, row.key, own.rank) is Fate.DELETED:
             list_missed_delete(workspace, row, Version(own.rank, None), other.rank)
 
 
 def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: Rank) -> None:
     """Record a conflict with this device's delete of a row, if the unseen delete `theirs` has moved it to a new key."""
-    table = workspace.tables[row[0]]
-    key = key_changes.trace(workspace, table, row[1], theirs)
+    table = workspace.tables[row.table_no]
+    key = key_changes.trace(workspace, table, row.key, theirs)
     if isinstance(key, bytes) and (new := store_rows.load(workspace.tx, table, key)) and new.whole:
         moved = Version(theirs, without_internal(new.values))
-        file_conflicts.keep_value(workspace.tx, (table.no, key), None, ours, moved, workspace.now_ms)
+        file_conflicts.keep_value(workspace.tx, RowId(table.no, key), None, ours, moved, workspace.now_ms)
 
 
 class _Move:
@@ -88,7 +88,7 @@ class _Move:
         self._heads = heads
         self._old = old
         self._new = new
-        self._table, self._site = workspace.tables[row[0]], workspace.context.site
+        self._table, self._site = workspace.tables[row.table_no], workspace.context.site
         self._payloads = {each.rank: each.columns or {} for each in whole_rows.history(workspace.tx, *row)}
 
     def repeat_edits(self) -> list[LocalChange]:
@@ -108,7 +108,7 @@ class _Move:
         key = table.encode_key(new.values)
         writes = [table.change(new.values, part, read=seen) for part in limits.payloads(cells, len(key))]
         # Sign it as a key change, or other devices would take the new delete of the old key for a real one.
-        return key_changes.mark(self._workspace, (table.no, key), self._delete_again(repeated), writes)
+        return key_changes.mark(self._workspace, RowId(table.no, key), self._delete_again(repeated), writes)
 
     def _internal_cells(self, edits: dict[str, Write], repeated: list[Write]) -> Values:
         """Return the bookkeeping cells of the repeated writes: parents' tokens, merge marks and rule exemptions."""

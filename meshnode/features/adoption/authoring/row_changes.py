@@ -21,6 +21,7 @@ from meshnode.features.app_files.tables import Values, differing, same_value
 from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.store.log import held
 from meshnode.store.tables import row_states
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import waiting_events
 from meshnode.store.tables.whole_rows import needs_delete_first
 from meshnode.store.tables.withholding import Cause, cause_of
@@ -79,7 +80,7 @@ def _delete(change: CapturedChange) -> None:
     change.decision.changes.append(change.table.change(change.base.values, None))
     for key, base in _duplicates(change):
         # A duplicate by a `merge` rule may have values that this row lacks, which are kept as a conflict.
-        row, delete = (change.table.no, key), change.table.change(base.values, None)
+        row, delete = RowId(change.table.no, key), change.table.change(base.values, None)
         merged = merged_rows.find(change.workspace, row, base)
         change.decision.changes += merged.delete() if merged else user_views.as_user(change.workspace, row, [delete])
 
@@ -112,7 +113,7 @@ def _try_simple_insert(change: CapturedChange, unsigned: Unsigned, parents: Pare
         return False
     parent_cells.add_to_insert(change, parents, own, cells)
     # A value may be too large or otherwise unfit for one event.
-    if not limits.are_ordinary(cells.values(), len(change.row[1])):
+    if not limits.are_ordinary(cells.values(), len(change.row.key)):
         return False
     decision.changes.append(table.change(own, cells, EVERYTHING))  # the store has no value to read
     decision.uncertain += inserted_sums(change, unsigned)
@@ -135,7 +136,7 @@ def _create(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> Non
     parent_cells.add_to_insert(change, parents, values, payload)
     payload.update(exemptions.to_sign(workspace, change.row, change.base, whole=True))
     values.update(payload)
-    change.decision.changes += create_row(workspace, table, stored, values, payload, key_bytes=len(change.row[1]))
+    change.decision.changes += create_row(workspace, table, stored, values, payload, key_bytes=len(change.row.key))
     if stored is None:  # omit the nulls that have no event, as a checkout would
         values = {name: value for name, value in values.items() if value is not None or name in payload}
     after = _set_next_base(change, unsigned, values, syncable)
@@ -211,12 +212,12 @@ def _may_skip_checkout(change: CapturedChange, after: BaseRow, payload: Values, 
 
 def _add_edits(change: CapturedChange, values: Values, payload: Values) -> None:
     """Add the changes that write `payload` to the row and to its hidden duplicates, split to fit in events."""
-    table, key_bytes = change.table, len(change.row[1])
+    table, key_bytes = change.table, len(change.row.key)
     change.decision.changes += [table.change(values, part) for part in limits.payloads(payload, key_bytes) if part]
     for key, duplicate in _duplicates(change):
         parts = limits.payloads(merged_rows.shared_cells(table.app, duplicate, payload), key_bytes)
         writes = [table.change(duplicate.values, part) for part in parts if part]
-        change.decision.changes += user_views.as_user(change.workspace, (table.no, key), writes)
+        change.decision.changes += user_views.as_user(change.workspace, RowId(table.no, key), writes)
 
 
 def _duplicates(change: CapturedChange) -> list[tuple[bytes, BaseRow]]:

@@ -48,8 +48,12 @@ class SignedRows:
         keys = pending_rows.by_table(row for row, _, _ in held)
         states = {table_no: row_states.load(tx, table_no, each) for table_no, each in keys.items()}
         for row, _, base in held:
-            state, _ = states[row[0]].get(row[1], (None, None))
-            if base and state and base.values.keys() <= {*state.columns, *self._workspace.tables[row[0]].key_names}:
+            state, _ = states[row.table_no].get(row.key, (None, None))
+            if (
+                base
+                and state
+                and base.values.keys() <= {*state.columns, *self._workspace.tables[row.table_no].key_names}
+            ):
                 self._set_clocks(row, base, state)
                 del self._without_clocks[row]
         base_rows.replace_all(tx, held)
@@ -62,8 +66,8 @@ class SignedRows:
             for chunk in row_states.chunks(keys):
                 states, changes = row_states.load(tx, table_no, chunk), []
                 for key, base in base_rows.stream(tx, table_no, [key for key in chunk if key in states]):
-                    self._set_clocks((table_no, key), signed := replace(base), states[key][0])
-                    changes.append(((table_no, key), base, signed))
+                    self._set_clocks(RowId(table_no, key), signed := replace(base), states[key][0])
+                    changes.append((RowId(table_no, key), base, signed))
                 base_rows.replace_all(tx, changes)
 
     def _set_clocks(self, row: RowId, base: BaseRow, state: RowState) -> None:
@@ -73,4 +77,4 @@ class SignedRows:
         own = {name: rank[:CLOCK_BYTES] for name, rank in ranks if rank > earlier and rank[SITE_OF_RANK] == site}
         base.set_clocks(base.clocks | own if base.usual_clock or base.other_clocks else own)
         if self.is_current[row]:
-            base.order = claim_order(self._workspace.tables[row[0]], StoreRow(state, base.values, whole=True))
+            base.order = claim_order(self._workspace.tables[row.table_no], StoreRow(state, base.values, whole=True))

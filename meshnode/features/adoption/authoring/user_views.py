@@ -33,8 +33,8 @@ def unseen_by_user(
     workspace: Workspace, row: RowId, changes: Sequence[LocalChange], decided: Sequence[Conflict] = ()
 ) -> list[str]:
     """Return the columns in which a row's changes would lose a value that the user has not seen."""
-    tx, table = workspace.tx, workspace.tables[row[0]]
-    if not changes or (stored := store_rows.load(tx, table, row[1])) is None:
+    tx, table = workspace.tx, workspace.tables[row.table_no]
+    if not changes or (stored := store_rows.load(tx, table, row.key)) is None:
         return []
     base = base_rows.get(tx, row) or BaseRow({})
     unseen = Comparison(workspace, row, base, stored, workspace.now_ms).missed_by(changes)

@@ -52,8 +52,8 @@ def correct_copies(workspace: Workspace, rows: Iterable[RowId]) -> None:
     """Sign again the deletes and edits that the copies among these rows have missed, before the file shows them."""
     tx, changes = workspace.tx, list[LocalChange]()
     for row in rows if is_writer(workspace.context) else ():
-        former = workspace.bindings[row[0]].former_key
-        if former is None or (stored := store_rows.load(tx, workspace.tables[row[0]], row[1])) is None:
+        former = workspace.bindings[row.table_no].former_key
+        if former is None or (stored := store_rows.load(tx, workspace.tables[row.table_no], row.key)) is None:
             continue
         if base_rows.get(tx, row) is None:
             changes += _repeat_delete(workspace, former, row, stored)
@@ -70,7 +70,7 @@ def correct_copies(workspace: Workspace, rows: Iterable[RowId]) -> None:
 
 def _repeat_delete(workspace: Workspace, former: FormerKey, row: RowId, stored: StoreRow) -> list[LocalChange]:
     """Return the delete of a row that the file lacks, if it is a copy of one that was deleted under its former key."""
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     if stored.state.tombstone or not (events := _former_events(workspace, table, stored.values)):
         return []
     inserted = min([stored.newest([]), *(each.rank for each in whole_rows.history(workspace.tx, *row))])
@@ -89,7 +89,7 @@ def _delete_copy(
 
     Unless the copy certainly `has_missed_delete`, the row may have been inserted again, so all of it is in conflict.
     """
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     unseen = [name for name in table.app.columns if name in stored.state.columns]
     if has_missed_delete:
         unseen = differing(stored.values, table.checks.defaults | whole_rows.undeleted(events), unseen)

@@ -112,7 +112,7 @@ class Matcher:
         found, self._unsaved = self._unsaved, []
         after = {row: base for row, base, _, _ in found}
         before = base_rows.load(workspace.tx, self._table.no, [key for _, key in after])
-        base_rows.replace_all(workspace.tx, ((row, before.get(row[1]), base) for row, base in after.items()))
+        base_rows.replace_all(workspace.tx, ((row, before.get(row.key), base) for row, base in after.items()))
         workspace.enqueue_all((row, queue, at_ms) for row, _, queue, at_ms in found)
 
     def finish(self, workspace: Workspace) -> None:
@@ -173,13 +173,13 @@ class Matcher:
         else:
             matched = self._by_unique_value(workspace, own) if state.existing is Existing.MERGE else None
             key = matched or mesh_key(workspace, table, values)
-        row = (table.no, table.encode_key(key))
-        stored = None if self._store_is_empty else store_rows.load(workspace.tx, table, row[1])
+        row = RowId(table.no, table.encode_key(key))
+        stored = None if self._store_is_empty else store_rows.load(workspace.tx, table, row.key)
         # The mesh may have renumbered the row since this file last saw it. Match it under its present key.
         renumbered = key_changes.load_renumbered(workspace, table, stored)
         if renumbered and not self._is_matched(workspace, renumbered.values):
             key = {name: renumbered.values[name] for name in table.key_names}
-            row, stored = (table.no, table.encode_key(key)), renumbered
+            row, stored = RowId(table.no, table.encode_key(key)), renumbered
         if self.starters:
             self.starters.add(workspace, values, row)
         cleared = former_keys.cleared_columns(workspace, table, own)
@@ -313,10 +313,10 @@ class Matcher:
                 self.lacks_deleted_row |= self._may_have_synced(note)
                 return
             key[table.token] = seen[0]  # live rows come first, and then the oldest
-        row = (table.no, table.encode_key(key))
+        row = RowId(table.no, table.encode_key(key))
         if self._is_signed(workspace, row, note):
             return
-        stored = store_rows.load(workspace.tx, table, row[1])
+        stored = store_rows.load(workspace.tx, table, row.key)
         self.lacks_deleted_row |= stored is None and self._may_have_synced(note)
         is_in_file = base_rows.get(workspace.tx, row) is not None
         if stored is None or not stored.state.exists or is_in_file:
@@ -386,7 +386,7 @@ class Matcher:
         return stored, renumbered or stored
 
     def _is_matched(self, workspace: Workspace, key: Values) -> bool:
-        return base_rows.get(workspace.tx, (self._table.no, self._table.encode_key(key))) is not None
+        return base_rows.get(workspace.tx, RowId(self._table.no, self._table.encode_key(key))) is not None
 
     def _is_certain_match(self, own: Values, hashed: int, stored: StoreRow) -> bool:
         """Return whether a stored row with the same id is this row: it is equal, began equal, or is the tree's root."""

@@ -38,7 +38,7 @@ def record(workspace: Workspace, gap: CaptureGap, inserted: Iterable[RowId]) -> 
         if table.app.name not in gap.tables:
             continue
         for key, stored in store_rows.load_all(workspace.tx, table, keys).items():
-            row = table_no, key
+            row = RowId(table_no, key)
             if _predates(workspace, gap, stored.newest([])) and not _has_losing_delete(workspace, row):
                 add_conflict(workspace, table, stored, gap.noticed_ms)
 
@@ -48,7 +48,9 @@ def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, dele
     delete = Version.local(workspace.context.site, deleted_ms, None)
     cells = {name: value for name, value in stored.values.items() if name in table.app.columns}
     detail = Detail(VALUE, delete, Version(stored.latest, cells), text=_TEXT)
-    file_conflicts.add(workspace.tx, (table.no, table.encode_key(stored.values)), detail, workspace.now_ms, delete.rank)
+    file_conflicts.add(
+        workspace.tx, RowId(table.no, table.encode_key(stored.values)), detail, workspace.now_ms, delete.rank
+    )
 
 
 def _predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:

@@ -18,7 +18,7 @@ from meshnode.features.app_files import limits
 from meshnode.features.app_files.app_file import FileRow
 from meshnode.features.app_files.tables import Values, differing
 from meshnode.store.tables import pending_rows, row_states
-from meshnode.store.tables.pending_rows import BATCH_ROWS, FIRST
+from meshnode.store.tables.pending_rows import BATCH_ROWS, FIRST, RowId
 
 REPLACED: Final = "replaced"
 """The notice kind for a file whose rows were replaced by the mesh's."""
@@ -38,7 +38,7 @@ class Replacer:
         tx, table = workspace.tx, self._table
         for values in (row.values for row in rows if row.values and limits.is_valid_key(row.key)):
             key, is_equal = self._find(workspace, values)
-            row = (table.no, table.encode_key(key))
+            row = RowId(table.no, table.encode_key(key))
             base = BaseRow({**values, **key}, table.checks.claims(values), workspace.parent_claims(table, values))
             base_rows.replace(tx, row, base_rows.get(tx, row), base)
             if not is_equal:
@@ -54,7 +54,7 @@ class Replacer:
         # Writes that were captured earlier are given up with the rows.
         tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ?", (table_no,))
         page = row_states.page(tx, table_no, b"", BATCH_ROWS) if self._differs else []
-        pending_rows.add(tx, [(table_no, key) for key, _, _ in page], FIRST)
+        pending_rows.add(tx, [RowId(table_no, key) for key, _, _ in page], FIRST)
 
     def _find(self, workspace: Workspace, values: Values) -> tuple[Values, bool]:
         tx, table = workspace.tx, self._table

@@ -15,6 +15,7 @@ from meshnode.features.app_files import limits
 from meshnode.store.sqlite import stored_states
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.definition import quote
+from meshnode.store.tables.pending_rows import RowId
 
 _PAGE_ROWS: Final = 256
 
@@ -39,9 +40,9 @@ def extend_bases(table: BoundTable, workspace: Workspace) -> None:
     for page in base_rows.pages(tx, table.no, _PAGE_ROWS) if defaults else ():
         for _, base in page:
             base.kept = defaults | base.kept
-        base_rows.replace_all(tx, [((table.no, key), base, base) for key, base in page])  # `kept` is not indexed
+        base_rows.replace_all(tx, [(RowId(table.no, key), base, base) for key, base in page])  # `kept` is not indexed
     pending_rows.add(tx, file_conflicts.active_rows(tx))
     for name in added:  # a packed state has the name of each written column
         has_name = stored_states.may_contain(tx, encode(name))
         sql = f"SELECT table_no, key FROM meshnode_rows WHERE table_no = ? AND {has_name}"  # noqa: S608
-        pending_rows.add(tx, tx.execute(sql, (table.no,)))
+        pending_rows.add(tx, map(RowId._make, tx.execute(sql, (table.no,))))

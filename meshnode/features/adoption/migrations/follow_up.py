@@ -42,6 +42,7 @@ from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
+from meshnode.store.tables.pending_rows import RowId
 
 _PAGE: Final = 1024
 _REASON: Final = "one of the values came from a migration"
@@ -86,12 +87,16 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
 
 def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
     """End a conflict if its loser is expendable. If this device's value should have won, return a new write of it."""
-    table, column, row = workspace.tables[conflict.table_no], conflict.column, (conflict.table_no, conflict.key_bytes)
+    table, column, row = (
+        workspace.tables[conflict.table_no],
+        conflict.column,
+        RowId(conflict.table_no, conflict.key_bytes),
+    )
     provenance, site = workspace.provenance(table), workspace.context.site
     loser, winner = sorted((conflict.ours, conflict.theirs), key=lambda side: side.rank)
     if not any(provenance.came_with_migration(each.rank) for each in (loser, winner)):
         return []
-    stored = store_rows.load(workspace.tx, table, row[1])
+    stored = store_rows.load(workspace.tx, table, row.key)
     if stored is None or workspace.merge_rules(table).get(column or "") is MergeRule.SUM:
         return []  # a migrated sum may include a user's increment, even if both sides are equal
     # If `Comparison` let a file's value lose, that decision stands. Such a value is unsigned, or travels in an

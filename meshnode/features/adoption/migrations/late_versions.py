@@ -27,6 +27,7 @@ from meshnode.model.hlc import U64_MAX, Rank
 from meshnode.model.tokens import lost_name
 from meshnode.store.log import event_log
 from meshnode.store.tables import file_rows, row_states, whole_rows
+from meshnode.store.tables.pending_rows import RowId
 
 LATE_MS: Final = 3_600_000  # how long before its version a write is suspected of being a migration's
 _PAGE: Final = 256
@@ -140,7 +141,7 @@ def _keep(workspace: Workspace, table: BoundTable, key: bytes, column: str, rank
     first = next(each.columns or {} for each in whole_rows.history(workspace.tx, table.no, key) if each.rank == rank)
     if isinstance(first[column], LargeValue):  # only its hash is in the event, and the content is gone
         return []
-    view = FileView(workspace, (table.no, key), stored, [])
+    view = FileView(workspace, RowId(table.no, key), stored, [])
     second = Version(stored.state.columns[column], stored.values[column])
     view.add_conflict(column, Version(rank, first[column]), second, [column])
     return view.changes()

@@ -23,6 +23,7 @@ from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import app_file
 from meshnode.features.app_files.app_file import FileRow
 from meshnode.features.app_files.tables import Values, differing
+from meshnode.store.tables.pending_rows import RowId
 
 _PAGE_ROWS: Final = 256
 
@@ -46,7 +47,7 @@ def find(session: Session, db: sqlite3.Connection) -> Removed:
     for no, binding in session.bindings.items():
         for key, base, row in _rows_to_compare(session, db, no):
             lacking = _dropped(binding) if row else {*binding.key, *binding.columns, *_dropped(binding)}
-            originals = starters.of_row((no, key)) if no in starters.originals else []
+            originals = starters.of_row(RowId(no, key)) if no in starters.originals else []
             for name in lacking.union(differing(row, base.file_row, row) if row else ()):
                 value = base.values.get(name)
                 if value is not None and all(each.digests.get(name) != digest(value) for each in originals):

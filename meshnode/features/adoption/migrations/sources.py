@@ -24,6 +24,7 @@ from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import app_file, ledgers
 from meshnode.features.app_files.app_file import FileRow
 from meshnode.store.tables.definition import quote
+from meshnode.store.tables.pending_rows import RowId
 
 _PAGE_ROWS: Final = 256
 _EMBEDDED: Final = re.compile(  # a UUID, a ULID or a time inside a text, such as JSON or a URL
@@ -77,7 +78,7 @@ def _users_values(session: Session, db: sqlite3.Connection, local: list[str]) ->
         for key, base in session.bases(no, _PAGE_ROWS) if binding.scan is not Scan.MATCH else ():
             if base.unsigned and base.unsigned.action is Action.INSERT and base.unsigned.is_unedited_insert:
                 continue  # a migration has inserted it, and perhaps an interrupted capture of this one has read it
-            originals = starters.of_row((no, key)) if no in starters.originals else []
+            originals = starters.of_row(RowId(no, key)) if no in starters.originals else []
             for name in binding.columns if originals else (*binding.key, *binding.columns, *binding.dropped):
                 value = base.mesh_row.get(name)
                 if value is not None and all(each.digests.get(name) != digest(value) for each in originals):

@@ -26,12 +26,12 @@ def own_edits(workspace: Workspace, row: RowId, base: BaseRow) -> dict[RowId, li
 
     Return None unless the two differ only by such edits, of any device.
     """
-    tx, table = workspace.tx, workspace.tables[row[0]]
+    tx, table = workspace.tx, workspace.tables[row.table_no]
     # A profile's unique rule decides for itself what becomes of a clash.
     if base.hidden is not Hidden.UNIQUE or base.rival is None or table.app.rules:
         return None
-    keys = (row[1], base.rival)
-    rival, stored = base_rows.get(tx, (table.no, base.rival)), store_rows.load_all(tx, table, list(keys))
+    keys = (row.key, base.rival)
+    rival, stored = base_rows.get(tx, RowId(table.no, base.rival)), store_rows.load_all(tx, table, list(keys))
     if rival is None or rival.unsigned or len(stored) < 2 or any(each.state.tombstone for each in stored.values()):
         return None
     inserts = {key: first.rank for key in keys if (first := event_log.first_of_row(tx, table.no, key))}
@@ -56,5 +56,5 @@ def own_edits(workspace: Workspace, row: RowId, base: BaseRow) -> dict[RowId, li
         cells: Values = {name: stored[source].values.get(name) for name in (*sorted(own), *parents)}
         if cells:
             parts = limits.payloads(cells, len(target))
-            changes[table.no, target] = [table.change(stored[target].values, part, read=own) for part in parts]
+            changes[RowId(table.no, target)] = [table.change(stored[target].values, part, read=own) for part in parts]
     return changes

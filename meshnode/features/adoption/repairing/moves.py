@@ -71,11 +71,11 @@ class _Mover:
         self._add_children()
         changes: dict[RowId, list[LocalChange]] = {}
         for row, cells in self._cells.items():
-            table, stored = self._workspace.tables[row[0]], self._load(row)
+            table, stored = self._workspace.tables[row.table_no], self._load(row)
             if stored is None or not cells:
                 continue
             values = {**stored.values, **cells}
-            moved = (row[0], table.encode_key(values))
+            moved = RowId(row.table_no, table.encode_key(values))
             if moved == row:  # the key stays, so an update is enough
                 changes[row] = [table.change(values, cells_of(table, cells), read=stored.values)]
             elif moved in changes or moved in self._cells:
@@ -101,7 +101,7 @@ class _Mover:
             for child, reference in _children(workspace, row, stored.values, values):
                 if shared_keys.contenders(workspace, child):  # `separating` takes out this parent's row afterwards
                     continue
-                table = workspace.tables[child[0]]
+                table = workspace.tables[child.table_no]
                 cells = pointing_to(workspace, table, reference, values)
                 planned = self._cells.setdefault(child, {})
                 self.causes.setdefault(child, self.causes[row])
@@ -117,7 +117,7 @@ class _Mover:
         """Return the store's version of a row. If it is not ready to move, record the problem and return None."""
         if row not in self._stored:
             tx = self._workspace.tx
-            stored = store_rows.load(tx, self._workspace.tables[row[0]], row[1])
+            stored = store_rows.load(tx, self._workspace.tables[row.table_no], row.key)
             base = base_rows.get(tx, row)
             if stored is None or not stored.whole or base is None or base.unsigned is not None:
                 self._refuse(row, "it has a change that is not synced yet")
@@ -127,9 +127,9 @@ class _Mover:
 
     def _write_whole(self, row: RowId, stored: StoreRow, moved: RowId, values: Values) -> list[LocalChange]:
         """Return the writes that copy a row to the key `moved`, where it gets `values`."""
-        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        workspace, table = self._workspace, self._workspace.tables[row.table_no]
         base = base_rows.get(workspace.tx, row)
-        present = store_rows.load(workspace.tx, table, moved[1])
+        present = store_rows.load(workspace.tx, table, moved.key)
         if workspace.provenance(table).waiting_cells(stored.state) != []:  # None means that the whole row waits
             self._refuse(row, "it has values for a newer version of the application")
         elif base is not None and any(map(limits.value_problem, base.kept.values())):
@@ -145,7 +145,7 @@ class _Mover:
         return []
 
     def _refuse(self, row: RowId, reason: str) -> None:
-        table = self._workspace.tables[row[0]].app.name
+        table = self._workspace.tables[row.table_no].app.name
         self.problems[self.causes[row]] = f"a key in table {table!r} cannot be changed, because {reason}"
 
 
@@ -171,7 +171,7 @@ def _is_repeat(workspace: Workspace, conflict: Conflict) -> bool:
 
 def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Iterator[tuple[RowId, Reference]]:
     """Yield each row that refers to `row` by values that differ between `old` and `new`, with its foreign key."""
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     for child_table in workspace.tables.values():
         for reference in (each for each in child_table.app.references if each.parent == table.app.name):
             names = table.key_names if reference.target.is_key else reference.parent_columns
@@ -180,7 +180,7 @@ def _children(workspace: Workspace, row: RowId, old: Values, new: Values) -> Ite
                 continue
             token = old[table.token] if table.token is not None and reference.target.is_key else None
             for child in base_rows.linked(workspace.tx, table.no, claim, Role.CHILD):
-                base = base_rows.get(workspace.tx, child) if child[0] == child_table.no else None
+                base = base_rows.get(workspace.tx, child) if child.table_no == child_table.no else None
                 # The index also lists rows that refer here by another foreign key, or only in the file.
                 if base is None or reference.target.claim(reference.parent_values(base.mesh_row)) != claim:
                     continue

@@ -25,6 +25,7 @@ from meshnode.features.app_files.id_blocks import LAST_ID
 from meshnode.features.app_files.tables import Rule, Values
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.tables import token_keys
+from meshnode.store.tables.pending_rows import RowId
 
 
 class _Claimant(NamedTuple):
@@ -151,7 +152,7 @@ class _Series:
     def _claimant(self, number: int, key: bytes, base: BaseRow) -> _Claimant:
         """Find out who gave a row its number, and when: at its insert for a key, or else at its latest write."""
         if self._token is not None:
-            author = store_rows.author(self._tx, (self._table.no, key))
+            author = store_rows.author(self._tx, RowId(self._table.no, key))
             return _Claimant(number, token_keys.born_ms(base.values[self._token]), key, author, base)
         if (stored := store_rows.load(self._tx, self._table, key)) is None:  # not signed yet
             return _Claimant(number, 0, key, b"", base)
@@ -166,7 +167,7 @@ class _Series:
             return False
         for token, state in token_keys.rows_with_key(self._tx, table.no, key):
             encoded = table.encode_key({**key, self._token: token})
-            if state.exists and base_rows.get(self._tx, (table.no, encoded)) is None:
+            if state.exists and base_rows.get(self._tx, RowId(table.no, encoded)) is None:
                 return True  # its row has arrived, and is not checked out yet
             if not state.exists and isinstance(key_changes.trace(self._workspace, table, encoded), key_changes.Fate):
                 return True  # its row was deleted rather than moved, so references to it may remain

@@ -128,7 +128,7 @@ class Repairs:
     def _restore_if_known(self, row: RowId) -> list[LocalChange]:
         """Return the changes that bring a row back, or none if this device may lack some of its values."""
         try:
-            changes = restore_row(self._workspace, self._workspace.tables[row[0]], row[1], self._before.get(row))
+            changes = restore_row(self._workspace, self._workspace.tables[row.table_no], row.key, self._before.get(row))
         except MissingValuesError:
             return []
         state = row_states.get(self._workspace.tx, *row)  # the row keeps the values that have outlived its delete
@@ -163,7 +163,7 @@ class Repairs:
             for key in keys if may_write(workspace.context) else ():
                 # If a rule can renumber the table's keys, every deleted row is checked for a move.
                 if key in with_concurrent_writes or workspace.tables[table_no].app.has_moving_key:
-                    changes.update(missed_writes.repeat(workspace, (table_no, key)))
+                    changes.update(missed_writes.repeat(workspace, RowId(table_no, key)))
         self._repaired.update(row for row in changes if changes[row])  # the new keys have empty entries
         return changes
 
@@ -179,13 +179,13 @@ class Repairs:
             if key := self._former_survivor(row, base):
                 wanted[row] = key
         for row, new_id in self._new_ids(verdicts):
-            column = workspace.tables[row[0]].key_names[0]
+            column = workspace.tables[row.table_no].key_names[0]
             wanted.setdefault(row, {})[column] = new_id
             old_id = verdicts[row].base.values[column]
             notices[row] = f"another device had used id {old_id}, so this one's row now has {new_id}"
         changes = moves.move_if_safe(workspace, wanted)
         for row in filter(changes.get, notices):  # `move_if_safe` may have refused some moves
-            workspace.notice(id_clashes.RENUMBERED, workspace.tables[row[0]], notices[row])
+            workspace.notice(id_clashes.RENUMBERED, workspace.tables[row.table_no], notices[row])
         self.moved += moves.old_keys(changes)
         return changes
 
@@ -194,7 +194,9 @@ class Repairs:
         keys = by_table(row for row, verdict in verdicts.items() if verdict.base.hidden)
         for table in (each for each in self._workspace.tables.values() if each.no in keys):
             for rule in table.app.renumbers:
-                if changes := self._renumber_by(table, rule, {k: verdicts[table.no, k].base for k in keys[table.no]}):
+                if changes := self._renumber_by(
+                    table, rule, {k: verdicts[RowId(table.no, k)].base for k in keys[table.no]}
+                ):
                     self.moved += moves.old_keys(changes)
                     return changes
         return {}
@@ -207,13 +209,13 @@ class Repairs:
         while numbers := renumbering.plan(workspace, table, rule, hidden, pinned):
             bases = base_rows.load(workspace.tx, table.no, [*numbers])
             wanted = {
-                (table.no, key): {rule.counter: number}
+                RowId(table.no, key): {rule.counter: number}
                 for key, number in numbers.items()
-                if self._can_repair((table.no, key))
+                if self._can_repair(RowId(table.no, key))
                 if not table.checks.problem({**bases[key].file_row, rule.counter: number})
             }
             changes = moves.move_if_safe(workspace, wanted)
-            if refused := [key for key in numbers if (table.no, key) not in changes]:
+            if refused := [key for key in numbers if RowId(table.no, key) not in changes]:
                 pinned.update(refused)
                 continue
             for key, number in numbers.items():
@@ -228,7 +230,7 @@ class Repairs:
         for row, (base, _) in verdicts.items():
             if not base.merged or row in self._merged:  # no `merge` rule hides it, or it is done
                 continue
-            if (row[0], base.rival) in changes:  # a second duplicate must start from the result of the first
+            if (row.table_no, base.rival) in changes:  # a second duplicate must start from the result of the first
                 continue
             merge = merged_rows.find(self._workspace, row, base)
             if merge is None or not merge.own_columns:  # each device carries over only the values that it wrote
@@ -248,14 +250,14 @@ class Repairs:
             # Count only edits: the file showed the mesh's own value, and the new version is valid.
             if old and not (old.hidden or old.mapped or new.hidden in UNFIT):
                 for claim in set(old.claims) - {*new.claims, *new.aliases}:
-                    renamed[row[0], claim] = new.mesh_row
+                    renamed[row.table_no, claim] = new.mesh_row
         return renamed
 
     def _follow_parent(
         self, row: RowId, base: BaseRow, reference: Reference, renamed: Mapping[tuple[int, bytes], Values]
     ) -> Values:
         """Return the cells that lead to a parent's new key, if this device made the row refer to the old one."""
-        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        workspace, table = self._workspace, self._workspace.tables[row.table_no]
         if (row, reference.cell) in self._followed:  # following swapped keys would never end
             return {}
         claim = reference.target.claim(reference.parent_values(base.mesh_row)) or b""
@@ -272,10 +274,10 @@ class Repairs:
 
         Setting their unique value to null would otherwise turn what the user sees as one row into two.
         """
-        workspace, table, before = self._workspace, self._workspace.tables[row[0]], self._before[row]
+        workspace, table, before = self._workspace, self._workspace.tables[row.table_no], self._before[row]
         if base.hidden or before is None or before.hidden is not Hidden.DUPLICATE or before.rival is None:
             return None
-        stored, rival = (store_rows.load(workspace.tx, table, key) for key in (row[1], before.rival))
+        stored, rival = (store_rows.load(workspace.tx, table, key) for key in (row.key, before.rival))
         if not (stored and rival and rival.whole) or differing(stored.values, rival.values, table.app.columns):
             return None
         edited = differing(before.values, stored.values, table.app.claimed)
@@ -285,23 +287,25 @@ class Repairs:
     def _new_ids(self, verdicts: Mapping[RowId, Verdict]) -> Iterator[tuple[RowId, int]]:
         workspace = self._workspace
         hidden = (row for row, verdict in verdicts.items() if verdict.base.hidden)
-        for table_no, keys in by_table(row for row in hidden if workspace.tables[row[0]].has_blocks).items():
+        for table_no, keys in by_table(row for row in hidden if workspace.tables[row.table_no].has_blocks).items():
             table = workspace.tables[table_no]
-            movable = id_clashes.renumberable(workspace, table, {key: verdicts[table_no, key].base for key in keys})
-            rows = [(table_no, key) for key in movable if self._can_repair((table_no, key))]
+            movable = id_clashes.renumberable(
+                workspace, table, {key: verdicts[RowId(table_no, key)].base for key in keys}
+            )
+            rows = [RowId(table_no, key) for key in movable if self._can_repair(RowId(table_no, key))]
             yield from zip(rows, id_clashes.unused_ids(workspace, table), strict=False)
 
     def _wrote_reference(self, row: RowId, reference: Reference) -> bool:
         return self._rank_of(row, reference)[SITE_OF_RANK] == self._workspace.context.site
 
     def _rank_of(self, row: RowId, reference: Reference) -> Rank:
-        stored = store_rows.load(self._workspace.tx, self._workspace.tables[row[0]], row[1])
+        stored = store_rows.load(self._workspace.tx, self._workspace.tables[row.table_no], row.key)
         return b"" if stored is None else stored.newest((*reference.columns, reference.cell))
 
     def _make_valid(self, row: RowId, base: BaseRow) -> None:
         """Restore the file's valid version of a row, if this device made the latest of the edits that broke it."""
-        workspace, table = self._workspace, self._workspace.tables[row[0]]
-        stored = store_rows.load(workspace.tx, table, row[1])
+        workspace, table = self._workspace, self._workspace.tables[row.table_no]
+        stored = store_rows.load(workspace.tx, table, row.key)
         # If the checks pass, a trigger has refused the row, which no repair can change.
         if stored is None or row in self._made_valid or not table.checks.problem({**stored.values, **base.kept}):
             return
@@ -313,7 +317,7 @@ class Repairs:
         cells = valid_cells(table, base, stored.values)
         if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row):
             unchanged = cells.keys() - differing(cells, stored.values, cells)
-            changes = [table.change(base.values, part, read=unchanged) for part in limits.payloads(cells, len(row[1]))]
+            changes = [table.change(base.values, part, read=unchanged) for part in limits.payloads(cells, len(row.key))]
             # Each replaced value becomes a conflict. Cells that a delete has cleared need none here if every device
             # will derive a conflict with that delete by itself (`is_shared`).
             delete = stored.state.tombstone
@@ -338,7 +342,7 @@ class Repairs:
             parent = None if key is None else store_rows.load(workspace.tx, table, key)
             if key is None or parent is None or parent.whole or parent.state.tombstone is None:
                 continue  # it is hidden or has not arrived, rather than deleted
-            tombstone, parent_row = parent.state.tombstone, (table.no, key)
+            tombstone, parent_row = parent.state.tombstone, RowId(table.no, key)
             if parent_row in self._repaired or parent_row in self._changes:
                 continue
             if tombstone[SITE_OF_RANK] == site or not self._wrote_reference(row, reference):
@@ -349,7 +353,7 @@ class Repairs:
                 continue  # had the delete arrived in time, the migration would not have inserted the row
             if moved_parent(workspace, reference, base):  # the row could not follow; the old key would be a second copy
                 continue
-            if not self._can_repair(row, (table.no, tombstone)):
+            if not self._can_repair(row, RowId(table.no, tombstone)):
                 continue
             if not (changes := self._restore_if_known(parent_row)):
                 self.postponed.add(row)
@@ -412,13 +416,13 @@ class Repairs:
         if before is not None and before.hidden is not Hidden.DUPLICATE and row not in self._counted:
             self._counted.add(row)
             if changes := merged_rows.list_equal_sums(self._workspace, row, base):
-                self._changes.setdefault((row[0], base.rival or b""), []).extend(changes)
+                self._changes.setdefault(RowId(row.table_no, base.rival or b""), []).extend(changes)
 
     def _finish_rename(self, row: RowId) -> None:
         """Write this device's values under their columns' new names, in a row that the migration did not see."""
-        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        workspace, table = self._workspace, self._workspace.tables[row.table_no]
         renamed = workspace.bindings[table.no].renamed
-        stored = store_rows.load(workspace.tx, table, row[1]) if renamed and row not in self._repaired else None
+        stored = store_rows.load(workspace.tx, table, row.key) if renamed and row not in self._repaired else None
         if stored is None or not stored.whole or row in self._changes or not may_write(workspace.context):
             return
         site, ranks, before = workspace.context.site, stored.state.columns, self._before[row] or BaseRow({})
@@ -433,7 +437,7 @@ class Repairs:
         for name in differing(missed, stored.values, [each for each in missed if each in stored.values]):
             if comparison.cell_wins(Unsigned(Action.UPDATE, unproven=[name]), name, missed[name]):
                 cells[name] = missed[name]
-        writes = [table.change(stored.values, part) for part in limits.payloads(cells, len(row[1])) if part]
+        writes = [table.change(stored.values, part) for part in limits.payloads(cells, len(row.key)) if part]
         if changes := comparison.view(writes).changes():
             self._changes[row] = changes
 
@@ -465,7 +469,7 @@ class Repairs:
 
 def _authors_of_checked(workspace: Workspace, row: RowId, stored: store_rows.StoreRow) -> set[bytes]:
     """Return who wrote a row's values in the columns of its CHECKs. Restoring a row repeats other authors' values."""
-    checked = workspace.tables[row[0]].app.checked
+    checked = workspace.tables[row.table_no].app.checked
     authors = {stored.newest([name])[SITE_OF_RANK] for name in checked}
     if (tombstone := stored.state.tombstone) is not None:
         earlier = (each for each in whole_rows.history(workspace.tx, *row) if each.rank < tombstone)
@@ -479,7 +483,7 @@ def _authors_of_checked(workspace: Workspace, row: RowId, stored: store_rows.Sto
 def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Values | None:
     """Return the latest logged cells that make an invalid row valid, or None."""
     events = whole_rows.history(workspace.tx, *row)
-    checks = workspace.tables[row[0]].checks
+    checks = workspace.tables[row.table_no].checks
     for end in range(len(events), 0, -1):
         earlier = whole_rows.undeleted(events[:end])
         if LargeValue not in map(type, earlier.values()) and not checks.problem({**base.mesh_row, **earlier}):

@@ -42,8 +42,8 @@ def repair(
     """
     changes: dict[RowId, list[LocalChange]] = {}
     for row in sorted(set(_possibly_shared(workspace, before, verdicts))):
-        table = workspace.tables[row[0]]
-        if (stored := store_rows.load(workspace.tx, table, row[1])) is None:
+        table = workspace.tables[row.table_no]
+        if (stored := store_rows.load(workspace.tx, table, row.key)) is None:
             continue
         file_conflicts.end(workspace.tx, row, VALUE, _parents(workspace, table, stored.values))  # it has the key again
         contenders = shared_keys.contenders(workspace, row)
@@ -61,22 +61,24 @@ def _possibly_shared(
     """Yield the rows whose history is worth reading: with concurrent writes, another parent, or one that is gone."""
     in_key = {no: shared_keys.references_in_key(workspace, table) for no, table in workspace.tables.items()}
     parent_tables = {workspace.parent_table(each).no for references in in_key.values() for each in references}
-    for table_no, keys in by_table(row for row in verdicts if in_key[row[0]]).items():
-        yield from ((table_no, key) for key in row_heads.load(workspace.tx, table_no, keys))
+    for table_no, keys in by_table(row for row in verdicts if in_key[row.table_no]).items():
+        yield from (RowId(table_no, key) for key in row_heads.load(workspace.tx, table_no, keys))
     for row, old in before.items() if parent_tables else ():
         if old is None:
             continue
         if row in verdicts and verdicts[row].base.hidden is not Hidden.INCOMPLETE:
-            if differing(old.values, verdicts[row].base.values, [each.cell for each in in_key[row[0]]]):
+            if differing(old.values, verdicts[row].base.values, [each.cell for each in in_key[row.table_no]]):
                 yield row
-        elif row[0] in parent_tables and old.claims:
-            children = base_rows.linked(workspace.tx, row[0], old.claims[0], Role.CHILD)  # the first claim is the id
-            yield from (child for child in children if in_key.get(child[0]))
+        elif row.table_no in parent_tables and old.claims:
+            children = base_rows.linked(
+                workspace.tx, row.table_no, old.claims[0], Role.CHILD
+            )  # the first claim is the id
+            yield from (child for child in children if in_key.get(child.table_no))
 
 
 def _list_if_lost(workspace: Workspace, row: RowId, stored: StoreRow, own: Contender) -> None:
     """Record a conflict if the store's row has another parent. No event can conflict in a column of the key."""
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     for reference in shared_keys.references_in_key(workspace, table):
         if differing(own.values, stored.values, [reference.cell]):
             column = reference.columns[0]
@@ -95,7 +97,7 @@ def _parents(workspace: Workspace, table: BoundTable, values: Values) -> Values:
 
 def _can_separate(workspace: Workspace, row: RowId, stored: StoreRow, contenders: list[Contender]) -> bool:
     """Return whether it is certain what belongs to each contender, and their values can be written as they are."""
-    tx, table = workspace.tx, workspace.tables[row[0]]
+    tx, table = workspace.tx, workspace.tables[row.table_no]
     base = base_rows.get(tx, row)
     if base is None or base.unsigned is not None or not may_write(workspace.context):
         return False
@@ -116,20 +118,20 @@ def _can_separate(workspace: Workspace, row: RowId, stored: StoreRow, contenders
 def _separate(
     workspace: Workspace, row: RowId, stored: StoreRow, own: Contender, contenders: list[Contender]
 ) -> dict[RowId, list[LocalChange]]:
-    table, values = workspace.tables[row[0]], own.values | own.new_key
+    table, values = workspace.tables[row.table_no], own.values | own.new_key
     copy = create_row(workspace, table, None, values, cells_of(table, values))
     others = (each for each in contenders if each is not own)
     # The oldest parent keeps the id. Its token is the smallest, and so is the cell that ends with it.
     staying = min(others, key=lambda each: (bool(each.new_key), *_parents(workspace, table, each.values).values()))
     file_conflicts.end(workspace.tx, row, VALUE, _parents(workspace, table, own.values))
-    return {row: _hand_over(workspace, row, stored, own, staying), (table.no, table.encode_key(values)): copy}
+    return {row: _hand_over(workspace, row, stored, own, staying), RowId(table.no, table.encode_key(values)): copy}
 
 
 def _hand_over(
     workspace: Workspace, row: RowId, stored: StoreRow, own: Contender, staying: Contender
 ) -> list[LocalChange]:
     """Return the writes that replace this device's values under the shared key with those of the `staying` row."""
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     values = {**workspace.implied_defaults(table), **staying.values}
     names = {*differing(own.values, values, own.ranks), *_parents(workspace, table, values)}
     for reference in table.app.references:
@@ -139,4 +141,4 @@ def _hand_over(
     # They replace only this row's writes, so that a third contender's values stay listed until it has left too.
     beaten = differing(own.ranks, stored.state.columns, [name for name in without_internal(cells) if name in own.ranks])
     stale = {name: Shown(own.ranks[name][:CLOCK_BYTES]) for name in beaten}
-    return [table.change(values, part, read=cells).marked(stale=stale) for part in limits.payloads(cells, len(row[1]))]
+    return [table.change(values, part, read=cells).marked(stale=stale) for part in limits.payloads(cells, len(row.key))]

@@ -47,14 +47,14 @@ def load_if_changed(workspace: Workspace, decided: list[RowId], arrived: Collect
         table = workspace.tables[no]
         if (own := starter_lists.published(workspace, table).get(site)) and own.originals:
             listed = starter_lists.listed_keys(workspace, table)
-            new = (key for key in keys if (no, key) in arrived and key not in listed)
+            new = (key for key in keys if RowId(no, key) in arrived and key not in listed)
             found += [(no, each) for each in unlisted(workspace, table, new, undeclared=False)]
             is_due = is_due or not listed.isdisjoint(keys)
     if not (is_due or found):
         return None
     starters = StarterRows(workspace)
     for no, each in found:
-        starters.add((no, each.key), each, NO_SITE)
+        starters.add(RowId(no, each.key), each, NO_SITE)
     return starters
 
 
@@ -65,9 +65,9 @@ def record_moves(workspace: Workspace, changes: dict[RowId, list[LocalChange]]) 
         table = workspace.tables[no]
         for key in sorted(starter_lists.listed_keys(workspace, table).intersection(keys)):
             starters = starters or StarterRows(workspace)
-            write = next((each for each in changes[no, key] if each.columns is not None), None)
+            write = next((each for each in changes[RowId(no, key)] if each.columns is not None), None)
             if write is not None and key in starters.originals[no]:
-                starters.move((no, key), table.encode_key(write.key))
+                starters.move(RowId(no, key), table.encode_key(write.key))
     if starters is not None:
         starters.publish(workspace)
 
@@ -88,7 +88,7 @@ class Folding:
         # Children are twins only once their parents count as one row, so repeat until no more are found.
         while found := [row for table in workspace.tables.values() for row in self._pair(table)]:
             for row in found:
-                starters.equate(row, self._twins[row].row[1])
+                starters.equate(row, self._twins[row].row.key)
         changes, successors = dict[RowId, list[LocalChange]](), dict[RowId, bytes]()
         for row, twin in self._twins.items():
             stored = self._stored[row]
@@ -98,9 +98,9 @@ class Folding:
                 removed = self._yielding.removed_with(row, stored.values, self._twins)
                 changes.update(self._yielding.deletes(removed))
                 if not removed:  # it takes the place of its deleted twin for good
-                    successors[twin.row] = row[1]
+                    successors[twin.row] = row.key
                     continue
-            successors[row] = twin.row[1]
+            successors[row] = twin.row.key
         children = moves.move_if_safe(workspace, self._new_parents(changes))
         for row, key in successors.items():
             starters.move(row, key)
@@ -116,7 +116,7 @@ class Folding:
             return
         twins = Twins(workspace, starters, table, others)
         loaded = store_rows.load_all(workspace.tx, table, [key for key in own if key not in taken])
-        rows = {(table.no, key): stored for key, stored in loaded.items()}
+        rows = {RowId(table.no, key): stored for key, stored in loaded.items()}
         for row in sorted(rows, key=lambda row: (not rows[row].whole, self._age(row, rows[row]))):
             stored, twin = rows[row], twins.take(workspace, starters.of_row(row), starters.sites[row])
             if twin is None or twin.row == row or not (self._is_ready(row, stored) and self._is_ready(*twin[:2])):
@@ -132,14 +132,14 @@ class Folding:
 
     def _age(self, row: RowId, stored: StoreRow) -> tuple[bool, int, bytes]:
         """Return a sort key, oldest first. A row whose key includes that of a folded parent comes last."""
-        table = self._workspace.tables[row[0]]
+        table = self._workspace.tables[row.table_no]
         digests = digests_of(self._workspace, table, stored.values) if table.app.key_references else {}
         has_folded_parent = bool(differing(digests, self._starters.resolve(digests), table.key_names))
-        return has_folded_parent, self._starters.born_ms(row), row[1]
+        return has_folded_parent, self._starters.born_ms(row), row.key
 
     def _is_ready(self, row: RowId, stored: StoreRow) -> bool:
         """Return whether the file and the store each have all that the other has of a row."""
-        base, table = base_rows.get(self._workspace.tx, row), self._workspace.tables[row[0]]
+        base, table = base_rows.get(self._workspace.tx, row), self._workspace.tables[row.table_no]
         if self._workspace.provenance(table).waiting_cells(stored.state) != []:
             return False
         if base is None:
@@ -148,7 +148,7 @@ class Folding:
 
     def _fold(self, row: RowId, stored: StoreRow, twin: Twin) -> list[LocalChange]:
         """Return the key change that makes a row its twin. In a conflict the twin's value stays."""
-        workspace, table, originals = self._workspace, self._workspace.tables[row[0]], self._starters.of_row(row)
+        workspace, table, originals = self._workspace, self._workspace.tables[row.table_no], self._starters.of_row(row)
         values = workspace.implied_defaults(table) | stored.values
         edited = self._yielding.edited(table, values, originals)
         replacing, added, conflicting = self._yielding.compare(values, originals, edited, twin)
@@ -156,7 +156,7 @@ class Folding:
         merged = {name: self._merged(row, name, values.get(name), twin) for name in conflicting}
         cells.update({name: each for name, each in merged.items() if each is not CONFLICT})
         cells.update({each.cell: values.get(each.cell) for each in table.app.references if cells.keys() & each.columns})
-        parts = limits.payloads(cells, len(twin.row[1]))
+        parts = limits.payloads(cells, len(twin.row.key))
         writes = [table.change(twin.stored.values, part, read=cells) for part in parts]
         view = FileView(workspace, twin.row, twin.stored, writes)
         for name in (each for each in conflicting if each not in cells):
@@ -169,7 +169,7 @@ class Folding:
 
     def _merged(self, row: RowId, name: str, value: Any, twin: Twin) -> Any:
         """Return what a column's merge rule makes of two edits, if the log has the value that both began with."""
-        rule = self._workspace.merge_rules(self._workspace.tables[row[0]]).get(name)
+        rule = self._workspace.merge_rules(self._workspace.tables[row.table_no]).get(name)
         if rule is not None:
             for event in whole_rows.history(self._workspace.tx, *row):
                 began = (event.columns or {}).get(name)
@@ -183,8 +183,8 @@ class Folding:
         for row, twin in self._twins.items():
             children = self._yielding.children(row, self._stored[row].values) if twin.stored.whole else ()
             for child, reference, cells in children:
-                table = workspace.tables[child[0]]
-                stored = None if changes.get(child) else store_rows.load(workspace.tx, table, child[1])
+                table = workspace.tables[child.table_no]
+                stored = None if changes.get(child) else store_rows.load(workspace.tx, table, child.key)
                 if stored is None or differing(stored.values, cells, (*reference.columns, reference.cell)):
                     continue
                 parent = twin.stored.values.copy()

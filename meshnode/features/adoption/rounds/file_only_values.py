@@ -34,13 +34,13 @@ def unnoted_writes(db: sqlite3.Connection, edits: Sequence[Edit]) -> Iterator[tu
     Incremental blob I/O fires no trigger, and a connection can turn triggers off. A missing row has nothing to lose.
     """
     expected: dict[tuple[int, tuple[object, ...]], tuple[Edit, Values | None]] = {}
-    tables = {edit.row[0]: edit.table for edit in edits}
+    tables = {edit.row.table_no: edit.table for edit in edits}
     with_rows = {table_no for table_no, table in tables.items() if app_file.has_rows(db, table)}
-    for edit in (each for each in edits if each.row[0] in with_rows):
+    for edit in (each for each in edits if each.row.table_no in with_rows):
         if edit.after:
-            expected.setdefault((edit.row[0], edit.table.key_of(edit.after)), (edit, None))
+            expected.setdefault((edit.row.table_no, edit.table.key_of(edit.after)), (edit, None))
         if edit.before:
-            expected[edit.row[0], edit.table.key_of(edit.before)] = edit, edit.before
+            expected[edit.row.table_no, edit.table.key_of(edit.before)] = edit, edit.before
     for (table_no, key), (edit, before) in expected.items():
         table = edit.table
         if (found := app_file.read_row(db, table, key)) is None:
@@ -56,7 +56,7 @@ def keep(session: Session, db: sqlite3.Connection, edits: Sequence[Edit]) -> Non
     for edit in (each for each in edits if each.before):
         table, before = edit.table, edit.before or {}
         replaced = differing(before, edit.after, table.columns) if edit.after else table.columns
-        unsyncable = [name for name in replaced if limits.value_problem(before.get(name), name, len(edit.row[1]))]
+        unsyncable = [name for name in replaced if limits.value_problem(before.get(name), name, len(edit.row.key))]
         may_return = table.local and not (edit.after or edit.deleted)
         local = writer.read_local(db, edit.in_file(), table.local) if may_return else {}
         if unsyncable or local:
@@ -71,7 +71,7 @@ def _save(found: list[tuple[Edit, list[str], Values]], workspace: Workspace) -> 
         row, before = edit.row, {name: presentable(each) for name, each in {**(edit.before or {}), **local}.items()}
         if local and (base := base_rows.get(tx, row)):
             base_rows.replace(tx, row, base, replace(base, local=local))
-        stored = store_rows.load(tx, workspace.tables[row[0]], row[1])
+        stored = store_rows.load(tx, workspace.tables[row.table_no], row.key)
         if stored is None:  # a forgotten row must leave no trace
             continue
         ours = partial(Version.local, workspace.context.site, now_ms)

@@ -62,13 +62,13 @@ def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
     if plan.edits and (conflict_rows := file_conflicts.active_rows(workspace.tx)):
         written = {value for values in _incoming(plan.edits).values() for value in values}
         # Skip the rows of other files, and provisional ones, whose parents may arrive in the next batch.
-        own = (each for each in conflict_rows if each[0] in workspace.tables and each not in plan.provisional)
-        hidden = {row: _referable_key(workspace.tables[row[0]].app, key_of(row[1])) for row in own}
+        own = (each for each in conflict_rows if each.table_no in workspace.tables and each not in plan.provisional)
+        hidden = {row: _referable_key(workspace.tables[row.table_no].app, key_of(row.key)) for row in own}
         written |= {*KeyFinder(key for each in hidden.values() for key in each).inside(written)}
         rows.update(row for row, key in hidden.items() if not written.isdisjoint(key))
     keys: dict[str, set[Any]] = defaultdict(set)
     for row in rows - _unshown_starter_rows(workspace, rows, plan):
-        table, base = workspace.tables[row[0]].app, base_rows.get(workspace.tx, row)
+        table, base = workspace.tables[row.table_no].app, base_rows.get(workspace.tx, row)
         # An incomplete row was deleted by an application, which has dealt with its references.
         if len(table.key) == 1 and base is not None and base.hidden not in (Hidden.NO, Hidden.INCOMPLETE):
             keys[table.name].update(_referable_key(table, base.file_row))
@@ -107,7 +107,9 @@ def _with_only_starter_rows(workspace: Workspace, keys: ValueSets, new_tables: s
 def _unshown_starter_rows(workspace: Workspace, rows: set[RowId], plan: Plan) -> set[RowId]:
     """Return the starter rows that were not in the file before. Their authors will fold or renumber them."""
     listed = {
-        (no, key) for no in {no for no, _ in rows} for key in starter_lists.listed_keys(workspace, workspace.tables[no])
+        RowId(no, key)
+        for no in {no for no, _ in rows}
+        for key in starter_lists.listed_keys(workspace, workspace.tables[no])
     }
     return listed.difference(edit.row for edit in plan.edits)
 

@@ -77,7 +77,7 @@ class UnsyncedRows:
         """Examine what a checkout has written. A row that was hidden comes back with the values that only it has."""
         by_table = defaultdict[int, list[Edit]](list)
         for edit in edits:
-            by_table[edit.row[0]].append(edit)
+            by_table[edit.row.table_no].append(edit)
         for table in (each for each in self._session.tables if each.no in by_table):
             own = by_table[table.no]
             self.examine(

@@ -42,7 +42,7 @@ def renumberable(workspace: Workspace, table: BoundTable, hidden: Mapping[bytes,
         if not may_have_lost_id or base.values[token] <= 0:  # such a token marks a row from before adoption
             continue
         winner = base_rows.holder(tx, table.no, base.claims[0])  # the first claim is the id
-        if winner and store_rows.author(tx, (table.no, key)) == workspace.context.site:
+        if winner and store_rows.author(tx, RowId(table.no, key)) == workspace.context.site:
             winners[key] = winner
     if not winners or column in table.app.checked:  # a CHECK may give the id a meaning
         return []

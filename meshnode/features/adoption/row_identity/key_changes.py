@@ -58,25 +58,25 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
         # If another row had the new key, a DELETE and an unrelated UPDATE look the same. A move brings its values.
         if (change.was_taken or not is_insert) and differing(old.file_row, new.file_row, table.app.columns):
             continue
-        base_rows.replace(tx, (table.no, old_key), old, replace(old, unsigned=replace(old.unsigned, new_key=key)))
+        base_rows.replace(tx, RowId(table.no, old_key), old, replace(old, unsigned=replace(old.unsigned, new_key=key)))
         sql = "DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ? RETURNING at_ms"
         for (at_ms,) in tx.execute(sql, (table.no, key)).fetchall():
-            workspace.enqueue((table.no, old_key), Queue.WRITTEN, at_ms)
-            workspace.enqueue((table.no, key), Queue.WRITTEN, at_ms)
+            workspace.enqueue(RowId(table.no, old_key), Queue.WRITTEN, at_ms)
+            workspace.enqueue(RowId(table.no, key), Queue.WRITTEN, at_ms)
 
 
 def _deleted(workspace: Workspace, table: BoundTable, values: Sequence[Any]) -> Iterator[tuple[bytes, BaseRow]]:
     keys = table.keys_like(workspace.tx, dict(zip(table.app.key_names, values, strict=True)))
     for key in map(table.encode_key, keys):
-        base = base_rows.get(workspace.tx, (table.no, key))
+        base = base_rows.get(workspace.tx, RowId(table.no, key))
         if base is not None and base.hidden is Hidden.DELETED:
             yield key, base
 
 
 def mark(workspace: Workspace, row: RowId, delete: LocalChange, writes: list[LocalChange]) -> list[LocalChange]:
     """Return the changes that move a row to the key `row`, given the delete of its old key and the writes to `row`."""
-    table = workspace.tables[row[0]]
-    if not writes and (stored := store_rows.load(workspace.tx, table, row[1])) and stored.whole:
+    table = workspace.tables[row.table_no]
+    if not writes and (stored := store_rows.load(workspace.tx, table, row.key)) and stored.whole:
         writes = [table.change(stored.values, {})]  # it has replaced an equal row, but the mark needs a write
     # The mark is the first upsert between two deletes of the old key.
     at = next((at for at, each in enumerate(writes) if each.columns is not None), None)
@@ -93,7 +93,7 @@ def with_duplicates(
     new_key = next((each.key for each in move if each.columns is not None), None)
     plain, marked = [], []
     for delete in deletes:
-        base = base_rows.get(workspace.tx, (table.no, table.encode_key(delete.key)))
+        base = base_rows.get(workspace.tx, RowId(table.no, table.encode_key(delete.key)))
         if new_key and new_key != delete.key and base and base.hidden is Hidden.DUPLICATE and not base.merged:
             # The empty write only names the new key, which `move` has filled.
             marked += [delete, table.change(new_key, {}), delete]

@@ -41,13 +41,13 @@ def references_in_key(workspace: Workspace, table: BoundTable) -> list[Reference
 
 def contenders(workspace: Workspace, row: RowId) -> list[Contender]:
     """Return the rows that share a key, or an empty list if there is only one."""
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     in_key = references_in_key(workspace, table)
-    stored = store_rows.load(workspace.tx, table, row[1]) if in_key else None
+    stored = store_rows.load(workspace.tx, table, row.key) if in_key else None
     if stored is None or not stored.whole or (heads := workspace.heads(row, stored.state)) is None:
         return []
     parent_cells = [each.cell for each in in_key]
-    logged = _replay(key_of(row[1]), heads.writes[::-1], parent_cells)
+    logged = _replay(key_of(row.key), heads.writes[::-1], parent_cells)
     if len(logged) < 2:
         return []
     if all(_has_starter_parents(workspace, in_key, each.values) for each in logged):
@@ -113,7 +113,7 @@ def _follow_parents(workspace: Workspace, child_table: BoundTable, child: Values
         table = workspace.parent_table(reference)
         if (key := _named_parent(workspace, reference, child)) is None:
             return None
-        stored, base = store_rows.load(workspace.tx, table, key), base_rows.get(workspace.tx, (table.no, key))
+        stored, base = store_rows.load(workspace.tx, table, key), base_rows.get(workspace.tx, RowId(table.no, key))
         if base is not None and base.hidden is Hidden.DUPLICATE:
             return None
         if stored is None or stored.whole:  # it has yet to arrive, or still has its id

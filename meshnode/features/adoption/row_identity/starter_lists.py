@@ -108,27 +108,27 @@ class StarterRows:
                 digests = {new_names.get(name, name): value for name, value in each.digests.items()}
                 generated = tuple(new_names.get(name, name) for name in each.generated)
                 self.add(
-                    (table.no, _follow(moved, each.key)), replace(each, digests=digests, generated=generated), site
+                    RowId(table.no, _follow(moved, each.key)), replace(each, digests=digests, generated=generated), site
                 )
 
     def add(self, row: RowId, original: Original, site: bytes) -> None:
-        known = self.originals[row[0]].setdefault(row[1], [])
+        known = self.originals[row.table_no].setdefault(row.key, [])
         if original in known and site in self.sites[row]:
             return
         known.append(original)
         self.sites[row].add(site)
-        self._born_ms.setdefault((row[0], original.key), original.born_ms)
+        self._born_ms.setdefault(RowId(row.table_no, original.key), original.born_ms)
         if site == self.site:
-            self.own[row[0]].originals.append(original)
+            self.own[row.table_no].originals.append(original)
 
     def move(self, row: RowId, key: bytes) -> None:
         """Record that the row with `key` continues this one. If that is a new key, it has this one's age."""
-        table, new = self._tables[row[0]], (row[0], key)
+        table, new = self._tables[row.table_no], RowId(row.table_no, key)
         if new == row:
             return
-        self.own[table.no].moved[row[1]] = key
+        self.own[table.no].moved[row.key] = key
         self.equate(row, key)
-        originals = self.originals[table.no].pop(row[1], [])
+        originals = self.originals[table.no].pop(row.key, [])
         if originals and new not in self._born_ms:
             self.add(new, replace(originals[0], key=key, born_ms=self.born_ms(row)), self.site)
         self.originals[table.no].setdefault(key, []).extend(originals)
@@ -136,22 +136,22 @@ class StarterRows:
 
     def equate(self, row: RowId, key: bytes) -> None:
         """Let a reference to a row count as one to the row with `key`."""
-        table = self._tables[row[0]]
-        self._successors[row_digest(table, row[1])] = row_digest(table, key)
+        table = self._tables[row.table_no]
+        self._successors[row_digest(table, row.key)] = row_digest(table, key)
 
     def born_ms(self, row: RowId) -> int:
         return self._born_ms.get(row, 0)
 
     def own_keys(self, table: BoundTable) -> list[bytes]:
-        return [key for key in self.originals[table.no] if self.site in self.sites[table.no, key]]
+        return [key for key in self.originals[table.no] if self.site in self.sites[RowId(table.no, key)]]
 
     def of_row(self, row: RowId) -> list[Original]:
         """Return a row's originals, with its present key and those of its parents. A user's row has none."""
-        originals = self.originals[row[0]].get(row[1], ())
-        return [replace(each, key=row[1], digests=self.resolve(each.digests)) for each in originals if each.digests]
+        originals = self.originals[row.table_no].get(row.key, ())
+        return [replace(each, key=row.key, digests=self.resolve(each.digests)) for each in originals if each.digests]
 
     def of_rows(self, table: BoundTable, keys: Iterable[bytes]) -> list[Original]:
-        return [each for key in keys for each in self.of_row((table.no, key))]
+        return [each for key in keys for each in self.of_row(RowId(table.no, key))]
 
     def resolve(self, digests: Digests) -> Digests:
         """Return digests in which each foreign key leads to the row that continues its parent."""

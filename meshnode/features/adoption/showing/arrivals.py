@@ -73,7 +73,7 @@ def awaiting_rows(workspace: Workspace, affected: AffectedRows, expected: Collec
             if key is None:  # the parent cannot be looked up, but a row that was shown has had it
                 if (before := affected.before[row]) is None or before.hidden:
                     todo.append(row)
-            elif (parent := (workspace.parent_table(reference).no, key)) in verdicts:
+            elif (parent := RowId(workspace.parent_table(reference).no, key)) in verdicts:
                 children[parent].append(row)
             elif _is_outstanding(tx, parent):
                 todo.append(row)
@@ -93,11 +93,11 @@ def end_wait(tx: Tx, row: RowId) -> None:
     while todo:
         if file_conflicts.is_awaiting(tx, row := todo.pop()) and (base := base_rows.get(tx, row)):
             file_conflicts.set_awaiting(tx, row, awaits=False)
-            todo += base_rows.linked_to_any(tx, row[0], base.claims, Role.CHILD, Role.CHILD)
+            todo += base_rows.linked_to_any(tx, row.table_no, base.claims, Role.CHILD, Role.CHILD)
 
 
 def _is_own(workspace: Workspace, row: RowId, missing: Iterable[Reference]) -> bool:
-    stored = store_rows.load(workspace.tx, workspace.tables[row[0]], row[1])
+    stored = store_rows.load(workspace.tx, workspace.tables[row.table_no], row.key)
     names = [name for each in missing for name in each.columns]
     return stored is not None and stored.newest(names)[SITE_OF_RANK] == workspace.context.site
 

@@ -98,7 +98,7 @@ def plan(
     arrivals.observe(workspace, batch)
     former_keys.correct_copies(workspace, batch.rows)
     incoming = Incoming(workspace, rejected, old.conversions)
-    postponed = [row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables]
+    postponed = [row for row in file_conflicts.awaiting_repair(tx) if row.table_no in workspace.tables]
     # A row that is hidden over its id can be renumbered once a neighboring id shows that the ids are a counter.
     others = (row for row in (*postponed, *id_clashes.hidden_neighbors(workspace, batch.rows)) if row not in old.rows)
     rows = list(dict.fromkeys([*batch.rows, *others]))
@@ -179,9 +179,9 @@ def _is_decided(workspace: Workspace, row: RowId, base: BaseRow) -> bool:
     """Return whether a hidden row's conflict needs nothing from the user, and so is recorded as resolved."""
     if base.hidden is Hidden.UNIQUE and base.rival is not None:
         return unique_choices.is_left_hidden(workspace, row, base.rival)  # a user has chosen, perhaps elsewhere
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     if base.hidden is Hidden.INCOMPLETE and (latest := workspace.latest_columns(table)):
-        stored = store_rows.load(workspace.tx, table, row[1])
+        stored = store_rows.load(workspace.tx, table, row.key)
         edited = without_internal(stored.state.columns) if stored else {}
         return bool(edited) and latest.issuperset(edited)  # the merge rule `latest` never conflicts with a delete
     # A duplicate loses nothing, unless it has values that have yet to be copied to the row shown instead.
@@ -214,7 +214,7 @@ def undo(workspace: Workspace) -> None:
     """Restore the base rows of a checkout that the file has not committed, and queue the rows again."""
     tx, file_no, restored = workspace.tx, workspace.file_no, []
     for table_no, key, packed in tx.execute(f"SELECT * FROM meshnode_undo WHERE {OF_FILE}", (file_no,)).fetchall():  # noqa: S608
-        row = (table_no, key)
+        row = RowId(table_no, key)
         planned, earlier = base_rows.get(tx, row), packed and base_rows.unpack(packed)
         base_rows.replace(tx, row, planned, earlier)
         restored.append((row, planned, earlier))
@@ -225,8 +225,8 @@ def undo(workspace: Workspace) -> None:
 
 def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Reference]) -> Detail | None:
     """Return the conflict for a row that the file hides, or shows in another version than the store's."""
-    table, site = workspace.tables[row[0]], workspace.context.site
-    stored = store_rows.load(workspace.tx, table, row[1])
+    table, site = workspace.tables[row.table_no], workspace.context.site
+    stored = store_rows.load(workspace.tx, table, row.key)
     if stored is None or base.hidden is Hidden.DELETED:
         return None
     if not (base.hidden or base.problem or base.outdated):
@@ -254,7 +254,7 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
 
 def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow) -> Version:
     """Return the first side of a hidden row's conflict: the values that would come back, and the write at issue."""
-    table, values = workspace.tables[row[0]], base.values
+    table, values = workspace.tables[row.table_no], base.values
     if base.hidden is Hidden.INCOMPLETE:  # a delete has cleared the unedited cells, so take them from the log
         logged = whole_rows.undeleted(whole_rows.history(workspace.tx, *row))
         names = {*table.cells, *stored.state.columns}  # the edit may be to a column that the file no longer has
@@ -278,15 +278,15 @@ def _is_other_large_value(logged: object, value: object) -> bool:
 
 def _cause_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, missing: list[Reference]) -> Version:
     """Return the second side of a hidden row's conflict: the row shown instead, its parent's delete, or its own."""
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     cause, values = stored, None
     parents = ((workspace.parent_table(each), parent_key(workspace, each, base.mesh_row)) for each in missing)
     if base.rival is not None and (rival := store_rows.load(workspace.tx, table, base.rival)):
         cause, values = rival, without_internal(rival.values)
-    elif parent := next(((each, key) for each, key in parents if key and (each.no, key) != row), None):
+    elif parent := next(((each, key) for each, key in parents if key and RowId(each.no, key) != row), None):
         cause = store_rows.load(workspace.tx, *parent) or stored
     if base.hidden is Hidden.UNIQUE and base.rival is not None:  # the write that first gave it the unique value
-        return Version(unique_choices.claim_rank(workspace, (table.no, base.rival), cause), values)
+        return Version(unique_choices.claim_rank(workspace, RowId(table.no, base.rival), cause), values)
     # A rival is dated by its last write to a unique column. A parent that is only hidden has no tombstone.
     return Version(cause.newest(table.app.claimed) if values else cause.state.tombstone or cause.latest, values)
 

@@ -95,8 +95,8 @@ class TableWaits:
 
     def _load_if_changed(self, row: RowId) -> tuple[BoundTable, StoreRow] | None:
         """Return a row's table and the store's version, or None if the file has that version or the row is unknown."""
-        tx, table = self._workspace.tx, self._workspace.tables.get(row[0])
-        stored = None if table is None else store_rows.load(tx, table, row[1])
+        tx, table = self._workspace.tx, self._workspace.tables.get(row.table_no)
+        stored = None if table is None else store_rows.load(tx, table, row.key)
         if table is None or stored is None:
             return None
         base = base_rows.get(tx, row)

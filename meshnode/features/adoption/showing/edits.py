@@ -65,12 +65,14 @@ class FileEdits:
         self._workspace, self._after = workspace, after
         self._shown = {row: (_if_shown(before[row]), _if_shown(after[row])) for row in after}  # old and new
         place = {no: at for at, no in enumerate(workspace.tables)}  # parents first
-        self._edited = sorted(filter(self._needs_edit, after), key=lambda row: place[row[0]])
-        self._tables_with_inserts = {row[0] for row, base in after.items() if base is not None and before[row] is None}
+        self._edited = sorted(filter(self._needs_edit, after), key=lambda row: place[row.table_no])
+        self._tables_with_inserts = {
+            row.table_no for row, base in after.items() if base is not None and before[row] is None
+        }
         # The rows that have given up their id to another, and may now come back under that one or a new one.
         displaced = [row for row, base in before.items() if base is not None and self._is_displaced(row, base)]
         self._displaced = {self._identity(row, before[row]) for row in displaced}
-        self._inserted_keys = {self._identity(row, after[row]): row[1] for row in self._edited if before[row] is None}
+        self._inserted_keys = {self._identity(row, after[row]): row.key for row in self._edited if before[row] is None}
         self._local_values = {
             self._identity(row, base): base.local for row, base in before.items() if base and base.local
         }
@@ -85,7 +87,7 @@ class FileEdits:
         rekeyed_by_app = self._join_key_changes(pairs)
         edits = []
         for row, (old, new) in pairs.items():
-            table = self._workspace.tables[row[0]].app
+            table = self._workspace.tables[row.table_no].app
             if old and new:
                 is_remapped = row not in rekeyed_by_app and bool(differing(old.file_row, new.file_row, table.key_names))
                 # Triggers need not expect a key change that no application asked for.
@@ -105,7 +107,7 @@ class FileEdits:
         for row, new_key in self._fates.items():
             if not isinstance(new_key, bytes):
                 continue
-            moved = (row[0], new_key)
+            moved = RowId(row.table_no, new_key)
             is_inserted = moved in pairs and pairs[moved][0] is None
             if is_inserted:
                 old, _ = pairs.pop(row)
@@ -116,7 +118,7 @@ class FileEdits:
 
     def _insertion(self, row: RowId, new: BaseRow) -> Edit:
         """Return the edit that adds a row. If it was hidden, it gets its local children and local values again."""
-        table, identity = self._workspace.tables[row[0]].app, self._identity(row, new)
+        table, identity = self._workspace.tables[row.table_no].app, self._identity(row, new)
         parked = self._with_parking_id(row, new) if identity in self._displaced else None
         saved = self._local_values.get(identity, {})
         local = {name: saved[name] for name in table.local if name in saved}
@@ -125,38 +127,40 @@ class FileEdits:
 
     def _reattach_children(self, row: RowId, old: BaseRow | None) -> Edit | None:
         """Return the edit that moves a displaced row's parked children to the row that it has been merged with."""
-        workspace, table = self._workspace, self._workspace.tables[row[0]]
-        key = row[1] if self._after[row] else key_changes.trace(workspace, table, row[1])
-        new = base_rows.get(workspace.tx, (row[0], key)) if isinstance(key, bytes) else None
+        workspace, table = self._workspace, self._workspace.tables[row.table_no]
+        key = row.key if self._after[row] else key_changes.trace(workspace, table, row.key)
+        new = base_rows.get(workspace.tx, RowId(row.table_no, key)) if isinstance(key, bytes) else None
         if old is None or new is None or new.hidden is not Hidden.DUPLICATE or new.rival is None:
             return None
         parked = self._with_parking_id(row, old)
-        survivor = self._parent_for_children((row[0], new.rival))
+        survivor = self._parent_for_children(RowId(row.table_no, new.rival))
         return Edit(row, table.app, None, None, predecessor=parked, successor=survivor, is_remapped=True)
 
     def _trace(self, row: RowId) -> bytes | Fate:
         """Return the new key of a row whose key is gone, or else whether it is known to have been deleted."""
-        fate = key_changes.trace(self._workspace, self._workspace.tables[row[0]], row[1])
+        fate = key_changes.trace(self._workspace, self._workspace.tables[row.table_no], row.key)
         if isinstance(fate, bytes):  # its author has marked the key change, which is more certain than a token
             return fate
         if renumbered := self._inserted_keys.get(self._identity(row, self._shown[row][0])):
             return renumbered
         # Without a new row in the table, it cannot have been a key change.
-        return Fate.DELETED if fate is Fate.UNKNOWN and row[0] not in self._tables_with_inserts else fate
+        return Fate.DELETED if fate is Fate.UNKNOWN and row.table_no not in self._tables_with_inserts else fate
 
     def _needs_edit(self, row: RowId) -> bool:
         old, new = self._shown[row]
         if old is None or new is None:
             return old is not new
-        return bool(differing(old.file_row, new.file_row, self._workspace.tables[row[0]].app.names))
+        return bool(differing(old.file_row, new.file_row, self._workspace.tables[row.table_no].app.names))
 
     def _removal(self, row: RowId, old: BaseRow) -> Edit:
         """Return the edit that takes a row out of the file, with what that means for the rows that refer to it."""
-        edit = Edit(row, self._workspace.tables[row[0]].app, old.file_row, None)
+        edit = Edit(row, self._workspace.tables[row.table_no].app, old.file_row, None)
         fate = self._fates.get(row)
         if isinstance(fate, bytes):  # its key has changed
             key: Any = cbor.load_untrusted(fate)  # validated when it was stored
-            return edit._replace(successor=self._parent_for_children((row[0], fate)) or {**old.file_row, **key})
+            return edit._replace(
+                successor=self._parent_for_children(RowId(row.table_no, fate)) or {**old.file_row, **key}
+            )
         if fate is not None and self._is_reinserted(row, old):
             return edit._replace(is_reinserted=True)
         if fate is not None:
@@ -171,12 +175,12 @@ class FileEdits:
 
         Its author has only guessed that the new row is another one: the application may save by rewriting its rows.
         """
-        tx, table = self._workspace.tx, self._workspace.tables[row[0]]
+        tx, table = self._workspace.tx, self._workspace.tables[row.table_no]
         state = row_states.get(tx, *row) if self._file_key(row, old) in self._taken_keys else None
         if state is None or state.tombstone is None or (delete := mark_of_rank(state.tombstone)) is None:
             return False
         # The key may have been rewritten again since, so look at every row that has had it.
-        others = (key for key in map(table.encode_key, table.keys_like(tx, old.values)) if key != row[1])
+        others = (key for key in map(table.encode_key, table.keys_like(tx, old.values)) if key != row.key)
         inserts = (event_log.first_of_row(tx, table.no, key) for key in others)
         marks = (mark_of_rank(each.rank) for each in inserts if each is not None)
         return any(each is not None and each.changeset == delete.changeset for each in marks)
@@ -184,27 +188,27 @@ class FileEdits:
     @cached_property
     def _taken_keys(self) -> set[tuple[int, tuple[Any, ...]]]:
         """The keys in use, except by rows that are known to have had another."""
-        rekeyed = {(row[0], fate) for row, fate in self._fates.items()}
+        rekeyed = {(row.table_no, fate) for row, fate in self._fates.items()}
         return {self._file_key(row, base) for row, base in self._after.items() if base and row not in rekeyed}
 
     def _file_key(self, row: RowId, base: BaseRow) -> tuple[int, tuple[Any, ...]]:
-        return row[0], self._workspace.tables[row[0]].app.key_of(base.file_row)
+        return row.table_no, self._workspace.tables[row.table_no].app.key_of(base.file_row)
 
     def _is_displaced(self, row: RowId, base: BaseRow) -> bool:
         """Return whether another row has a hidden row's id, or may get it because the table's ids are consecutive."""
-        table = self._workspace.tables[row[0]]
+        table = self._workspace.tables[row.table_no]
         if table.is_numbered and not table.has_blocks:
             return base.hidden not in (Hidden.NO, Hidden.DUPLICATE, Hidden.DELETED)
         return base.hidden is Hidden.SAME_ID
 
     def _identity(self, row: RowId, base: BaseRow | None) -> tuple[int, object]:
         """Return a row's table and birth token, which survive renumbering. Without a token, return `row`."""
-        table = self._workspace.tables[row[0]]
-        return (row[0], base.values[table.key_names[-1]]) if base is not None and table.has_own_token else row
+        table = self._workspace.tables[row.table_no]
+        return (row.table_no, base.values[table.key_names[-1]]) if base is not None and table.has_own_token else row
 
     def _with_parking_id(self, row: RowId, base: BaseRow) -> Values:
         """Return a row with the unused negative id under which its local children are parked."""
-        column, token = self._workspace.tables[row[0]].key_names
+        column, token = self._workspace.tables[row.table_no].key_names
         return {**base.file_row, column: -_UNUSED_IDS - base.values[token] % _UNUSED_IDS}
 
     def _parent_for_children(self, row: RowId) -> Values | None:
@@ -213,7 +217,7 @@ class FileEdits:
         if base is not None and self._is_displaced(row, base):
             return self._with_parking_id(row, base)
         if base is not None and base.hidden is Hidden.DUPLICATE and base.rival is not None:
-            base = base_rows.get(self._workspace.tx, (row[0], base.rival))
+            base = base_rows.get(self._workspace.tx, RowId(row.table_no, base.rival))
         return None if base is None else base.file_row
 
 

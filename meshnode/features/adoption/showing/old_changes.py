@@ -50,10 +50,10 @@ class OldChanges:
         return any(row in self.rows or self._is_awaited(workspace, row) for row in rows)
 
     def _is_awaited(self, workspace: Workspace, row: RowId) -> bool:
-        if row[0] not in self.conversions.unsettled:
+        if row.table_no not in self.conversions.unsettled:
             return False
-        table, conversions, unreadable = workspace.tables[row[0]], self.conversions, []
-        if (stored := store_rows.load(workspace.tx, table, row[1])) is None:
+        table, conversions, unreadable = workspace.tables[row.table_no], self.conversions, []
+        if (stored := store_rows.load(workspace.tx, table, row.key)) is None:
             return False
         base = base_rows.get(workspace.tx, row)
         for rank, name in store_rows.unshown_writes(workspace.tx, table, base, stored):

@@ -36,11 +36,11 @@ _CHOICES_KEPT: Final = 4096  # a definition's size is limited; a device remember
 
 def leave_hidden(workspace: Workspace, row: RowId, rival: bytes) -> None:
     """Publish that the user wants a row's rival to be shown instead. A reader's choice stays on its device."""
-    table, version = workspace.tables[row[0]], _version(workspace, row)
+    table, version = workspace.tables[row.table_no], _version(workspace, row)
     own = workspace.mesh.table(table.schema, table.name).by_site.get(workspace.context.site)
     if own is not None and own.file is not None and version is not None and may_write(workspace.context):
-        last = max(_last_number(workspace, row, rival), _last_number(workspace, (row[0], rival), row[1]))
-        choice = CHOICE.pack(_hash(row[1], rival), min(last + 1, _LAST_NUMBER), version)
+        last = max(_last_number(workspace, row, rival), _last_number(workspace, RowId(row.table_no, rival), row.key))
+        choice = CHOICE.pack(_hash(row.key, rival), min(last + 1, _LAST_NUMBER), version)
         file = replace(own.file, choices=(*own.file.choices, choice)[-_CHOICES_KEPT:])
         publish(workspace.context, workspace.tx, replace(own, file=file))
 
@@ -55,7 +55,7 @@ def is_disputed(workspace: Workspace, row: RowId, base: BaseRow | None) -> bool:
     if base is None or base.hidden is not Hidden.UNIQUE or base.rival is None:
         return False
     # Opposite choices with equal numbers were made without knowing of each other, so neither overrules the other.
-    in_favor = _last_number(workspace, (row[0], base.rival), row[1])
+    in_favor = _last_number(workspace, RowId(row.table_no, base.rival), row.key)
     return in_favor > 0 and in_favor >= _last_number(workspace, row, base.rival)
 
 
@@ -66,7 +66,7 @@ def rows_with_new_choice(workspace: Workspace) -> Iterator[RowId]:
             continue
         is_resolved = file_conflicts.hidden_keys(workspace.tx, table.no)
         for key, base in base_rows.load(workspace.tx, table.no, sorted(is_resolved)).items():
-            row = table.no, key
+            row = RowId(table.no, key)
             # A choice of the rival may close an open conflict, and a choice of the hidden row may reopen a closed one.
             if is_disputed(workspace, row, base) if is_resolved[key] else _choices(workspace, row, base.rival or b""):
                 yield row
@@ -74,9 +74,9 @@ def rows_with_new_choice(workspace: Workspace) -> Iterator[RowId]:
 
 def _choices(workspace: Workspace, row: RowId, rival: bytes) -> list[Choice]:
     """Return the choices of a rival over a row, by devices that were allowed to write when they published them."""
-    table, refusal = workspace.tables[row[0]], workspace.context.membership.judge
+    table, refusal = workspace.tables[row.table_no], workspace.context.membership.judge
     defined = workspace.mesh.table(table.schema, table.name)
-    published = defined.choices.get(_hash(row[1], rival), ())
+    published = defined.choices.get(_hash(row.key, rival), ())
     return [each for each in published if refusal(each.site, defined.by_site[each.site].issued) is None]
 
 
@@ -86,8 +86,8 @@ def _last_number(workspace: Workspace, row: RowId, rival: bytes) -> int:
 
 def _version(workspace: Workspace, row: RowId) -> bytes | None:
     """Identify a hidden row's version, so that a further edit reopens the conflict."""
-    table = workspace.tables[row[0]]
-    if (stored := store_rows.load(workspace.tx, table, row[1])) is None:
+    table = workspace.tables[row.table_no]
+    if (stored := store_rows.load(workspace.tx, table, row.key)) is None:
         return None
     # An edit that the user has not seen can be earlier than the row's latest write.
     ranks = {stored.latest, *(rank for name, rank in stored.state.columns.items() if name in table.app.columns)}
@@ -103,7 +103,7 @@ def claim_rank(workspace: Workspace, row: RowId, stored: StoreRow) -> Rank:
 
     Resolving a clash writes the same values again, which does not count.
     """
-    claimed = workspace.tables[row[0]].app.claimed
+    claimed = workspace.tables[row.table_no].app.claimed
     rank, values = None, Values()
     for event in whole_rows.history(workspace.tx, *row):
         cells = {name: value for name, value in (event.columns or {}).items() if name in claimed}
@@ -115,14 +115,14 @@ def claim_rank(workspace: Workspace, row: RowId, stored: StoreRow) -> Rank:
 
 def clashing_columns(workspace: Workspace, table: BoundTable, base: BaseRow) -> tuple[str, ...]:
     """Return the columns of the indexes in which a hidden row equals its rival."""
-    rival = None if base.rival is None else base_rows.get(workspace.tx, (table.no, base.rival))
+    rival = None if base.rival is None else base_rows.get(workspace.tx, RowId(table.no, base.rival))
     shared = (each for each in table.app.uniques if rival and each.claim_in(base.claims) in rival.claims)
     return tuple(dict.fromkeys(name for each in shared for name in _columns(table, each)))
 
 
 def free_values(workspace: Workspace, row: RowId) -> Values:
     """Return the cells with which a hidden row could be shown beside its rivals, or none if no variant fits."""
-    table = workspace.tables[row[0]]
+    table = workspace.tables[row.table_no]
     base = base_rows.get(workspace.tx, row)
     cells = Values()
     if base is None:

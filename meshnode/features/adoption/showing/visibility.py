@@ -103,11 +103,11 @@ def _all_shown(world: World) -> dict[RowId, Verdict] | None:
 
     verdicts, taken = {}, set[_Claim]()
     for row, base in world.rows.items():
-        table, own, parents = tables[row[0]], base.mesh_row, set[_Claim]()
+        table, own, parents = tables[row.table_no], base.mesh_row, set[_Claim]()
         for claim in (claims := table.checks.claims(own)):
-            if (row[0], claim) in taken:
+            if (row.table_no, claim) in taken:
                 return None
-            taken.add((row[0], claim))
+            taken.add((row.table_no, claim))
         for reference in table.app.references:
             if None not in (values := reference.parent_values(own)):
                 if (found := parent_claim(reference, own.get(reference.cell), *values)) is None:
@@ -178,7 +178,7 @@ class _Row:
         base = replace(
             self.base,
             hidden=self.hidden,
-            rival=self.rival.id[1] if self.rival else None,
+            rival=self.rival.id.key if self.rival else None,
             mapped=self.mapped,
             claims=self.claims,
             parents=sorted(parents),
@@ -196,13 +196,13 @@ def _connect(world: World) -> list[_Row]:
     """Return the rows that could be shown, each linked to the rows that its references name."""
     tables = {table.no: table for table in world.tables.values()}
     rows = [
-        _Row(row, tables[row[0]], base, is_fixed=base.unsigned is not None)
+        _Row(row, tables[row.table_no], base, is_fixed=base.unsigned is not None)
         for row, base in sorted(world.rows.items())
         if base.hidden not in UNFIT
     ]
-    settled = {row: _Row(row, tables[row[0]], base, is_fixed=True) for row, base in world.settled.items()}
+    settled = {row: _Row(row, tables[row.table_no], base, is_fixed=True) for row, base in world.settled.items()}
     for each in settled.values():
-        each.rival = settled.get((each.id[0], each.base.rival or b""))
+        each.rival = settled.get(RowId(each.id.table_no, each.base.rival or b""))
     by_claim = _index_by_claim(world, sorted((*rows, *settled.values()), key=lambda row: row.id))
     for row in rows:
         for reference in () if row.is_fixed else row.table.app.references:
@@ -243,12 +243,14 @@ def _index_by_claim(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Ro
     targets, by_claim = _targets(world), defaultdict(list)
     for row in rows:
         # A write through the API may refer to a parent's mapped key. Within the group, no mapping is final yet.
-        versions = (row.mesh_row, row.file_row) if row.mapped and row.id[0] not in world.group else (row.mesh_row,)
-        for target in targets[row.id[0]] if row.hidden not in UNFIT else ():
+        versions = (
+            (row.mesh_row, row.file_row) if row.mapped and row.id.table_no not in world.group else (row.mesh_row,)
+        )
+        for target in targets[row.id.table_no] if row.hidden not in UNFIT else ():
             row.referred.update(target.columns or ())
             for claim in {target.claim([each.get(name) for name in target.columns or ()]) for each in versions}:
                 if claim is not None:
-                    by_claim[row.id[0], claim].append(row)
+                    by_claim[row.id.table_no, claim].append(row)
     return by_claim
 
 
@@ -377,12 +379,12 @@ class _Attempt:
             for stage in self._stages:
                 stage.pop(row, None)
             for claim in row.claims:
-                self._holders[row.id[0], claim].discard(row)
-                claims.append((row.id[0], claim))
+                self._holders[row.id.table_no, claim].discard(row)
+                claims.append((row.id.table_no, claim))
             row.update_claims()
             for claim in () if row.hidden else row.claims:
-                self._holders[row.id[0], claim].add(row)
-                claims.append((row.id[0], claim))
+                self._holders[row.id.table_no, claim].add(row)
+                claims.append((row.id.table_no, claim))
         self._stage_losers(self._contenders(claims))
 
     def _stage_losers(self, contenders: set[_Row]) -> None:
@@ -392,7 +394,7 @@ class _Attempt:
         for place, row in enumerate(_in_order(contenders)):
             for stage in self._stages:
                 stage.pop(row, None)
-            wanted = [(row.id[0], claim) for claim in row.claims]
+            wanted = [(row.id.table_no, claim) for claim in row.claims]
             if row.is_fixed or keeper_by_claim.keys().isdisjoint(wanted):
                 keeper_by_claim.update(dict.fromkeys(wanted, (place, row)))
             else:
@@ -417,7 +419,7 @@ class _Attempt:
                 seen.add(claim)
                 rows = self._holders[claim] - contenders
                 contenders |= rows
-                claims += [(row.id[0], each) for row in rows for each in row.claims]
+                claims += [(row.id.table_no, each) for row in rows for each in row.claims]
         return contenders
 
     def _update_reason(self, row: _Row, followed: _Followed, survivor: _Row | None) -> _Row | None:
@@ -425,7 +427,7 @@ class _Attempt:
         row.mapped, row.unmet = followed.mapped, followed.unmet
         row.update_claims()
         winner = row.rival
-        holders = {each for claim in row.claims for each in self._holders[row.id[0], claim]}
+        holders = {each for claim in row.claims for each in self._holders[row.id.table_no, claim]}
         if survivor is not None:  # a duplicate, perhaps of another duplicate
             row.rival = survivor
         elif winner is None or followed.is_orphan:
@@ -446,7 +448,7 @@ def _in_order(rows: Iterable[_Row]) -> list[_Row]:
     for row in sorted(rows, key=_seniority):
         claimed_at, seniority = row.base.order, _seniority(row)
         if row.table.token is not None:  # only then can rows share an id, which is their first claim
-            id_claim = (row.id[0], row.claims[0])
+            id_claim = (row.id.table_no, row.claims[0])
             claimed_at = latest_by_id[id_claim] = max(claimed_at, latest_by_id.get(id_claim, b""))
         tier = seniority[0]
         sort_keys[row] = (tier, claimed_at, seniority)

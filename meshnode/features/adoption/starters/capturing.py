@@ -84,7 +84,7 @@ class StarterCapture:
         yielding, removed = Yielding(workspace, self._starters), set()
         for row, twin in twins.items():
             if not twin.stored.whole and (base := base_rows.get(workspace.tx, row)):
-                values = mesh_form(workspace, workspace.tables[row[0]], base.file_row)
+                values = mesh_form(workspace, workspace.tables[row.table_no], base.file_row)
                 removed.update(yielding.removed_with(row, values, twins))
         for row in removed:  # with nothing to sign, the next checkout takes them out of the file
             base = base_rows.get(workspace.tx, row)
@@ -94,12 +94,12 @@ class StarterCapture:
     def _follow_migration(self, workspace: Workspace, table: BoundTable) -> None:
         """Give earlier starter rows the originals that a new installation of this release would have."""
         starters, yielding = self._starters, Yielding(workspace, self._starters)
-        taken = {twin.row[1] for twin in self.tables[table.no].taken}
-        keys = [key for key in starters.own_keys(table) if key not in taken and starters.of_row((table.no, key))]
+        taken = {twin.row.key for twin in self.tables[table.no].taken}
+        keys = [key for key in starters.own_keys(table) if key not in taken and starters.of_row(RowId(table.no, key))]
         bases = base_rows.load(workspace.tx, table.no, keys)
         rewrites = workspace.provenance(table).rewritten
         for key in keys:
-            row, base = (table.no, key), bases.get(key)
+            row, base = RowId(table.no, key), bases.get(key)
             originals = starters.of_row(row)
             last = originals[-1]
             digests, generated = last.digests, last.generated
@@ -212,13 +212,13 @@ class NewRows:
         """Record the key that a row has got in the mesh."""
         table, file_key = self.table, self.table.app.key_of(values)
         if file_key in self._former:
-            self._starters.move((table.no, self._former[file_key]), row[1])
+            self._starters.move(RowId(table.no, self._former[file_key]), row.key)
         elif file_key in self._generated:
             generated = self._generated[file_key]
             has_generated_key = table.has_own_token or not set(generated).isdisjoint(table.key_names)
-            is_born = has_generated_key and store_rows.load(workspace.tx, table, row[1]) is None
+            is_born = has_generated_key and store_rows.load(workspace.tx, table, row.key) is None
             born_ms = self._now_ms if is_born else self._starters.born_ms(row)
-            self._added[row] = Original(row[1], born_ms, {}, generated, self.derived(values))
+            self._added[row] = Original(row.key, born_ms, {}, generated, self.derived(values))
 
     def complete(self, workspace: Workspace) -> None:
         """List the new rows. Their foreign keys are known only now that every parent has a base."""
@@ -231,7 +231,7 @@ class NewRows:
     def _originals(self, workspace: Workspace, values: Values) -> list[Original]:
         table, file_key = self.table, self.table.app.key_of(values)
         if file_key in self._former:
-            return self._starters.of_row((table.no, self._former[file_key]))
+            return self._starters.of_row(RowId(table.no, self._former[file_key]))
         if file_key not in self._generated:
             return []
         digests = digests_of(workspace, table, mesh_form(workspace, table, values))
@@ -256,7 +256,7 @@ class NewRows:
             keys = [key for key in keys_without_base(workspace, table) if key not in listed]
             undeclared = starters.own[table.no].declared_ms is not None or table.token is None
             for each in unlisted(workspace, table, keys, undeclared=undeclared):
-                starters.add((table.no, each.key), each, NO_SITE)
+                starters.add(RowId(table.no, each.key), each, NO_SITE)
             self._unlisted = Twins(workspace, starters, table, listed.keys() & keys)
         if (twin := self._unlisted.take(workspace, originals)) or not table.is_numbered:
             return twin
@@ -266,4 +266,4 @@ class NewRows:
 
     def _stored_under(self, workspace: Workspace, key: bytes | None, originals: list[Original]) -> Twin | None:
         stored = store_rows.load(workspace.tx, self.table, key) if key else None
-        return Twin((self.table.no, key), stored, originals) if key and stored else None
+        return Twin(RowId(self.table.no, key), stored, originals) if key and stored else None

@@ -37,8 +37,8 @@ def settle(
             if is_reference or starters.of_row(conflict.row):
                 by_row[conflict.row].append(conflict)
     for row, conflicts in by_row.items():
-        table = workspace.tables[row[0]]
-        stored = store_rows.load(workspace.tx, table, row[1])
+        table = workspace.tables[row.table_no]
+        stored = store_rows.load(workspace.tx, table, row.key)
         if stored is not None and workspace.provenance(table).waiting_cells(stored.state) == []:
             contested = _ContestedRow(workspace, starters, row, stored)
             changes.update(contested.settle_delete(conflicts, restore) or contested.settle_cells(conflicts))
@@ -49,7 +49,7 @@ def settle(
 class _ContestedRow:
     def __init__(self, workspace: Workspace, starters: StarterRows, row: RowId, stored: StoreRow) -> None:
         self._workspace, self._starters, self._row, self._stored = workspace, starters, row, stored
-        self._table, self._originals = workspace.tables[row[0]], starters.of_row(row)
+        self._table, self._originals = workspace.tables[row.table_no], starters.of_row(row)
         self._yielding = Yielding(workspace, starters)
         heads = workspace.heads(row, stored.state)
         assert heads is not None

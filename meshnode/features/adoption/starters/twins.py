@@ -40,21 +40,22 @@ class Twins:
         """Return the best twin of a row that `sites` list: a live one, then the most alike, then the oldest."""
         starters, table = self._starters, self._table
         ranked = [
-            (not self._exists[key], -strength, starters.born_ms((table.no, key)), key)
+            (not self._exists[key], -strength, starters.born_ms(RowId(table.no, key)), key)
             for original in originals
             for strength, key in self._index.twins(original)
-            if key in self._exists and starters.sites[table.no, key].isdisjoint(sites)  # one device's rows are distinct
+            if key in self._exists
+            and starters.sites[RowId(table.no, key)].isdisjoint(sites)  # one device's rows are distinct
         ]
         if not ranked:
             return None
         key = min(ranked)[-1]
-        began = starters.of_row((table.no, key))
+        began = starters.of_row(RowId(table.no, key))
         if not self._exists.pop(key) and isinstance(changed := key_changes.trace(workspace, table, key), bytes):
             key = changed  # a user has changed its key
         stored = store_rows.load(workspace.tx, table, key)
         if stored is None or stored.whole != stored.state.exists:  # its conflict must be decided first
             return None
-        return Twin((table.no, key), stored, began)
+        return Twin(RowId(table.no, key), stored, began)
 
 
 def unlisted(workspace: Workspace, table: BoundTable, keys: Iterable[bytes], *, undeclared: bool) -> list[Original]:

@@ -34,7 +34,7 @@ def unsigned_starters(workspace: Workspace) -> dict[RowId, BaseRow]:
         stored = row_states.load(workspace.tx, table.no, [*bases])
         for key, base in bases.items():
             if base.unsigned and (key not in stored or base.unsigned.is_unedited_insert):
-                found[table.no, key] = base
+                found[RowId(table.no, key)] = base
     return found
 
 
@@ -44,7 +44,7 @@ class Withdrawal:
     def __init__(self, workspace: Workspace, starters: StarterRows, bases: dict[RowId, BaseRow]) -> None:
         self._workspace, self._starters, self._bases = workspace, starters, bases
         self._yielding = Yielding(workspace, starters)
-        self._values = {row: mesh_form(workspace, workspace.tables[row[0]], bases[row].file_row) for row in bases}
+        self._values = {row: mesh_form(workspace, workspace.tables[row.table_no], bases[row].file_row) for row in bases}
         self._twins: dict[RowId, Twin] = {}
 
     def run(self) -> list[RowId]:
@@ -54,7 +54,7 @@ class Withdrawal:
         while found := dict(self._pair()):
             self._twins.update(found)
             for row, twin in found.items():
-                starters.equate(row, twin.row[1])
+                starters.equate(row, twin.row.key)
         rows = {each for row in self._twins for each in self._yielding_with(row) if each in self._bases}
         while needed := {row for row in rows if self._is_needed(row, rows)}:
             rows -= needed
@@ -62,7 +62,7 @@ class Withdrawal:
             if row in self._twins:
                 twin = self._twins[row]
                 self._keep_conflicts(row, twin)
-                starters.move(row, twin.row[1])
+                starters.move(row, twin.row.key)
             base_rows.replace(workspace.tx, row, self._bases[row], replace(self._bases[row], unsigned=None))
             workspace.retry_deferred(row)  # which takes it off the queue
         starters.publish(workspace)
@@ -76,21 +76,21 @@ class Withdrawal:
             twins = Twins(workspace, starters, workspace.tables[no], starters.originals[no].keys() - taken.get(no, []))
             for key in keys:
                 # This device lists the twin too if it has the same key, or after a checkout that was undone.
-                lists_twin = key in starters.own[no].moved or len(starters.sites[no, key]) > 1
-                twin = twins.take(workspace, self._originals((no, key)), () if lists_twin else [starters.site])
+                lists_twin = key in starters.own[no].moved or len(starters.sites[RowId(no, key)]) > 1
+                twin = twins.take(workspace, self._originals(RowId(no, key)), () if lists_twin else [starters.site])
                 if twin is None or pending_rows.changesets_of(tx, twin.row):
                     continue
                 if not twin.stored.whole or base_rows.get(tx, twin.row):
-                    yield (no, key), twin
+                    yield RowId(no, key), twin
 
     def _originals(self, row: RowId) -> list[Original]:
         """Return how a row began on this device."""
-        own = (each for each in self._starters.own[row[0]].originals if each.key == row[1] and each.digests)
+        own = (each for each in self._starters.own[row.table_no].originals if each.key == row.key and each.digests)
         return [replace(each, digests=self._starters.resolve(each.digests)) for each in own]
 
     def _yielding_with(self, row: RowId) -> list[RowId]:
         """Return an untouched row and, if its twin is deleted, the starter rows that go with it."""
-        if self._yielding.edited(self._workspace.tables[row[0]], self._values[row], self._originals(row)):
+        if self._yielding.edited(self._workspace.tables[row.table_no], self._values[row], self._originals(row)):
             return []
         is_deleted = not self._twins[row].stored.whole
         return [row, *(self._yielding.removed_with(row, self._values[row], self._twins) if is_deleted else ())]

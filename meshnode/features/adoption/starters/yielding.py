@@ -59,7 +59,7 @@ class Yielding:
 
         With `is_new`, the migration that inserted it is being captured, so the file's new version is not known yet.
         """
-        workspace, table, stored = self._workspace, self._workspace.tables[twin.row[0]], twin.stored
+        workspace, table, stored = self._workspace, self._workspace.tables[twin.row.table_no], twin.stored
         ours, theirs = (self._starters.resolve(digests_of(workspace, table, each)) for each in (row, stored.values))
         their_edits, rules = self.edited(table, stored.values, twin.originals), workspace.merge_rules(table)
         result = Contribution([], [], [])
@@ -88,7 +88,7 @@ class Yielding:
         found, todo = {row: None}, [(row, values)]
         while todo:
             row, values = todo.pop()
-            table, originals = self._workspace.tables[row[0]], self._starters.of_row(row)
+            table, originals = self._workspace.tables[row.table_no], self._starters.of_row(row)
             if not originals or self.edited(table, values, originals) & values.keys():
                 return []
             for child, reference, cells in self.children(row, values):
@@ -104,20 +104,20 @@ class Yielding:
         """Return the deletes of the rows from `removed_with`, which has read the children only from their bases."""
         tx, changes = self._workspace.tx, dict[RowId, list[LocalChange]]()
         for row in rows:
-            table = self._workspace.tables[row[0]]
-            stored, read = store_rows.load(tx, table, row[1]), set[str]()
+            table = self._workspace.tables[row.table_no]
+            stored, read = store_rows.load(tx, table, row.key), set[str]()
             if stored is not None:
                 unshown = store_rows.unshown_writes(tx, table, base_rows.get(tx, row), stored) if changes else []
                 read = stored.state.columns.keys() - {name for _, name in unshown}
-            changes[row] = [table.change(key_of(row[1]), None, read)]
+            changes[row] = [table.change(key_of(row.key), None, read)]
         return changes
 
     def children(self, row: RowId, values: Values) -> Iterator[tuple[RowId, Reference, Values]]:
         """Yield the shown and hidden rows that refer to a row, each with its foreign key and its values."""
-        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        workspace, table = self._workspace, self._workspace.tables[row.table_no]
         claims = [*table.checks.claims(values), *(base_rows.get(workspace.tx, row) or BaseRow({})).claims]
         for child in sorted(set(base_rows.linked_to_any(workspace.tx, table.no, claims, Role.CHILD, Role.CHILD))):
-            base, child_table = base_rows.get(workspace.tx, child), workspace.tables.get(child[0])
+            base, child_table = base_rows.get(workspace.tx, child), workspace.tables.get(child.table_no)
             if base is None or child_table is None:
                 continue
             cells = mesh_form(workspace, child_table, base.file_row) if base.unsigned else base.mesh_row
@@ -125,16 +125,16 @@ class Yielding:
                 has_values = reference.target.claim(reference.parent_values(cells)) in claims
                 named = digests_of(workspace, child_table, cells)[reference.columns[0]]
                 # Several rows may have the id, so a reference cell decides.
-                if has_values and (not cells.get(reference.cell) or named == row_digest(table, row[1])):
+                if has_values and (not cells.get(reference.cell) or named == row_digest(table, row.key)):
                     yield child, reference, cells
 
     def _gets_other_parent(self, child: RowId, reference: Reference, cells: Values, twin: Twin | None) -> bool:
         """Return whether a child has its parent only from a migration, and yields to another device's change."""
-        tx, table = self._workspace.tx, self._workspace.tables[child[0]]
+        tx, table = self._workspace.tx, self._workspace.tables[child.table_no]
         if twin is not None:
             edited = self.edited(table, cells, self._starters.of_row(child))
             return twin.stored.whole and edited.isdisjoint(reference.columns)
-        base, stored = base_rows.get(tx, child), store_rows.load(tx, table, child[1])
+        base, stored = base_rows.get(tx, child), store_rows.load(tx, table, child.key)
         if not (stored and base and base.unsigned) or set(base.unsigned.unproven).isdisjoint(reference.columns):
             return False
         unseen = [name for name in reference.columns if name in stored.values.keys() - base.values.keys()]
@@ -144,7 +144,7 @@ class Yielding:
         """Return whether no device lists a row, or a migration has made it for a user's row."""
         if self._starters.sites[row] <= {NO_SITE}:
             return True
-        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        workspace, table = self._workspace, self._workspace.tables[row.table_no]
         digests = self._starters.resolve(digests_of(workspace, table, values))
         for reference in (each for each in table.app.references if None not in each.parent_values(values)):
             parent = workspace.parent_table(reference)

@@ -9,7 +9,6 @@ that each cell shows, which is the start of its rank. Any other write is *unseen
 
 | Term            | Meaning                                                                             |
 |-----------------|-------------------------------------------------------------------------------------|
-| `RowId`         | A table number and an encoded key, so `row[0]` is the table and `row[1]` the key    |
 | verdict         | Whether the file shows a row, and if not, why                                       |
 | group           | The tables that refer to each other in a circle, or else one table                  |
 | survivor        | The shown row that takes the place of a hidden duplicate                            |

@@ -22,7 +22,7 @@ _MOST_COMPARED: Final = 16  # sync alone does not give this many rows one value
 def to_sign(workspace: Workspace, row: RowId, base: BaseRow, *, whole: bool) -> Values:
     """Return the exemptions that a captured row gains or loses. A row that is written `whole` repeats those it has."""
     cells: Values = {}
-    for rule in workspace.tables[row[0]].app.undeclared:
+    for rule in workspace.tables[row.table_no].app.undeclared:
         was_exempt = bool(base.values.get(rule.cell))
         claim = rule.claim_in(base.claims)  # None if the rule does not cover the row, or it is exempt already
         is_exempt = _needs_exemption(workspace, row, base, rule, claim) if claim else was_exempt
@@ -40,10 +40,10 @@ def still_valid(rules: Collection[Rule], base: BaseRow, changed: Collection[str]
 def _needs_exemption(workspace: Workspace, row: RowId, base: BaseRow, rule: Rule, claim: bytes) -> bool:
     """Return whether the application gave the encoded value `claim` to another row too, which stays under the rule."""
     tx = workspace.tx
-    holders = base_rows.rows_with(tx, row[0], claim, Role.HOLDER, limit=_MOST_COMPARED)
+    holders = base_rows.rows_with(tx, row.table_no, claim, Role.HOLDER, limit=_MOST_COMPARED)
     if len(holders) < 2:
         return False
-    others = {(row[0], key): each for key, each in holders if key != row[1]}
+    others = {RowId(row.table_no, key): each for key, each in holders if key != row.key}
     if _is_new_claim(workspace, row, base, rule):
         # The row that had the value first stays under the rule. Of several that took it together, the lowest key does.
         return any(other < row or not _is_new_claim(workspace, other, each, rule) for other, each in others.items())

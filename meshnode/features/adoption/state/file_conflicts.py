@@ -17,7 +17,7 @@ from meshnode.engine.conflicts.records import Effect, RowConflict
 from meshnode.model.conflict import ID_BYTES, VALUE, Detail, Kind, Status, Version
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables.pending_rows import OF_FILE, RowId
+from meshnode.store.tables.pending_rows import OF_FILE, RowId, row_ids
 
 __all__ = ["VALUE", "Detail", "Version"]
 
@@ -76,7 +76,7 @@ def keep_hidden_rows(tx: Tx, table_no: int, successor_no: int, now_ms: int) -> N
             left_out = Version.local(meta.read_bytes(tx, meta.SITE), now_ms, None)
             text = "hidden when a migration changed the primary key"
             detail = Detail(VALUE, each.detail.first, left_out, text=text, is_left_out=True)
-            add(tx, (successor_no, each.key_bytes), detail, now_ms)
+            add(tx, RowId(successor_no, each.key_bytes), detail, now_ms)
 
 
 def set_problem(
@@ -177,7 +177,7 @@ def any_active(tx: Tx) -> bool:
 
 def active_rows(tx: Tx) -> list[RowId]:
     """Return the rows that a file hides, or shows in another version than the store's."""
-    return list(tx.execute("SELECT table_no, key FROM meshnode_conflicts WHERE active"))
+    return row_ids(tx.execute("SELECT table_no, key FROM meshnode_conflicts WHERE active"))
 
 
 def hidden_keys(tx: Tx, table_no: int) -> dict[bytes, bool]:
@@ -187,10 +187,10 @@ def hidden_keys(tx: Tx, table_no: int) -> dict[bytes, bool]:
 
 
 def awaiting_repair(tx: Tx) -> list[RowId]:
-    return list(tx.execute(f"SELECT table_no, key FROM meshnode_conflicts WHERE active = {Effect.AWAITS_REPAIR}"))  # noqa: S608
+    return row_ids(tx.execute(f"SELECT table_no, key FROM meshnode_conflicts WHERE active = {Effect.AWAITS_REPAIR}"))  # noqa: S608
 
 
 def _id(tx: Tx, row: RowId, *parts: Any) -> bytes:
     """Derive an ID that is the same on every device."""
-    table = tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", row[:1]).fetchone()
-    return blake3_256(encode_detail([*table, row[1], *parts]))[:ID_BYTES]
+    table = tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (row.table_no,)).fetchone()
+    return blake3_256(encode_detail([*table, row.key, *parts]))[:ID_BYTES]

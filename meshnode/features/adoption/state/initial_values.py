@@ -51,7 +51,7 @@ def is_contested(workspace: Workspace, conflict: EventConflict) -> bool:
 
 def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     """Return the change that rewrites our edits which lost to inserted defaults, and ends conflicts over defaults."""
-    tx, context, table = workspace.tx, workspace.context, workspace.tables[row[0]]
+    tx, context, table = workspace.tx, workspace.context, workspace.tables[row.table_no]
     defaults = table.profile.defaults
     if not defaults:
         return []
@@ -62,7 +62,7 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     ]
     # A column with the merge rule `latest` has no conflicts, so it is examined whenever it has its default.
     latest = [name for name in defaults if name in workspace.latest_columns(table)]
-    stored = store_rows.load(tx, table, row[1]) if conflicts or latest else None
+    stored = store_rows.load(tx, table, row.key) if conflicts or latest else None
     if stored is None or not stored.whole:
         return []
     latest = [name for name in latest if is_initial(table, stored.values, name)]

@@ -61,7 +61,7 @@ class FileView:
         unseen: Mapping[str, Rank] | None = None,
     ) -> None:
         self._workspace = workspace
-        self._table = workspace.tables[row[0]]
+        self._table = workspace.tables[row.table_no]
         self._row = row
         self._stored = stored
         self._changes = changes
