@@ -7,7 +7,9 @@ import pytest
 
 from sim.apps.actions import send_bundle
 from sim.apps.commands import choose
+from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import act, play
+from sim.apps.schema import Schema, Table
 
 pytestmark = pytest.mark.slow
 
@@ -176,3 +178,22 @@ def test_a_child_that_loses_its_key_twice_is_listed_again():
         assert links(mesh) == {"of a": None, "of b": None, "of c": None}
 
     assert play(script, devices=3).findings == []
+
+
+def test_a_child_of_a_merged_parent_stays_when_that_parents_id_is_used_again():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t1 (id) VALUES (4)")
+        await act(mesh, a, "sync", "cut")
+        await write(mesh, a, "INSERT INTO t0 (id, tag, u) VALUES (9, 'merged', 'x')")
+        await write(mesh, b, "INSERT INTO t0 (id, u) VALUES (1, 'x')")
+        await link(mesh, b, "v1")
+        await act(mesh, a, "sync")
+        await write(mesh, a, "INSERT INTO t0 (id, tag) VALUES (1, 'new')")
+        await link(mesh, a, "v2")
+        await act(mesh, a, "sync")
+        assert links(mesh) == {"merged": "v1", "new": "v2"}
+        assert await conflicts(mesh) == []
+
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [], profile=Profile({"t0": Rule(("u",), "merge")}))
+    assert play(script, "profile", schema=schema).findings == []
