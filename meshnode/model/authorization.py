@@ -5,6 +5,7 @@ A record's *subject* is the site that it is about. `membership.py` explains path
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from meshnode.errors import UsageError
@@ -14,6 +15,7 @@ from meshnode.model.record import AUTHORITY, ROLES, Retirement, Role, Vouch
 from meshnode.model.site import short_text, site_id_of
 
 RecordBody: TypeAlias = Vouch | Role | Retirement
+_Label: TypeAlias = Callable[[bytes], str]  # names a site in a message
 
 RETIRED_HERE: Final = (
     "this device was retired from the mesh; rejoin as a new device with `meshnode join --merge INVITE` (`node.join`), "
@@ -31,7 +33,9 @@ def check_role(role: str) -> None:
         raise UsageError(f"unknown role {quoted(role)}: choose one of {', '.join(sorted(ROLES))}")
 
 
-def cannot_issue_reason(membership: Membership, signer: bytes, body: RecordBody) -> str | None:
+def cannot_issue_reason(
+    membership: Membership, signer: bytes, body: RecordBody, label: _Label = short_text
+) -> str | None:
     """Return why this record would have no effect if `signer` issued it as the newest one, or None if it is valid."""
     if body.site == membership.founder:
         return "the recovery key cannot be retired, vouched for or given a role"
@@ -40,7 +44,9 @@ def cannot_issue_reason(membership: Membership, signer: bytes, body: RecordBody)
     subject = membership.by_site.get(body.site)
     if subject is None and not isinstance(body, Vouch):
         return f"{short_text(body.site)} is not a member"
-    return _signer_problem(membership, signer, body) or _subject_problem(membership, signer, subject, body)
+    return _signer_problem(membership, signer, body, label) or _subject_problem(
+        membership, signer, subject, body, label
+    )
 
 
 def eligible_signers(membership: Membership, body: RecordBody) -> list[Member]:
@@ -58,21 +64,14 @@ def authorities(membership: Membership) -> list[Member]:
     return sorted(active, key=lambda each: (each.path, each.site))
 
 
-def site_label(membership: Membership, site: bytes) -> str:
-    if site == membership.founder:
-        return "the recovery key"
-    member = membership.by_site.get(site)
-    return short_text(site) if member is None else f"{member.name!r} ({short_text(site)})"
-
-
-def _signer_problem(membership: Membership, signer: bytes, body: RecordBody) -> str | None:
+def _signer_problem(membership: Membership, signer: bytes, body: RecordBody, label: _Label) -> str | None:
     if signer == membership.founder:
         return None
     member = membership.by_site.get(signer)
     if member is None:
         return f"{short_text(signer)} is not a member"
     if member.cutoff is not None and body.issued > member.cutoff:
-        return f"{site_label(membership, signer)} was retired"
+        return f"{label(signer)} was retired"
     retires_itself = isinstance(body, Retirement) and body.site == signer
     was_ever_authority = member.path is not None
     if retires_itself and not was_ever_authority:
@@ -81,23 +80,24 @@ def _signer_problem(membership: Membership, signer: bytes, body: RecordBody) -> 
     if was_ever_authority and role == AUTHORITY:
         return None
     if retires_itself:
-        return f"{site_label(membership, signer)} is a former authority, so only a senior authority can retire it"
-    return f"{site_label(membership, signer)} is a {role}, not an authority"
+        return f"{label(signer)} is a former authority, so only a senior authority can retire it"
+    return f"{label(signer)} is a {role}, not an authority"
 
 
-def _subject_problem(membership: Membership, signer: bytes, subject: Member | None, body: RecordBody) -> str | None:
+def _subject_problem(
+    membership: Membership, signer: bytes, subject: Member | None, body: RecordBody, label: _Label
+) -> str | None:
     if subject is None:  # a vouch for a new site
         return None
-    label = site_label(membership, subject.site)
     if isinstance(body, Retirement):
         if subject.cutoff is not None and body.cutoff >= subject.cutoff:  # only an earlier cutoff has an effect
-            return f"{label} is already retired"
+            return f"{label(subject.site)} is already retired"
     elif subject.cutoff is not None:
-        return f"{label} was retired permanently; it must join as a new device"
+        return f"{label(subject.site)} was retired permanently; it must join as a new device"
     # Seniority matters only when one authority retires another or changes its role.
     if isinstance(body, Vouch) or signer in (subject.site, membership.founder) or subject.path is None:
         return None
     path = membership.by_site[signer].path
     if path is not None and (path, signer) < (subject.path, subject.site):  # the path that sorts first is senior
         return None
-    return f"{label} is senior to {site_label(membership, signer)}, which therefore cannot retire it or change its role"
+    return f"{label(subject.site)} is senior to {label(signer)}, which therefore cannot retire it or change its role"

@@ -54,8 +54,8 @@ from meshnode.node.local import LocalNode, open_storage
 from meshnode.node.open_options import OpenOptions, Settings, has_outlived_home, use_database
 from meshnode.node.pairing import Pairing
 from meshnode.runtime.bootstrap import create_mesh
-from meshnode.runtime.site_lookup import store_own_name
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.delivery.site_names import store_own_name
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.paths import database_path, path_of

@@ -15,7 +15,7 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.home.network_settings import SOFTWARE
 from meshnode.runtime.runtime import Runtime
-from meshnode.runtime.site_lookup import changed_own_name
+from meshnode.store.delivery.site_names import changed_own_name
 from meshnode.store.tables import adopted_files, whole_files
 
 if TYPE_CHECKING:

@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from meshnode.api.views.members import MemberView
-from meshnode.errors import CorruptStateError, NotFoundError, UsageError
+from meshnode.errors import NotFoundError, UsageError
 from meshnode.model.formatting import did_you_mean, quoted
-from meshnode.model.membership import Member, Membership
-from meshnode.model.schema_records import STATES_TABLE
+from meshnode.model.membership import Member
 from meshnode.model.site import parse_site, short_text, site_id_of, site_text
-from meshnode.store.delivery import peers
-from meshnode.store.log import schema_records
-from meshnode.store.sqlite import meta
+from meshnode.store.delivery.site_names import site_name
 from meshnode.store.sqlite.database import Tx
 
 _LISTED: Final = ": `meshnode members` lists them"
@@ -56,33 +52,4 @@ def find_member_view(named: str, views: Sequence[MemberView]) -> MemberView:
 
 
 def named_sites(tx: Tx, members: Iterable[Member]) -> list[NamedSite]:
-    """Name each member as it last announced itself, or else by the name under which it was admitted."""
-    hellos, own = peers.read_all(tx), meta.read_bytes(tx, meta.SITE)
-
-    def name_of(member: Member) -> str:
-        site = member.site
-        return (changed_own_name(tx) if site == own else announced_name(tx, site, hellos.get(site))) or member.name
-
-    return [NamedSite(each.site, name_of(each), current=each.cutoff is None) for each in members]
-
-
-def announced_name(tx: Tx, site: bytes, hello: peers.PeerRow | None) -> str:
-    """Return the later of the names in a member's hello and in its states, which relays pass on. It may have none."""
-    with suppress(CorruptStateError):  # `check` and `doctor` report the damage
-        record = schema_records.cut_by(tx, site, *STATES_TABLE)
-        if record and record.name and (hello is None or hello.last_seen_ms < record.issued.physical):
-            return record.name
-    return hello.name if hello else ""
-
-
-def changed_own_name(tx: Tx) -> str:
-    """Return this device's name if it has ever been renamed, or else ""."""
-    name = meta.read(tx, meta.DEVICE_NAME)
-    return name if isinstance(name, str) else ""
-
-
-def store_own_name(tx: Tx, membership: Membership, name: str) -> None:
-    """Record this device's name after a rename, so that lookups find it as they find a renamed peer."""
-    own_member = membership.by_site.get(meta.read_bytes(tx, meta.SITE))
-    if own_member is not None and named_sites(tx, [own_member])[0].name != name:
-        meta.write(tx, meta.DEVICE_NAME, name)
+    return [NamedSite(each.site, site_name(tx, each.site, each), current=each.cutoff is None) for each in members]

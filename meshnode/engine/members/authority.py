@@ -6,6 +6,7 @@ A `signer` key is the mesh's recovery key, and defaults to this device's own.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from meshnode.codec.digest import blake3_256
@@ -17,7 +18,6 @@ from meshnode.model.authorization import (
     RecordBody,
     cannot_issue_reason,
     eligible_signers,
-    site_label,
 )
 from meshnode.model.hlc import Hlc, future_limit
 from meshnode.model.membership import Member, Membership, evaluate_membership
@@ -32,6 +32,7 @@ from meshnode.model.record import (
     split_record_untrusted,
 )
 from meshnode.model.site import SiteKey, site_id_of
+from meshnode.store.delivery.site_names import site_label
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
 
@@ -121,10 +122,10 @@ def ended_with(context: Context, tx: Tx, data: bytes) -> list[Member]:
 
 def check_can_leave(context: Context) -> None:
     """Raise MembershipError if this device is already retired or only a senior authority can retire it."""
-    with context.transaction():
+    with context.transaction() as tx:
         site = own_key(context).site
         issued = next_issued(context, site, site)
-        _check_can_issue(context, site, Retirement(site, issued, (), issued))
+        _check_can_issue(context, tx, site, Retirement(site, issued, (), issued))
 
 
 def honoured(context: Context, tx: Tx, site: bytes, cutoff: Hlc) -> list[bytes]:
@@ -175,7 +176,7 @@ def _issue(
     if signer is not None and context.membership.retired(context.site) is not None:
         raise MembershipError(f"cannot publish a membership change: {RETIRED_HERE}")
     body = body_at(next_issued(context, key.site, subject))
-    _check_can_issue(context, key.site, body)
+    _check_can_issue(context, tx, key.site, body)
     # The notice means that a peer has confirmed the system time, so it is the HLC that is wrong.
     if body.issued > future_limit(context.env.wall_ms()) and notices.is_active(tx, CLOCK_AHEAD):
         raise MembershipError(
@@ -191,22 +192,22 @@ def _issue(
     add_records(context, tx, [*role, data], peer=None)
     if blake3_256(data) not in context.membership.counted:
         raise MembershipError(
-            f"membership not changed: a record by {site_label(context.membership, key.site)} would have no effect"
+            f"membership not changed: a record by {site_label(tx, context.membership, key.site)} would have no effect"
         )
     return data
 
 
-def _check_can_issue(context: Context, signer: bytes, body: RecordBody) -> None:
-    why = cannot_issue_reason(context.membership, signer, body)
+def _check_can_issue(context: Context, tx: Tx, signer: bytes, body: RecordBody) -> None:
+    why = cannot_issue_reason(context.membership, signer, body, partial(site_label, tx, context.membership))
     if why is not None:
-        raise MembershipError(f"membership not changed: {why}{_signers_hint(context, body)}")
+        raise MembershipError(f"membership not changed: {why}{_signers_hint(context, tx, body)}")
 
 
 def _check_no_cascade(context: Context, tx: Tx, data: bytes) -> None:
     """Raise MembershipError if this retirement would also remove devices that the retired one had admitted."""
     ended = ended_with(context, tx, data)
     if ended:
-        who = ", ".join(site_label(context.membership, each.site) for each in ended[:MAX_NAMED])
+        who = ", ".join(site_label(tx, context.membership, each.site) for each in ended[:MAX_NAMED])
         more = f" and {len(ended) - MAX_NAMED} others" if len(ended) > MAX_NAMED else ""
         raise MembershipError(
             f"retiring this device would also remove {who}{more} and revert their writes on every device, because "
@@ -216,9 +217,9 @@ def _check_no_cascade(context: Context, tx: Tx, data: bytes) -> None:
         )
 
 
-def _signers_hint(context: Context, body: RecordBody) -> str:
+def _signers_hint(context: Context, tx: Tx, body: RecordBody) -> str:
     membership = context.membership
-    signers = [site_label(membership, each.site) for each in eligible_signers(membership, body)][:MAX_NAMED]
+    signers = [site_label(tx, membership, each.site) for each in eligible_signers(membership, body)][:MAX_NAMED]
     if cannot_issue_reason(membership, membership.founder, body) is None:  # the founder is the recovery key
         signers.append("the recovery key (--recovery FILE)")
     return f"; it can be done by {', '.join(signers)}" if signers else ""

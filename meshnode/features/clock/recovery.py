@@ -18,7 +18,6 @@ from meshnode.engine.members.membership import add_records, stored_records
 from meshnode.engine.members.reissue import own_writes
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, EARLIEST_PLAUSIBLE_MS
-from meshnode.model.authorization import site_label
 from meshnode.model.formatting import pluralize, time_text
 from meshnode.model.hlc import ZERO, Hlc, future_limit, tick
 from meshnode.model.membership import Membership
@@ -26,6 +25,7 @@ from meshnode.model.record import READER, Record, Retirement, Role, Void, Vouch,
 from meshnode.model.site import SiteKey
 from meshnode.store.delivery import outbound_stream, peers, resend_queue
 from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.delivery.site_names import site_label
 from meshnode.store.log import clock_bounds, clock_ranges, notices, watermarks
 from meshnode.store.log import records as record_rows
 from meshnode.store.sqlite import meta
@@ -76,7 +76,7 @@ class FutureData:
         """Return the names of the other signers of future data, which only they can reissue."""
         sites = {record.signer for record in self.records if record.record_id in self._membership.counted}
         sites.update(site for site in self._membership.by_site if any(self.events(site)))
-        return [site_label(self._membership, site) for site in sorted(sites - {self.site})]
+        return [site_label(self._tx, self._membership, site) for site in sorted(sites - {self.site})]
 
     def obstacle(self, peer: bytes, peer_holds: Hlc) -> str:
         """Return why recovery needs the user's decision, or "" if it does not.
@@ -88,7 +88,9 @@ class FutureData:
         if peer_holds > self.limit and not self._membership.is_void(self.site, peer_holds):
             holders.append(peer)
         if holders:
-            return f"{site_label(self._membership, holders[0])} has accepted this device's future-dated changes"
+            return (
+                f"{site_label(self._tx, self._membership, holders[0])} has accepted this device's future-dated changes"
+            )
         if others := self.other_authors():
             return f"{others[0]} also signed future-dated changes"
         for entry in TableNumbers().registered(self._tx):
@@ -151,7 +153,7 @@ def recover(context: Context, tx: Tx, recovery_key: SiteKey | None = None) -> tu
     future = FutureData(tx, context.membership, now_ms)
     keys = {key.site: key for key in (own_key(context), recovery_key) if key is not None}
     _check_recoverable(context, future, recovery_key, now_ms)
-    _check_own_role(context, future, keys)
+    _check_own_role(context, tx, future, keys)
     written = (write.hlc for write in own_writes(context, tx, context.site, future.limit))
     # Leave out writes that are dropped anyway, such as those that an earlier recovery has voided.
     events = [hlc for hlc in written if context.membership.judge(context.site, hlc) is None]
@@ -189,7 +191,7 @@ def _check_recoverable(context: Context, future: FutureData, recovery_key: SiteK
         raise UsageError("the recovery key signed future-dated records; run `meshnode clock --repair --recovery FILE`")
 
 
-def _check_own_role(context: Context, future: FutureData, keys: dict[bytes, SiteKey]) -> None:
+def _check_own_role(context: Context, tx: Tx, future: FutureData, keys: dict[bytes, SiteKey]) -> None:
     """Raise MembershipError if another device promoted this one in a future-dated record.
 
     Changes with corrected dates would precede that promotion, and so would have no effect.
@@ -203,7 +205,7 @@ def _check_own_role(context: Context, future: FutureData, keys: dict[bytes, Site
         # A record signed by one of our `keys` is reissued too, and one that is not `counted` has no effect.
         if promotes and record.signer not in keys and record.record_id in membership.counted:
             raise MembershipError(
-                f"{site_label(membership, record.signer)} gave this device its role at a future date; run "
+                f"{site_label(tx, membership, record.signer)} gave this device its role at a future date; run "
                 "`meshnode clock --repair` there first and let the devices sync, or retire that device"
             )
 
@@ -274,7 +276,7 @@ def _report(context: Context, tx: Tx, events: int, records: Sequence[Record]) ->
     for site in (record.body.site for record in records if isinstance(record.body, Retirement)):
         if cutoff := context.membership.retired(site):
             text += (
-                f". {site_label(context.membership, site)} is retired as of {time_text(cutoff.physical)}; "
+                f". {site_label(tx, context.membership, site)} is retired as of {time_text(cutoff.physical)}; "
                 "`meshnode retire DEVICE --at TIME` sets an earlier cutoff"
             )
     context.record_notice(tx, "clock-recovered", None, text)

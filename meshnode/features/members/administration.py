@@ -25,12 +25,13 @@ from meshnode.engine.members.membership import stored_records
 from meshnode.errors import MembershipError, UsageError
 from meshnode.home.passphrase import Passphrase
 from meshnode.home.recovery_key import read_recovery
-from meshnode.model.authorization import check_role, site_label
+from meshnode.model.authorization import check_role
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
 from meshnode.model.record import Retirement, Role, Vouch, parse_record_untrusted, split_record_untrusted
 from meshnode.model.site import SiteKey, short_text, site_id_of, site_text
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
+from meshnode.store.delivery.site_names import site_label, site_name
 from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # keeps read-only commands fast
@@ -110,8 +111,7 @@ def _signed(engine: Engine, recovery: SiteKey | None, issue: Callable[[Context, 
     context = engine.context
     _check_recovery_key(context, recovery)
     before = context.membership
-    data, sites = context.transact(lambda tx: (issue(context, tx), named_sites(tx, before.members())))
-    return _record_view(context, data, before, {each.site: each.name for each in sites})
+    return context.transact(lambda tx: _record_view(context, tx, issue(context, tx), before))
 
 
 def _check_recovery_key(context: Context, recovery: SiteKey | None) -> None:
@@ -119,7 +119,7 @@ def _check_recovery_key(context: Context, recovery: SiteKey | None) -> None:
         raise MembershipError("nothing was signed: the key in that file is not the recovery key of this mesh")
 
 
-def _record_view(context: Context, data: bytes, before: Membership, names: dict[bytes, str]) -> RecordView:
+def _record_view(context: Context, tx: Tx, data: bytes, before: Membership) -> RecordView:
     record = parse_record_untrusted(split_record_untrusted(data), data)
     after = context.membership
     body = record.body
@@ -133,13 +133,13 @@ def _record_view(context: Context, data: bytes, before: Membership, names: dict[
         kind=_KINDS[type(body)],
         site=site_text(member.site),
         short=short_text(member.site),
-        name=names.get(member.site, member.name),
-        by=names.get(signer.site, signer.name) if signer is not None else "the recovery key",
+        name=site_name(tx, member.site, member),
+        by=site_name(tx, signer.site, signer) if signer is not None else "the recovery key",
         by_site=site_text(record.signer),
         issued=record.issued[:],
         role=body.role if isinstance(body, Role) else "",
         cutoff=body.cutoff[:] if isinstance(body, Retirement) else None,
-        lost=tuple(site_label(before, site) for site in lost_members),
+        lost=tuple(site_label(tx, before, site) for site in lost_members),
     )
 
 

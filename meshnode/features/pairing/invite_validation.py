@@ -18,10 +18,11 @@ from meshnode.features.pairing import invite_store
 from meshnode.features.pairing.invite_format import SECRET_BYTES, Invite
 from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.features.pairing.proofs import Proof, inviter_mac
-from meshnode.model.authorization import RETIRED_HERE, authorities, check_role, site_label
+from meshnode.model.authorization import RETIRED_HERE, authorities, check_role
 from meshnode.model.problems import Problem, Remedy
 from meshnode.model.record import AUTHORITY, MEMBER, READER
 from meshnode.model.site import short_text, site_id_of
+from meshnode.store.delivery.site_names import site_label
 from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # keeps read-only commands fast
@@ -60,7 +61,7 @@ def create_invite(
         raise UsageError(f"invite TTL must be positive, got {ttl_ms} ms")
     check_role(role)
     if not may_admit(context):
-        raise MembershipError(no_authority_problem(context))
+        raise MembershipError(no_authority_problem(context, tx))
     if is_ahead(context):
         raise MembershipError(f"this device dates its changes in the future, so no device could join. {HOW_TO_REPAIR}")
     invite_store.remove_expired(tx, now_ms)
@@ -164,10 +165,10 @@ def may_admit(context: Context) -> bool:
     return context.membership.may_sign(own_key(context).site, issued)
 
 
-def no_authority_problem(context: Context) -> Problem:
+def no_authority_problem(context: Context, tx: Tx) -> Problem:
     if context.membership.retired(context.site) is not None:
         return Problem("retired", "a retired device cannot invite others", detail=RETIRED_HERE)
-    able = [site_label(context.membership, each.site) for each in authorities(context.membership)]
+    able = [site_label(tx, context.membership, each.site) for each in authorities(context.membership)]
     where = f"add devices from {', '.join(able[:MAX_NAMED])}" if able else "the mesh currently has none"
     return Problem("not-an-authority", f"this device is not an authority of the mesh: {where}")
 

@@ -164,7 +164,7 @@ def founder_public_key(engine: Engine) -> bytes:
     from meshnode.features.pairing.invite_validation import may_admit, no_authority_problem  # loads the engine
 
     if not may_admit(engine.context):
-        raise MembershipError(no_authority_problem(engine.context))
+        raise MembershipError(engine.context.transact(lambda tx: no_authority_problem(engine.context, tx)))
     return engine.context.founder
 
 

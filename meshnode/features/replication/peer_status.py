@@ -24,9 +24,9 @@ from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Member, Membership
 from meshnode.model.policy import TableClass
 from meshnode.model.site import short_text, site_text
-from meshnode.runtime.site_lookup import announced_name
 from meshnode.store.delivery import catch_ups, folder_state, peer_watermarks, peers, policies
 from meshnode.store.delivery.backlog import Allows, Backlog, backlog, groups_ahead, groups_rejected, sites_ahead
+from meshnode.store.delivery.site_names import site_label, site_name
 from meshnode.store.log import watermarks
 from meshnode.store.log.watermarks import HOLE, StalledGroup, find_stalled_groups
 from meshnode.store.sqlite.database import Tx
@@ -108,16 +108,15 @@ class MeshSnapshot:
         return self.name_of(stored.via) if stored is not None and stored.via is not None else ""
 
     def name_of(self, site: bytes) -> str:
-        """Return a site's display name: its current one, else the one that it joined with, else its short id."""
+        """Return a site's current name. That of this device is in its settings before it is in the database."""
         if site == self.own and self._own_name:
             return self._own_name
         if site not in self._names:
-            member, announced = self.membership.by_site.get(site), announced_name(self.tx, site, self.rows.get(site))
-            self._names[site] = announced or (member.name if member else short_text(site))
+            self._names[site] = site_name(self.tx, site, self.membership.by_site.get(site))
         return self._names[site]
 
     def label_of(self, site: bytes) -> str:
-        return f"{self.name_of(site)!r} ({short_text(site)})"
+        return site_label(self.tx, self.membership, site, self.name_of(site))
 
     def others(self) -> list[Member]:
         return [member for member in self.membership.members() if member.site != self.own]

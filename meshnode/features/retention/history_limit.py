@@ -64,7 +64,7 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
         if is_cancelled():
             return False
         removed_bytes += sweep.bytes
-        for warning in maintenance.waiting_warnings(storage, [sweep]):
+        for warning in await maintenance.waiting_warnings(storage, [sweep]):
             maintenance.log_deferred("compacting old history", warning)
     # Large values are released from events that stay, so a pass can free space without removing any.
     # `expired_ms=0` spares the attachments that were added for rows that are not written yet.

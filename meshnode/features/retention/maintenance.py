@@ -24,10 +24,10 @@ from meshnode.features.retention import eviction, risks, space_queries
 from meshnode.features.retention.erasure import EMPTY_WAL, erasure_due, resume_erasure
 from meshnode.features.retention.sweep import Sweep
 from meshnode.limits import ERASURE_RETRY_S, ERASURE_WAIT_MS, MIB, SCHEMA_POLL_S
-from meshnode.model.authorization import site_label
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.delivery.site_names import site_label
 from meshnode.store.log.history_gaps import NEVER
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
@@ -221,16 +221,18 @@ async def _shrink(
         events=sum(each.events for each in sweeps),
         bytes=removed,
         freed_bytes=max(size_before - size, 0),
-        warnings=[*waiting_warnings(storage, sweeps), *warnings],
+        warnings=[*await waiting_warnings(storage, sweeps), *warnings],
     )
 
 
-def waiting_warnings(storage: Storage, sweeps: Sequence[Sweep]) -> list[str]:
+async def waiting_warnings(storage: Storage, sweeps: Sequence[Sweep]) -> list[str]:
     """Name each member for which these sweeps have kept events, and say how to end the wait."""
+    membership, awaited = storage.engine.context.membership, sorted({site for each in sweeps for site in each.awaited})
+    labels = await storage.read(lambda tx: [site_label(tx, membership, site) for site in awaited]) if awaited else []
     return [
-        f"some overwritten changes were kept until {site_label(storage.engine.context.membership, site)} confirms that "
+        f"some overwritten changes were kept until {label} confirms that "
         "it still has its writes: sync with that device and try again, or if it is gone, run `meshnode retire`"
-        for site in sorted({site for each in sweeps for site in each.awaited})
+        for label in labels
     ]
 
 

@@ -23,7 +23,7 @@ from meshnode.model.progress_report import name_tag
 from meshnode.model.schema_records import STATES_TABLE, DatabaseState, HistoryCut, PublishedState
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
-from meshnode.runtime.site_lookup import changed_own_name
+from meshnode.store.delivery.site_names import changed_own_name
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx

@@ -17,6 +17,8 @@ OFFSET_MAX_MS = 2**62
 IROH_PREFIX: Final = "iroh_record_"  # the site id in hex follows
 _IROH_PORT: Final = "iroh_port"
 
+_SELECT: Final = "SELECT site, name, software, last_seen_ms, clock_offset_ms FROM meshnode_peers"
+
 
 class PeerRow(NamedTuple):
     site: bytes
@@ -50,9 +52,13 @@ def update_last_seen(tx: Tx, site: bytes, now_ms: int) -> None:
     tx.execute("UPDATE meshnode_peers SET last_seen_ms = ? WHERE site = ?", (now_ms, site))
 
 
+def read(tx: Tx, site: bytes) -> PeerRow | None:
+    row = tx.execute(f"{_SELECT} WHERE site = ?", (site,)).fetchone()
+    return PeerRow(*row) if row else None
+
+
 def read_all(tx: Tx) -> dict[bytes, PeerRow]:
-    found = tx.execute("SELECT site, name, software, last_seen_ms, clock_offset_ms FROM meshnode_peers")
-    return {row[0]: PeerRow(*row) for row in found}
+    return {row[0]: PeerRow(*row) for row in tx.execute(_SELECT)}
 
 
 def scope_of(tx: Tx, site: bytes) -> Scope:

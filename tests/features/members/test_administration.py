@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, until
@@ -15,6 +16,7 @@ from meshnode import Node, join
 from meshnode.api.views.events import EventQuery
 from meshnode.api.views.members import MemberView
 from meshnode.errors import IdentityError, MembershipError, NotFoundError, UsageError
+from meshnode.features.retention.maintenance import waiting_warnings
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 from meshnode.runtime.storage import wall_ms
@@ -102,6 +104,28 @@ async def test_a_renamed_device_lists_and_finds_itself_by_its_new_name(tmp_path:
         assert [each.name for each in await node.members()] == ["study"]
         assert [each.name for each in await node.frontier()] == ["study"]
         assert len((await node.events(EventQuery(site="study"))).events) == 1
+
+
+async def test_errors_name_a_renamed_device_by_its_new_name(tmp_path: Path) -> None:
+    desk_home, lap_home, port = tmp_path / "desk", tmp_path / "lap", free_port()
+    async with Node(desk_home, config=loopback(port=port, name="desk")) as desk:
+        await join(lap_home, (await desk.invite()).invite, name="lap")
+    async with (
+        Node(desk_home, config=loopback(port=port, name="study")),
+        Node(lap_home, config=loopback(port, port=free_port(), name="lap")) as lap,
+    ):
+
+        async def is_renamed() -> bool:
+            return "study" in [each.name for each in await lap.members()]
+
+        await until(lap, is_renamed)
+        with pytest.raises(MembershipError, match=r"can be done by 'study' \("):
+            await lap.set_role("study", "reader")
+        with pytest.raises(MembershipError, match=r"add devices from 'study' \("):
+            await lap.invite()
+        sweep = SimpleNamespace(awaited=[bytes.fromhex((await of(lap, "study")).site)])
+        (warning,) = await waiting_warnings(lap.storage, [sweep])
+        assert "kept until 'study' (" in warning
 
 
 async def test_a_member_was_last_seen_when_its_link_ended(tmp_path: Path) -> None:
