@@ -45,7 +45,7 @@ from meshnode.control.web.page_context import (
 from meshnode.control.web.pages import PAGES
 from meshnode.control.web.rendering import Assets, Renderer, named_home
 from meshnode.errors import ConfigError, MeshError
-from meshnode.features.status.summary import label_of, problems
+from meshnode.features.status.summary import problem_label, problems
 from meshnode.home.app_home import platform_home
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.log_events import LogEvent, log_event
@@ -226,7 +226,7 @@ class NavigationItem:
 
 def state_of(status: Status) -> State:
     if problem := next(problems(status), None):
-        return State("bad" if problem.is_severe else "warn", label_of(problem))
+        return State("bad" if problem.is_severe else "warn", problem_label(problem))
     peers = [peer for peer in status.peers if not peer.retired]
     if not peers:
         return State("idle", "no other devices yet")

@@ -67,7 +67,7 @@ def in_brief(status: Status) -> SyncStatus:
     peers = [peer for peer in status.peers if not peer.retired]
     if problem := next(problems(status), None):
         is_outdated = problem.code == "versions-differ" and any(file.needs_upgrade for file in status.files)
-        label = "update this application" if is_outdated else label_of(problem)
+        label = "update this application" if is_outdated else problem_label(problem)
         text = "; ".join([label[0].upper() + label[1:], *filter(None, map(_awaited_upgrade, status.files))])
     elif work := _first(status, Effect.SYNCING):
         text = states.transfer_text(status.transfers[0]) if status.transfers else f"Syncing: {work.text}"
@@ -157,7 +157,7 @@ def _caveats(status: Status) -> Iterator[Problem]:
         yield Problem("some-data-may-differ", text, data={"database": each.database, "table": each.table})
 
 
-def label_of(problem: Problem) -> str:
+def problem_label(problem: Problem) -> str:
     """Name one of `problems` in a few words, for a badge."""
     if problem.code == "conflict":
         return pluralize(int(problem.data["count"]), "conflict")
