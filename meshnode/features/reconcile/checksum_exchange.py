@@ -24,7 +24,7 @@ from meshnode.engine.delivery.session_setup import outstanding_requests
 from meshnode.errors import MeshError
 from meshnode.features.adoption.status import version_differences
 from meshnode.features.reconcile.table_negotiation import ReplicatedTables, key_shape
-from meshnode.features.replication.handlers import RowComparison
+from meshnode.features.replication.handlers import CONNECTION_CLOSED, RowComparison
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.limits import COMPARED_COLUMNS, COMPARED_TABLES
 from meshnode.model.hlc import ZERO
@@ -81,7 +81,7 @@ class ChecksumExchange:
     async def compare(self, driver: SessionDriver) -> RowComparison:
         """Run one round with a peer. Cancelling this leaves the round running, so that its scans are not wasted."""
         if driver.link.closed:
-            return RowComparison(pending="the connection closed before rows were compared")
+            return CONNECTION_CLOSED
         # A peer that cannot receive large values shows earlier ones on purpose.
         if not {FEATURE_CHECKSUMS, FEATURE_BLOBS} <= driver.offered.features:
             return RowComparison()

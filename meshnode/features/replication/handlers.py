@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.net.transport.link import Link
@@ -32,6 +32,9 @@ class RowComparison(NamedTuple):
     intended: tuple[str, ...] = ()  # differences that follow from `forget` or `evict --all`
     changing: bool = False  # single writes keep the two sides apart
     unequal: tuple[tuple[str, Hashable, Hashable], ...] = ()  # each pending table, with its checksums here and there
+
+
+CONNECTION_CLOSED: Final = RowComparison(pending="the connection closed before rows were compared")
 
 
 class ComparisonHandler(Protocol):

@@ -17,7 +17,7 @@ from meshnode.api.views.common import BehindView, PeerView, Status, WaitResult
 from meshnode.errors import BehindError
 from meshnode.features.adoption.status import reader_changes
 from meshnode.features.blobs.wanted import unfinished_reason
-from meshnode.features.replication.handlers import RowComparison
+from meshnode.features.replication.handlers import CONNECTION_CLOSED, RowComparison
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views
 from meshnode.features.status import files
@@ -353,7 +353,7 @@ class RowCheck:
         network = self._mesh.network
         driver = network and network.driver_to(bytes.fromhex(peer.site))
         if not network or not driver:
-            return RowComparison(pending="the connection closed before rows were compared")
+            return CONNECTION_CLOSED
         try:
             async with asyncio.timeout_at(max(self._deadline, asyncio.get_running_loop().time() + ANSWER_S)):
                 comparison = await network.comparisons.compare_rows(driver)
