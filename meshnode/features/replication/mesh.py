@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
-from msgspec.structs import replace
 
 from meshnode.errors import UsageError
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
@@ -57,8 +56,7 @@ class Mesh:
     def detach(self, problem: str = "") -> Network | None:
         self.is_online = self.is_online and not problem
         self.network_problem = problem
-        states = self.peer_states.items()
-        self._last_states = {site: replace(state, linked=False, links=frozenset()) for site, state in states}
+        self._last_states = {site: state.disconnected() for site, state in self.peer_states.items()}
         network, self.network = self.network, None
         self._runtime.peers = Offline()
         return network

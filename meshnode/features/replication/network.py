@@ -466,7 +466,7 @@ class Network:
         self._spawn(self._finish_session(driver))
         # The peer still counts as connected if a newer link has replaced this one.
         if not any(other.peer == driver.peer for other in self.open_drivers()):
-            state = replace(self._peer_states[driver.peer], linked=False, links=frozenset(), note=ending.why)
+            state = replace(self._peer_states[driver.peer].disconnected(), note=ending.why)
             state = replace(state, has_failed=ending.local and ending.code is CloseCode.INTERNAL)
             if ending.code is CloseCode.DUPLICATE:
                 state = replace(state, offered=None)  # `wait_synced` must hear from the connection that takes over

@@ -59,6 +59,10 @@ class PeerState(msgspec.Struct, frozen=True):
     incoming: int = 0  # events that it said it has yet to send
     report_current: bool = False  # connected peers have no newer progress report of it
 
+    def disconnected(self) -> PeerState:
+        """Return the state without the parts that hold only while a connection is open."""
+        return msgspec.structs.replace(self, linked=False, links=frozenset())
+
 
 class MeshSnapshot:
     """The inputs of all peer views: one database snapshot and the in-memory peer states."""
