@@ -83,8 +83,7 @@ class Link:
     @cached_property
     def is_filled_by_trigger(self) -> bool:
         """Whether a trigger inserts children."""
-        found = self._db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
-        steps = (step for (sql,) in found if isinstance(sql, str) for step in sql_text.split_trigger(sql).steps)
+        steps = (step for each in sql_text.triggers(self._db) for step in each.steps)
         return any(table == fold_case(self.key.table) and sql_tokens.has_keyword(sql, "INTO") for table, sql in steps)
 
     def _values(self, parent: Values) -> list[Any]:

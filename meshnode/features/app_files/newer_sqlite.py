@@ -90,9 +90,8 @@ def misread_functions(db: sqlite3.Connection, sql: str) -> set[str]:
 def check_virtual_tables(db: sqlite3.Connection, path: Path, synced: Iterable[str]) -> None:
     """Raise NewerSqliteError if a trigger of a synced table writes a virtual table whose options are unknown here."""
     tables = set(map(fold_case, synced))
-    triggers = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
-    parsed = (sql_text.split_trigger(sql) for (sql,) in triggers if isinstance(sql, str))
-    for name in {written for each in parsed if each.table in tables for written, _ in each.steps if written}:
+    triggers = sql_text.triggers(db)
+    for name in {written for each in triggers if each.table in tables for written, _ in each.steps if written}:
         try:
             # Reading a virtual table's columns makes its module parse the options.
             db.execute("SELECT 1 FROM pragma_table_info(?, 'main')", (name,)).fetchall()

@@ -55,7 +55,7 @@ def erase(tx: Tx, sqlite: ModuleType, tables: Collection[str] = ()) -> dict[str,
     cleaned = {name: each for name, each in virtual.items() if each.module in _FULL_TEXT and _clean(tx, sqlite, each)}
     failed = {name for name, each in virtual.items() if each.module in _FULL_TEXT and name not in cleaned}
     # No trigger shows what the application puts into these.
-    filled = {written for each in _triggers(tx) for written, _ in each.steps}
+    filled = {written for each in sql_text.triggers(tx) for written, _ in each.steps}
     unfilled = {name for name, each in virtual.items() if name not in filled and each.module not in _WITHOUT_DATA}
     found = {}
     for table in tables:
@@ -76,7 +76,7 @@ def written_by_triggers(db: Tx | sqlite3.Connection, table: str) -> set[str]:
 
 def _copying_from(tx: Tx, table: str) -> set[str]:
     """Return the tables that any trigger fills with a statement that reads this one, and those that they fill."""
-    steps = (step for each in _triggers(tx) for step in each.steps)
+    steps = (step for each in sql_text.triggers(tx) for step in each.steps)
     reading = {written for written, sql in steps if written and fold_case(table) in sql_text.names_in(sql)}
     return reading.union(*(written_by_triggers(tx, each) for each in reading))
 
@@ -86,7 +86,7 @@ def _reached(db: Tx | sqlite3.Connection, table: str, event: str | None = None) 
 
     With `event`, only the triggers for that kind of statement count.
     """
-    triggers = [each for each in _triggers(db) if event is None or sql_tokens.has_keyword(each.header, event)]
+    triggers = [each for each in sql_text.triggers(db) if event is None or sql_tokens.has_keyword(each.header, event)]
     reached, sources = dict[str, set[bool]](), [fold_case(table)]
     for source in sources:  # the list grows
         for written, step in (step for each in triggers if each.table == source for step in each.steps):
@@ -95,11 +95,6 @@ def _reached(db: Tx | sqlite3.Connection, table: str, event: str | None = None) 
                 reached.setdefault(written, set()).add(removes)
                 sources += [] if written in sources else [written]
     return reached
-
-
-def _triggers(db: Tx | sqlite3.Connection) -> list[sql_text.Trigger]:
-    found = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
-    return [sql_text.split_trigger(sql) for (sql,) in found if isinstance(sql, str)]
 
 
 def _can_delete(tx: Tx, sqlite: ModuleType, table: str) -> bool:

@@ -82,8 +82,7 @@ def unreadable_tables(db: sqlite3.Connection) -> dict[str, str]:
 
 def unfilled_virtual_tables(db: sqlite3.Connection) -> list[str]:
     """List the virtual tables that store rows, and that no trigger fills."""
-    found = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
-    triggers = (sql_text.split_trigger(sql) for (sql,) in found if isinstance(sql, str))
+    triggers = sql_text.triggers(db)
     filled = {table for each in triggers if sql_tokens.has_keyword(each.header, "INSERT") for table, _ in each.steps}
     # One that stores rows has ordinary tables that are named after it.
     storing = db.execute(

@@ -14,6 +14,7 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from meshnode.model.sql_tokens import Token, closing_index, scan, split_tokens, text_of, tokenize, unquoted
+from meshnode.store.sqlite.database import Queryable
 
 _CACHED: Final = 1024  # statements, which every checkout reads again
 _CONFLICT_CLAUSE: Final = 3  # tokens in `ON CONFLICT IGNORE`
@@ -92,6 +93,12 @@ def index_parts(create_index: str) -> tuple[tuple[str, ...], str | None]:
     )
     condition = tokens[end + 2 :]  # after `) WHERE`
     return tuple(text_of(create_index, term) for term in terms), text_of(create_index, condition) if condition else None
+
+
+def triggers(db: Queryable) -> list[Trigger]:
+    """Return the triggers of the main database, except those whose SQL is not valid text."""
+    found = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
+    return [split_trigger(sql) for (sql,) in found if isinstance(sql, str)]
 
 
 @lru_cache(maxsize=_CACHED)

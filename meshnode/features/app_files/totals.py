@@ -26,8 +26,7 @@ _Assignment = tuple[str, Sequence[Token]]  # a column's folded name, and the exp
 def find(db: sqlite3.Connection, tables: Sequence[AppTable]) -> list[tuple[str, str]]:
     """Return the table and column of each total that syncs. `tables` are those that sync."""
     synced, found = {fold_case(table.name): table for table in tables}, set[tuple[str, str]]()
-    stored = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
-    for trigger in (sql_text.split_trigger(sql) for (sql,) in stored if isinstance(sql, str)):
+    for trigger in sql_text.triggers(db):
         emptied = {name for name, step in trigger.steps if sql_text.verb(step) == "DELETE"}
         for name, step in trigger.steps if trigger.table in synced else ():
             if name == trigger.table or (table := synced.get(name or "")) is None:
