@@ -19,7 +19,6 @@ from meshnode.features.adoption.first_contact import missed_deletes
 from meshnode.features.adoption.state import base_rows, store_rows
 from meshnode.features.adoption.state.bindings import BoundTable, FormerKey
 from meshnode.features.adoption.state.file_conflicts import Version
-from meshnode.features.adoption.state.initial_values import is_contested
 from meshnode.features.adoption.state.store_rows import StoreRow, written_ms
 from meshnode.features.adoption.state.views import FileView
 from meshnode.features.adoption.state.workspace import Workspace
@@ -59,7 +58,7 @@ def correct_copies(workspace: Workspace, rows: Iterable[RowId]) -> None:
             changes += _repeat_delete(workspace, former, row, stored)
         elif may_write(workspace.context):
             unlisted = (each for each in conflict_store.derived(tx, *row) if not each.is_open)  # two copies are equal
-            conflicts = [*conflict_store.of_row(tx, row), *(x for x in unlisted if is_contested(workspace, x))]
+            conflicts = [*conflict_store.of_row(tx, row), *(x for x in unlisted if workspace.is_contested(x))]
             columns = [each.column for each in conflicts]
             for conflict in conflicts:
                 # A write would end all the conflicts of its cell, and a delete those of its row.

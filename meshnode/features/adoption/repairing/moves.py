@@ -24,7 +24,6 @@ from meshnode.features.adoption.row_identity.parents import pointing_to
 from meshnode.features.adoption.state import base_rows, references, store_rows
 from meshnode.features.adoption.state.base_rows import Hidden, Role
 from meshnode.features.adoption.state.bindings import BoundTable
-from meshnode.features.adoption.state.initial_values import is_contested
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits
@@ -81,7 +80,7 @@ class _Mover:
             elif moved in changes or moved in self._cells:
                 self._refuse(row, "another row has the new one")
             else:
-                conflicts = _open_conflicts(self._workspace, row)
+                conflicts = _contested_conflicts(self._workspace, row)
                 repeats = frozenset(each.id for each in conflicts if _is_repeat(self._workspace, each))
                 delete = table.change(stored.values, None, read=stored.state.columns).marked(settles=repeats)
                 writes = self._write_whole(row, stored, moved, values)
@@ -151,7 +150,7 @@ class _Mover:
 
 def _has_conflict(workspace: Workspace, row: RowId) -> bool:
     """Return whether the user has yet to decide about one of a row's values, or has decided to leave it hidden."""
-    if not all(_is_repeat(workspace, each) for each in _open_conflicts(workspace, row)):
+    if not all(_is_repeat(workspace, each) for each in _contested_conflicts(workspace, row)):
         return True
     # A duplicate leaves nothing to decide: an equal or merged row stands for it.
     found = (each for each in conflict_store.of_file_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
@@ -159,8 +158,8 @@ def _has_conflict(workspace: Workspace, row: RowId) -> bool:
     return any(each.is_dismissed == each.active for each in found)
 
 
-def _open_conflicts(workspace: Workspace, row: RowId) -> list[Conflict]:
-    return [each for each in conflict_store.watched(workspace.tx, *row) if is_contested(workspace, each)]
+def _contested_conflicts(workspace: Workspace, row: RowId) -> list[Conflict]:
+    return [each for each in conflict_store.watched(workspace.tx, *row) if workspace.is_contested(each)]
 
 
 def _is_repeat(workspace: Workspace, conflict: Conflict) -> bool:

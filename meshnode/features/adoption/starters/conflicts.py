@@ -32,7 +32,7 @@ def settle(
     """Return the changes that end such conflicts, by row. `restore` returns those that bring a deleted row back."""
     by_row, changes = defaultdict(list), {}
     for conflict in conflict_store.event_conflicts(workspace.tx, "derived = 1 AND status IN ('open', 'agreed')"):
-        if (table := workspace.tables.get(conflict.table_no)) and initial_values.is_contested(workspace, conflict):
+        if (table := workspace.tables.get(conflict.table_no)) and workspace.is_contested(conflict):
             is_reference = any(conflict.column in each.columns for each in table.app.references)
             if is_reference or starters.of_row(conflict.row):
                 by_row[conflict.row].append(conflict)

@@ -22,7 +22,6 @@ from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Values, same_value
 from meshnode.merge.heads import Kind, RowHeads, Write
-from meshnode.model.conflict import Status
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.tables.pending_rows import RowId
 
@@ -43,12 +42,6 @@ def is_initial(table: BoundTable, row: Values, name: str) -> bool:
     return all(row.get(each) is None or same_value(row[each], defaults.get(each)) for each in group)
 
 
-def is_contested(workspace: Workspace, conflict: EventConflict) -> bool:
-    """Return whether a conflict is open, or unlisted although its column has no merge rule."""
-    rules = workspace.merge_rules(workspace.tables[conflict.table_no])
-    return conflict.is_open or (conflict.status is Status.UNLISTED and conflict.column not in rules)
-
-
 def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     """Return the change that rewrites our edits which lost to inserted defaults, and ends conflicts over defaults."""
     tx, context, table = workspace.tx, workspace.context, workspace.tables[row.table_no]
@@ -58,7 +51,7 @@ def overrule(workspace: Workspace, row: RowId) -> list[LocalChange]:
     conflicts = [
         each
         for each in conflict_store.derived(tx, *row)
-        if is_contested(workspace, each) and each.column in defaults and each.column in table.app.columns
+        if workspace.is_contested(each) and each.column in defaults and each.column in table.app.columns
     ]
     # A column with the merge rule `latest` has no conflicts, so it is examined whenever it has its default.
     latest = [name for name in defaults if name in workspace.latest_columns(table)]
