@@ -40,7 +40,17 @@ _UNIQUE: Final = """SELECT name FROM pragma_index_info(
     (SELECT name FROM pragma_index_list(?) WHERE "unique" AND NOT partial ORDER BY name))"""
 
 _Rows: TypeAlias = Iterable[Sequence[Any]]  # each starts with its key
-_Cells: TypeAlias = tuple[tuple[int, str, bool], ...]  # for each: a hash, a short text, and whether the value is text
+
+
+class _Cell(NamedTuple):
+    """What is kept of a value, which may be large."""
+
+    digest: int
+    text: str  # shortened
+    is_text: bool  # the value itself is a string
+
+
+_Cells: TypeAlias = tuple[_Cell, ...]
 
 SCHEMA: Final = "(schema)"  # stands for a table's name
 
@@ -176,7 +186,7 @@ def _texts(old: _Cells, new: _Cells) -> Iterator[tuple[str, str]]:
     """Yield the old and the new text of each cell that has changed. An added or removed row has only new ones."""
     for was, now in zip(old, new, strict=True):
         if old is new or was != now:
-            yield was[1] if was[2] and old is not new else "", now[1] if now[2] else ""
+            yield was.text if was.is_text and old is not new else "", now.text if now.is_text else ""
 
 
 def _surplus(sides: Sequence[_Rows], width: int) -> Counter[tuple[int, _Cells]]:
@@ -196,12 +206,12 @@ def _surplus(sides: Sequence[_Rows], width: int) -> Counter[tuple[int, _Cells]]:
     return surplus
 
 
-def _cell(value: object) -> tuple[int, str, bool]:
+def _cell(value: object) -> _Cell:
     if isinstance(value, bytes):
-        return hash(value), f"({pluralize(len(value), 'byte')})", False
+        return _Cell(hash(value), f"({pluralize(len(value), 'byte')})", is_text=False)
     text = "NULL" if value is None else str(value)
     short = text if len(text) <= 2 * _CHARACTERS else f"{text[:_CHARACTERS]}…{text[-_CHARACTERS:]}"
-    return hash(repr(value)), short, isinstance(value, str)
+    return _Cell(hash(repr(value)), short, isinstance(value, str))
 
 
 def _sample(columns: Sequence[str], old: _Cells, new: _Cells) -> str:
