@@ -210,7 +210,7 @@ class AncestryWriter:
         lost = change.lost or {}
         written = without_internal(lost) if is_annotation else written_cells(columns or {})
         view = change.view or self._default_view
-        if view.read != EVERYTHING:
+        if view.read != EVERYTHING:  # only a shortcut: a view that has read every column gains no stale ones
             values = self._values_in(row, None if columns is None else written)
             view = replace(view, stale=view.unseen(values, is_delete=columns is None))
             change = replace(change, view=view)

@@ -79,7 +79,8 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
     key: Mapping[str, KeyValue]
     columns: Mapping[str, Cell] | None
     missing_ok: bool = False  # for a delete: the row need not exist
-    view: View | None = None  # None for `API_VIEW` in `write_changes`, and otherwise for an empty view
+    # None takes the writer's default: `API_VIEW` in `write_changes`, and elsewhere a view that has seen nothing.
+    view: View | None = None
     # Values that have lost already, in a delete or an empty write. Unless None, the empty write is an annotation.
     lost: Mapping[str, Cell] | None = None
     ancestry: bytes | None = None  # the cell that says what the write includes; the engine fills it in
