@@ -65,13 +65,13 @@ class CellHistory:
         self.writes = {each.rank[:CLOCK_BYTES]: each for each in values if each.is_logged and column in each.cells}
         self.inverses = [each for each in self.writes.values() if each.undoes(column) is not None]  # both latest first
 
-    def apply(self, edits: Iterable[ValueEdit], value: Cell, *, by_merges: bool = False) -> Cell:
+    def apply(self, edits: Iterable[ValueEdit], value: Cell, *, ignore_moves: bool = False) -> Cell:
         """Apply edits to a value that lacks them. Raises UnmergeableError."""
         for edit in edits:
             before, after, value = map(self.load, (edit.before, edit.after, value))
             if edit.null_is_empty and before not in (after, value):
                 after, value = (_EMPTY[self.rule] if each is None else each for each in (after, value))
-            value = merged_value(self.rule, before, after, value, by_merges=by_merges)
+            value = merged_value(self.rule, before, after, value, ignore_moves=ignore_moves)
         return value
 
     def with_edits(self, value: Cell, loser: Write, merged: Ranges) -> Cell:
@@ -92,7 +92,7 @@ class CellHistory:
         except UnmergeableError:
             if self.rule is not MergeRule.TEXT or not self._have_only_added_lines(missing, merged | included):
                 raise
-            return self.apply(self.joined(missing), value, by_merges=True)
+            return self.apply(self.joined(missing), value, ignore_moves=True)
 
     def _have_only_added_lines(self, edits: Sequence[Write], among: Ranges) -> bool:
         """Return whether the edits only add lines, as does each write `among` these that one of them had not seen."""

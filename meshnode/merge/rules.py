@@ -34,11 +34,11 @@ def merge_values(rule: MergeRule, ancestor: Cell, edit: Cell, winner: Cell) -> S
         return CONFLICT
 
 
-def merged_value(rule: MergeRule, ancestor: Cell, edit: Cell, winner: Cell, *, by_merges: bool = False) -> Scalar:
+def merged_value(rule: MergeRule, ancestor: Cell, edit: Cell, winner: Cell, *, ignore_moves: bool = False) -> Scalar:
     """Apply the change from `ancestor` to `edit` to a `winner` that lacks it. A null ancestor is zero or empty.
 
     Raises UnmergeableError, whose message completes "The edits were not merged, because".
-    `by_merges` is only for text, and `merge_text` explains it.
+    `ignore_moves` is only for text, and `merge_text` explains it.
     """
     if isinstance(ancestor, LargeValue) or isinstance(edit, LargeValue) or isinstance(winner, LargeValue):
         raise UnmergeableError("a value is too large, or its content has not arrived")
@@ -61,7 +61,7 @@ def merged_value(rule: MergeRule, ancestor: Cell, edit: Cell, winner: Cell, *, b
         raise UnmergeableError("a value is an attachment")
     if max(map(len, texts)) > MERGE_CHARACTERS:
         raise UnmergeableError(f"a value has over {MERGE_CHARACTERS:,} characters")
-    return merge_text(*texts, by_merges=True) if by_merges else _TEXT_MERGES[rule](*texts)
+    return merge_text(*texts, ignore_moves=True) if ignore_moves else _TEXT_MERGES[rule](*texts)
 
 
 def _add(ancestor: float, edit: float, winner: float) -> float:

@@ -71,7 +71,7 @@ class _Row(msgspec.Struct, gc=False):
     """A row's unmerged events, oldest first."""
 
     table: ReplicatedTable
-    blobs: dict[Rank, int | None]  # by event, the missing blob that it was found to wait for
+    events: dict[Rank, int | None]  # each with the missing blob that it was found to wait for, if any
     arriving: dict[Rank, Event]
     stored: Collection[Rank]  # the events that are stored as waiting
     changesets: list[bytes | None] = []  # by event, the changeset that it must be merged with
@@ -108,8 +108,8 @@ class MergeGate:
         waiting = {} if self._local else waiting_rows.of_rows(self._tx, table.no, list(events))
         for key, ranked in events.items():
             arriving = dict(ranked)  # a replayed event may be waiting already
-            blobs = {**waiting.get(key, {}), **dict.fromkeys(arriving)}
-            self._rows[RowId(table.no, key)] = _Row(table, blobs, arriving, waiting.get(key, ()))
+            unmerged = {**waiting.get(key, {}), **dict.fromkeys(arriving)}
+            self._rows[RowId(table.no, key)] = _Row(table, unmerged, arriving, waiting.get(key, ()))
 
     def add_all_waiting(self) -> None:
         """Add the waiting events of all usable tables, so that any of them can be released."""
@@ -117,8 +117,8 @@ class MergeGate:
         self._context.pending.has_waiting_rows = False
         for entry in self._context.tables.registered(self._tx):
             if table := self._context.destination(self._tx, entry):
-                for key, blobs in waiting_rows.of_rows(self._tx, table.no).items():
-                    self._rows.setdefault(RowId(table.no, key), _Row(table, blobs, {}, stored=blobs))
+                for key, waiting in waiting_rows.of_rows(self._tx, table.no).items():
+                    self._rows.setdefault(RowId(table.no, key), _Row(table, waiting, {}, stored=waiting))
 
     def admit(self, completed: Mapping[bytes, int]) -> Iterator[tuple[ReplicatedTable, bytes, Ranked]]:
         """Yield each row's events that are to be merged now, and store the others as waiting.
@@ -130,9 +130,9 @@ class MergeGate:
         if not (self._sees_all or self._local) and (is_full or self._is_review_due(completed, waiting)):
             self.add_all_waiting()
         for row in self._rows.values():
-            row.ready = len(row.blobs)
+            row.ready = len(row.events)
             if row.ready > 1:
-                row.blobs = dict(sorted(row.blobs.items()))
+                row.events = dict(sorted(row.events.items()))
         has_blobs = references.exist(self._tx)
         may_wait = has_blobs or not self._sees_all or changesets.exist(self._tx)
         if may_wait and not (is_full or self._local):
@@ -161,7 +161,7 @@ class MergeGate:
         for at, row in self._rows.items():
             if self._local and has_waiting and waiting_rows.make_due(tx, at):
                 pending.waiting_rows = True  # this write may have replaced the large value that the row waits for
-            for index, rank in enumerate(row.blobs):
+            for index, rank in enumerate(row.events):
                 if index >= row.ready:
                     pending.has_waiting_rows = True
                     if rank in row.arriving:
@@ -183,7 +183,7 @@ class MergeGate:
 
     def _note_changesets(self) -> None:
         for row in self._rows.values():
-            for index, rank in enumerate(row.blobs):
+            for index, rank in enumerate(row.events):
                 mark = None if self._is_exempt(row, rank) else mark_of_rank(rank)
                 row.changesets.append(mark.changeset if mark else None)
                 if mark:
@@ -199,13 +199,13 @@ class MergeGate:
         # Nothing in an event says that it is among a catch-up's current rows. While those are arriving, an event counts
         # as one if it is no newer than the newest of them, and either waits already or comes in a catch-up.
         for row in self._rows.values():
-            for index, rank in enumerate(row.blobs) if row.stored or self._in_catch_up else ():
+            for index, rank in enumerate(row.events) if row.stored or self._in_catch_up else ():
                 has_waited = rank not in row.arriving
                 is_state = (has_waited or self._in_catch_up) and rank[:CLOCK_BYTES] <= self._newest_state
                 if has_waited and row.changesets[index] and not self._sees_all:
                     # The rest of its changeset may not be in `_rows`, so only a review can release it. If it lacks a
                     # blob, ask for a review, since this batch may have overwritten that value.
-                    self._context.pending.waiting_rows |= row.blobs[rank] is not None
+                    self._context.pending.waiting_rows |= row.events[rank] is not None
                     yield row, index
                 elif is_state and not self._is_exempt(row, rank):
                     yield row, index
@@ -241,7 +241,7 @@ class MergeGate:
         """
         early = []
         for (table_no, key), row in self._rows.items():
-            if 0 < row.ready < len(row.blobs):
+            if 0 < row.ready < len(row.events):
                 state = row_states.get(self._tx, table_no, key)
                 if early_edits.missing_write(self._context, row.table, state, self._ready_events(key, row)):
                     early.append((row, 0))
@@ -260,7 +260,7 @@ class MergeGate:
         large_rows = 0
         while unchecked := [(at, row) for at, row in rows.items() if row.ready not in (0, row.checked)]:
             for at, row in unchecked:
-                ranks = list(row.blobs)[: row.ready]
+                ranks = list(row.events)[: row.ready]
                 blob_no = self._known_blob(row, ranks)
                 if blob_no is None and self._sees_all and not (row.arriving or any(row.changesets) or row.checked):
                     large_rows += 1
@@ -279,7 +279,7 @@ class MergeGate:
     @staticmethod
     def _known_blob(row: _Row, ranks: Iterable[Rank]) -> int | None:
         """Return the missing blob that exactly these events were found to need before, which saves loading them."""
-        blobs = {row.blobs[rank] for rank in ranks}
+        blobs = {row.events[rank] for rank in ranks}
         return blobs.pop() if len(blobs) == 1 else None
 
     def _missing_blob(self, key: bytes, row: _Row) -> int | None:
@@ -307,11 +307,11 @@ class MergeGate:
 
     def _with_events(self, rows: Sequence[tuple[bytes, _Row]]) -> Iterator[tuple[ReplicatedTable, bytes, Ranked]]:
         """Yield these rows' ready events. Skip a waiting one that is gone, revoked or no longer fits the table."""
-        keys = {rank: key for key, row in rows for rank in islice(row.blobs, row.ready) if rank not in row.arriving}
+        keys = {rank: key for key, row in rows for rank in islice(row.events, row.ready) if rank not in row.arriving}
         logged, judge = self._parsed.take(self._tx, keys), self._context.membership.judge
         for key, row in rows:
             ranked = []
-            for rank in islice(row.blobs, row.ready):
+            for rank in islice(row.events, row.ready):
                 if rank in row.arriving:
                     ranked.append((rank, row.arriving[rank]))
                 elif rank in logged:

@@ -185,7 +185,9 @@ def split(db: sqlite3.Connection, tables: Tables, after: int, most: int) -> Iter
     yield Part(newest)
 
 
-def final_rows(db: sqlite3.Connection, tables: Tables, after: int, parts: Iterable[Part]) -> Iterator[list[NotedRow]]:
+def rows_of_separate_parts(
+    db: sqlite3.Connection, tables: Tables, after: int, parts: Iterable[Part]
+) -> Iterator[list[NotedRow]]:
     """Yield each part's rows in the order of their notes, until one deletes a row or has one that is written later.
 
     It also ends once the rows are large, or their size is unknown.

@@ -10,7 +10,7 @@ from graphlib import CycleError, TopologicalSorter
 from typing import Any, Final, NamedTuple
 
 from meshnode.errors import RegistrationError
-from meshnode.features.app_files import foreign_keys, newer_sqlite, own_code, roots, sql_text
+from meshnode.features.app_files import foreign_keys, newer_sqlite, roots, setup_calls, sql_text
 from meshnode.features.app_files.paths import Paths
 from meshnode.features.app_files.row_checks import RowChecks
 from meshnode.features.app_files.tables import AppTable, Reference, Rule, Unique
@@ -197,7 +197,7 @@ def _describe(db: sqlite3.Connection, name: str, profile: Profile) -> AppTable:
         needs_evaluation=bool(checked or strict or generated_columns),
         has_nullable_key=not (declared_key or all(stored[column].not_null for column in key.columns)),
         stand_ins=stand_ins,
-        definitions=code.calls if (code := own_code.of_connection(db)) else (),
+        definitions=code.calls if (code := setup_calls.of_connection(db)) else (),
         local=local,
         rowid=rowid,
         has_loose_key=len(other_uniques) == len(uniques),  # the key is none of the indexes
@@ -226,7 +226,7 @@ def _uniques(
         ' WHERE "unique" ORDER BY i.name',
         (table,),
     ).fetchall()
-    code = own_code.of_connection(db)
+    code = setup_calls.of_connection(db)
     for name, origin, sql in indexes:
         if isinstance(sql, UnreadableText):
             raise RegistrationError("the definition of one of its UNIQUE indexes is not UTF-8")

@@ -18,10 +18,10 @@ T = TypeVar("T")
 _LINE_STEPS: Final = 10
 
 
-def merge_text(ancestor: str, edit: str, winner: str, *, by_merges: bool = False) -> str:
+def merge_text(ancestor: str, edit: str, winner: str, *, ignore_moves: bool = False) -> str:
     """Apply the changes from `ancestor` to `edit` to `winner`. Raises UnmergeableError.
 
-    `by_merges` says that users have only added lines, so that only merges have put the winner's in another order.
+    Pass `ignore_moves` if users have only added lines, so that any new order in the winner comes from a merge.
     """
     texts, budget = (ancestor, winner, edit), Budget(MERGE_STEPS)
     budget.spend(_LINE_STEPS * sum(text.count("\n") for text in texts))
@@ -31,7 +31,7 @@ def merge_text(ancestor: str, edit: str, winner: str, *, by_merges: bool = False
     normalized = (text.replace(ending or "\n", "\n") for text, ending in zip(texts, endings, strict=True))
     old, *new = (Outline(text, is_org, titles) for text in normalized)
     winning = Side(old, new[0], len(old.lines), budget)
-    if by_merges:
+    if ignore_moves:
         winning.ignore_moves()
     edited = Side(old, new[1], len(old.lines) + len(new[0].lines), budget)
     merged = _Merge(winning, edited, budget).text()

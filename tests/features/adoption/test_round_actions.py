@@ -39,7 +39,7 @@ def test_no_facts_let_a_checkout_overwrite_unread_writes_or_leave_work_behind():
         assert "CAPTURE" in actions[:2]
         assert ("SIGN_AND_REPEAT" in actions) == facts.has_unread_commits
         assert ("SIGN_MIGRATION" in actions) == (facts.has_new_version or facts.has_finished_block)
-        has_work = {"is_thorough", "has_unsigned", "has_store_work", "needs_position", "has_due_write"} & {*flags}
+        has_work = {"is_thorough", "has_unsigned", "has_store_work", "needs_position", "needs_file_write"} & {*flags}
         assert (choose_checkout(facts) is not Checkout.NONE) == bool(has_work)
 
 

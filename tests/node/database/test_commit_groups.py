@@ -47,7 +47,9 @@ def assert_signed_once(node):
 
 def test_a_backlog_takes_few_transactions_and_keeps_its_steps(desk, tmp_path, monkeypatch):
     db, jobs, transact = open_seats(desk, tmp_path / "a.db"), [], LoopHost.transact
-    monkeypatch.setattr(commit_groups, "_count_datable", lambda parts, _: len(parts))  # depends on the machine's speed
+    monkeypatch.setattr(
+        commit_groups, "_count_signable_now", lambda parts, _: len(parts)
+    )  # depends on the machine's speed
     with held_back(desk, db), closing(db.connect()) as connection:
         for number in range(100):
             with connection:
@@ -96,7 +98,7 @@ def sign_despite_failures(desk, db, group, monkeypatch):
             patch.setattr(type(session), "in_one_transaction", staticmethod(in_one_transaction))
             return sign_group(session, *arguments)
 
-    monkeypatch.setattr(commit_groups, "_count_datable", lambda parts, _: len(parts))
+    monkeypatch.setattr(commit_groups, "_count_signable_now", lambda parts, _: len(parts))
     with held_back(desk, db):
         for commit in group:
             sql(db, *commit)
@@ -166,7 +168,7 @@ def test_commits_that_are_signed_together_end_as_if_signed_in_turn(mesh, desk, t
     monkeypatch.setattr(signing, "sign_commits", recorded)
     together = play("together")
     assert any(outcomes)
-    monkeypatch.setattr(commits, "final_rows", lambda *_: ())
+    monkeypatch.setattr(commits, "rows_of_separate_parts", lambda *_: ())
     assert together == play("in_turn")
 
 

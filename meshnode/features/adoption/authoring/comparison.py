@@ -259,11 +259,11 @@ class Comparison:
         """
         if not self._history or self._stored.state.tombstone or self._history[0].rank >= edit:
             return False
-        first, rules = self._history[0], self._workspace.merge_rules(self._table)
+        first, merge_rules = self._history[0], self._workspace.merge_rules(self._table)
         compared = self._table.app.columns.keys() - self._workspace.latest_columns(self._table)
         is_equal = not differing(dict(first.columns or {}), self._base.mesh_row, compared)
         is_one_version = all(self._provenance.order(x) in (Order.SAME, Order.UNKNOWN) for x in (first.rank, edit))
-        return is_equal and is_one_version and rules.get(name) is not MergeRule.SUM
+        return is_equal and is_one_version and merge_rules.get(name) is not MergeRule.SUM
 
     def _had_same_input(self, name: str, rank: Rank) -> bool:
         """Return whether the migration at `rank` converted the same write that the file showed in a cell.
@@ -287,7 +287,7 @@ class Comparison:
         migration.
         """
         is_converted = self._provenance.order(rank) is Order.SAME and rank[SITE_OF_RANK] != self._site
-        if is_converted and self.own_block:
+        if is_converted and self.declared_migration:
             # A declared migration may keep the version, so a write at the same version proves nothing. It counts as
             # converted only if another device's migration wrote it to an existing row.
             is_update = any(each.rank < rank for each in self._history)
@@ -314,7 +314,7 @@ class Comparison:
     # --- Declared migrations
 
     @property
-    def own_block(self) -> VersionChange | None:
+    def declared_migration(self) -> VersionChange | None:
         """The declared migration whose writes are being signed, if any."""
         own = self._workspace.mesh.versions.latest(self._site, self._workspace.file_no)
         return own.change if own is not None and own.change.declared else None
@@ -326,7 +326,9 @@ class Comparison:
         conflicts with `lap`'s 1 instead of yielding as a filler.
         """
         theirs, is_new = self._stored.values.get(name), name in unsigned.unproven and name not in self._base.values
-        if not (self.own_block and is_new and rank[SITE_OF_RANK] != self._site and self._results.migrated_ms(rank)):
+        if not (
+            self.declared_migration and is_new and rank[SITE_OF_RANK] != self._site and self._results.migrated_ms(rank)
+        ):
             return False
         if unsigned.action is not Action.UPDATE or None in (value, theirs) or self._repeats_migration(name, value):
             return False
@@ -341,7 +343,9 @@ class Comparison:
 
     def _migrations(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> rules.Migrations:
         results, theirs = self._results, self._stored.values[name]
-        dated = [(value, self._workspace.now_ms), (theirs, results.migrated_ms(rank))] if self.own_block else []
+        dated = (
+            [(value, self._workspace.now_ms), (theirs, results.migrated_ms(rank))] if self.declared_migration else []
+        )
         return rules.Migrations(
             are_arbitrary=bool(dated) and all(results.is_arbitrary(name, *each) for each in dated),
             seem_generated=bool(dated) and all(results.seems_generated(name, *each) for each in dated),
@@ -356,9 +360,9 @@ class Comparison:
 
     def _was_used_since(self, rank: Rank) -> bool:
         """Return whether this device wrote anything between another's migration and its own."""
-        tx, block = self._workspace.tx, self.own_block
+        tx, migration = self._workspace.tx, self.declared_migration
         site_no = self._workspace.context.sites.number(tx, self._site)
-        last = block and event_log.position_up_to(tx, site_no, block.after)
+        last = migration and event_log.position_up_to(tx, site_no, migration.after)
         event = event_log.read_row(tx, last) if last else None
         return event is not None and event.rank > rank
 
@@ -445,7 +449,7 @@ class Comparison:
                 return Source.EDITED
             # A declared migration's result yields. If it converted a user's edit, that edit has its own conflict with
             # the delete. But a value that it has moved here from another row has none.
-            if self.own_block and not self.own_block.moves:
+            if self.declared_migration and not self.declared_migration.moves:
                 return Source.GENERATED
         filled = (name for name in unsigned.unproven if row.get(name) is not None)
         is_migrated = any(self._our_source(unsigned, name, row[name]) is Source.MIGRATED for name in filled)

@@ -99,7 +99,7 @@ def _shows_default(change: CapturedChange, name: str, value: Any, stored: StoreR
         return False  # other files show the value under the former name, rather than a default
     if value is None:
         return name not in change.table.checks.defaults
-    if change.comparison.own_block:
+    if change.comparison.declared_migration:
         return False  # it is a result, which another device's different one must not silently replace
     return same_value(value, change.workspace.implied_defaults(change.table).get(name))
 

@@ -569,7 +569,7 @@ class Matcher:
         merge, which is left to a checkout.
         """
         table, tx = self._table, workspace.tx
-        if self.starters and self.starters.derived(own):  # it has no twin, so a checkout lists the clash
+        if self.starters and self.starters.columns_to_match(own):  # it has no twin, so a checkout lists the clash
             return None
         if not self._indexes:  # the store's table has no unique indexes; `finish` drops these again
             # The first of `uniques` is the key. `columns` is None for a partial or expression index.

@@ -42,7 +42,6 @@ from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.model.schema_records import MergeRule
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
-from meshnode.store.tables.pending_rows import RowId
 
 _PAGE: Final = 1024
 _REASON: Final = "one of the values came from a migration"
@@ -82,16 +81,12 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
     while page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE):
         state.seen_conflict = page[-1].change
         conflicts = (each for each in page if each.table_no in workspace.tables and each.status is Status.OPEN)
-        workspace.sign([change for each in conflicts for change in _restore_edit(workspace, each)])
+        workspace.sign([change for each in conflicts for change in _settle_conflict(workspace, each)])
 
 
-def _restore_edit(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
+def _settle_conflict(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
     """End a conflict if its loser is expendable. If this device's value should have won, return a new write of it."""
-    table, column, row = (
-        workspace.tables[conflict.table_no],
-        conflict.column,
-        RowId(conflict.table_no, conflict.key_bytes),
-    )
+    table, column, row = workspace.tables[conflict.table_no], conflict.column, conflict.row
     provenance, site = workspace.provenance(table), workspace.context.site
     loser, winner = sorted((conflict.ours, conflict.theirs), key=lambda side: side.rank)
     if not any(provenance.came_with_migration(each.rank) for each in (loser, winner)):

@@ -46,7 +46,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     has_unsigned: bool = False  # captured rows may await their signature
     has_deferred: bool = False  # others could not be signed at the last attempt
     has_store_work: bool = False  # the store has rows or conflicts for the file, or a capture to save
-    has_due_write: bool = False  # a plan was spoiled, a run-time table has appeared, or the notes must be cleared
+    needs_file_write: bool = False  # a plan was spoiled, a run-time table has appeared, or the notes must be cleared
 
 
 class Action(IntEnum):
@@ -90,7 +90,7 @@ class Checkout(Enum):
 
 
 def choose_checkout(facts: Facts) -> Checkout:
-    if facts.needs_position or facts.has_due_write:
+    if facts.needs_position or facts.needs_file_write:
         return Checkout.ALWAYS
     if facts.is_thorough:
         return Checkout.IF_EDITS

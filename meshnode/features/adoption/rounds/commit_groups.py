@@ -43,7 +43,11 @@ def sign_group(session: Session, db: sqlite3.Connection, parts: Sequence[Part]) 
     """Capture and sign as many of the first parts as fit in a group. That is none if the first has many writes."""
     after, tables = session.state.captured_to, {table.app.number: table.app for table in session.tables}
     group = [part for part in parts if part.until <= after + PAGE_ROWS]
-    separate = list(commits.final_rows(db, tables, after, group)) if len(group) > 1 and not session.has_deferred else []
+    separate = (
+        list(commits.rows_of_separate_parts(db, tables, after, group))
+        if len(group) > 1 and not session.has_deferred
+        else []
+    )
     if 2 * len(separate) > len(group):  # a few would not be worth a transaction
         with suppress(_NotSeparateError):
             return session.in_one_transaction(partial(_sign_together, db, group[: len(separate)], separate))
@@ -53,7 +57,7 @@ def sign_group(session: Session, db: sqlite3.Connection, parts: Sequence[Part]) 
 def _sign_together(
     db: sqlite3.Connection, parts: Sequence[Part], rows: list[list[NotedRow]], session: Session
 ) -> list[SignedCommit]:
-    count = session.run(partial(_count_datable, parts))
+    count = session.run(partial(_count_signable_now, parts))
     reader = FileReader(session, db, parts[count - 1]._replace(images={}))
     reader.capture()
     signed = session.run(lambda workspace: signing.sign_commits(workspace, rows[:count]))
@@ -63,7 +67,7 @@ def _sign_together(
     return [SignedCommit(reader.changed, False, [each]) for each in signed]
 
 
-def _count_datable(parts: Sequence[Part], workspace: Workspace) -> int:
+def _count_signable_now(parts: Sequence[Part], workspace: Workspace) -> int:
     """Return how many commits can each get a millisecond of its own that is not in the future, but at least one."""
     at_ms = workspace.context.clock.physical
     if at_ms <= workspace.now_ms:  # otherwise a peer's clock is ahead, and waiting would not help
@@ -76,7 +80,7 @@ def _count_datable(parts: Sequence[Part], workspace: Workspace) -> int:
 
 def _sign_in_turn(db: sqlite3.Connection, parts: Sequence[Part], session: Session) -> list[SignedCommit]:
     done, size = [], 0
-    for part in parts[: session.run(partial(_count_datable, parts))]:
+    for part in parts[: session.run(partial(_count_signable_now, parts))]:
         reader = FileReader(session, db, part)
         reader.capture()
         pages = list[Signed]()

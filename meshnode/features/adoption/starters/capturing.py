@@ -162,7 +162,7 @@ class NewRows:
     def _is_derived(self, name: str, values: Values) -> bool:
         return self.users_data.may_explain(values[name], self._now_ms, is_key=name in self.table.app.key_names)
 
-    def derived(self, values: Values) -> tuple[str, ...]:
+    def columns_to_match(self, values: Values) -> tuple[str, ...]:
         """Return the columns in which a row must equal its twin, since they may be computed from users' data.
 
         A UNIQUE name identifies a row, unless it has another parent or another user's id. A UNIQUE number, as in
@@ -218,7 +218,7 @@ class NewRows:
             has_generated_key = table.has_own_token or not set(generated).isdisjoint(table.key_names)
             is_born = has_generated_key and store_rows.load(workspace.tx, table, row.key) is None
             born_ms = self._now_ms if is_born else self._starters.born_ms(row)
-            self._added[row] = Original(row.key, born_ms, {}, generated, self.derived(values))
+            self._added[row] = Original(row.key, born_ms, {}, generated, self.columns_to_match(values))
 
     def complete(self, workspace: Workspace) -> None:
         """List the new rows. Their foreign keys are known only now that every parent has a base."""
@@ -238,7 +238,7 @@ class NewRows:
         for reference in table.app.references:  # in a circle of references, a parent may be read after its child
             if None not in reference.parent_values(values) and workspace.shown_parent(reference, values) is None:
                 digests = {name: each for name, each in digests.items() if name not in reference.columns}
-        return [Original(b"", 0, digests, self._generated[file_key], self.derived(values))]
+        return [Original(b"", 0, digests, self._generated[file_key], self.columns_to_match(values))]
 
     def _find(self, workspace: Workspace, values: Values, originals: list[Original]) -> Twin | None:
         """Search the rows that the file lacks: the listed ones first, because the others must be read from the log."""

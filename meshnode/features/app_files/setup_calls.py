@@ -13,7 +13,7 @@ from typing import Any
 from meshnode.model.collations import Compare
 
 
-class OwnCode:
+class SetupCalls:
     """What `setup` has defined on one connection."""
 
     def __init__(self) -> None:
@@ -24,8 +24,8 @@ class OwnCode:
 class RecordingConnection(sqlite3.Connection):
     """A connection that adds its definitions to `recording`, while that is set."""
 
-    recording: OwnCode | None = None
-    code: OwnCode | None = None  # the finished recording
+    recording: SetupCalls | None = None
+    code: SetupCalls | None = None  # the finished recording
 
     def create_function(self, *args: Any, **options: Any) -> None:
         self._call("create_function", *args, **options)
@@ -48,6 +48,6 @@ class RecordingConnection(sqlite3.Connection):
             self.recording.calls.append(methodcaller(method, *args, **options))
 
 
-def of_connection(db: sqlite3.Connection) -> OwnCode | None:
+def of_connection(db: sqlite3.Connection) -> SetupCalls | None:
     """Return a connection's definitions, or None if its file has no `setup`."""
     return db.code if isinstance(db, RecordingConnection) else None
