@@ -204,7 +204,7 @@ class History:
                     self.identities.see(row_of(each.table, {**each.key, "tag": side.value}))
         for each in conflicts:
             # A hidden row may get another key, and its children follow it.
-            for side in (each.ours, each.theirs) if each.kind in HIDING and each.table in self._schema.synced else ():
+            for side in (each.ours, each.theirs) if each.kind in HIDING else ():
                 if isinstance(side.value, dict):
                     self.identities.see(row_of(each.table, {**each.key, **side.value}))
             if each.kind == "duplicate":

@@ -260,9 +260,9 @@ class Mesh:
 
     async def conflicts(self, device: Device, *, everything: bool = False) -> list[ConflictView]:
         """Return a device's conflicts, except those of `notes`, which has checkers of its own."""
-        listed = await device.node.conflicts(everything=everything)
+        listed = [x for x in await device.node.conflicts(everything=everything) if x.table in self.schema.synced]
         self.history.record_rows(listed)
-        return [each for each in listed if each.table in self.schema.synced]
+        return listed
 
     async def write(self, device: Device, statements: Statements) -> None:
         """Run a transaction of the application, without the statements that break a constraint."""
