@@ -88,17 +88,16 @@ async def revert(mesh: Mesh, device: Device, **selection: Any) -> bool:
 def _record_changes(mesh: Mesh, device: Device, row: Row, changes: list[CellChange], action: str = "update") -> None:
     """Record the cells that a command has written, although a constraint or a migration may keep them from the file."""
     history = mesh.history
-    no_file = history.snapshot({})
-    pairs = [
-        (no_file.cell(row, each.column, each.old).value, no_file.cell(row, each.column, each.new))
-        for each in changes
-        if each.column in mesh.schema.columns
-    ]
+    no_file, first_names = history.snapshot({}), mesh.schema.columns
+    changes = [each for each in changes if each.column in first_names]
+    # A row comes back with a value under a column's former name too, but a migrated file shows that of the new name.
+    former = {first_names[each.column] for each in changes if first_names[each.column] != each.column}
+    cells = [(x.column, no_file.cell(row, x.column, x.old).value, no_file.cell(row, x.column, x.new)) for x in changes]
     if action != "update":
-        pairs.append((True if action == "delete" else Missing.ROW, Cell(row, EXISTS, True)))
-    for seen, cell in pairs:
+        cells.append((EXISTS, True if action == "delete" else Missing.ROW, Cell(row, EXISTS, True)))
+    for column, seen, cell in cells:
         if action == "delete":
             history.add(device.name, cell._replace(value=Missing.ROW), Kind.IMPLIED, seen, no_file)
         else:
-            is_edit = seen != cell.value and (action == "update" or cell.value is not None)
+            is_edit = seen != cell.value and (action == "update" or (cell.value is not None and column not in former))
             history.add(device.name, cell, Kind.EDIT if is_edit else Kind.IMPLIED, seen, no_file)

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from sim.apps.commands import revert
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -125,3 +126,22 @@ def test_a_cleared_cell_is_not_lost_when_two_edits_restore_its_row(edits):
             await asyncio.sleep(5)
 
     assert play(script, "migrations", schema=TEXT_KEYS, devices=3).findings == []
+
+
+def test_a_revert_shows_a_renamed_column_as_it_was_under_its_new_name():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, a) VALUES ('k', 'v1', 'v2')")
+        await act(mesh, a, "sync", "migrate")
+        await act(mesh, b, "migrate", "sync")
+        await mesh.execute(a, "UPDATE t0 SET title = NULL")
+        await act(mesh, a, "sync")
+        to_ms = mesh.now_ms
+        await asyncio.sleep(1)
+        await mesh.execute(a, "DELETE FROM t0")
+        await act(mesh, a, "sync")
+        await revert(mesh, b, table="t0", key={"id": "k"}, to_ms=to_ms)  # it also restores 'v2' under the former name
+        await act(mesh, a, "sync")
+        assert [(row["tag"], row["title"]) for row in mesh.rows(a)["t0"]] == [("v1", None)]
+
+    assert play(script, "migrations", "undo", schema=RENAMING).findings == []
