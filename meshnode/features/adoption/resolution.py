@@ -117,9 +117,10 @@ def close(tx: Tx, conflict: Conflict, *, wants_row: bool) -> None:
 
 
 def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Values) -> None:
-    """Add a conflict for each chosen value under a column's former name that is not written under the new one.
+    """Record a conflict in a renamed column if the row will not show the value chosen under its former name.
 
-    That is so if the choice has another value under the new name, or only other members have recognized the rename.
+    Suppose that `name` became `title`. Choosing `{name: "a", title: "b"}` shows "b", so "a" is kept as a conflict in
+    `title`. So is the "a" of `{name: "a"}`, if only other members know the rename and `title` has another value.
     `cells` is the version of the row that the user chose, and `chosen` is its rank.
     """
     table = workspace.tables[row.table_no]

@@ -193,7 +193,7 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         if added or not tables:  # an empty file gets its tables later
             _expect_matching(context, tx, state, path, [entries[name] for name in added])
         if active is None:
-            _note_origin(state, known, file, context)
+            _infer_existing(state, known, file, context)
         _record_answers(state, request, has_unmatched=not tables or not matched.issuperset(names))
         state.local = local
 
@@ -448,7 +448,7 @@ def _may_be_behind(context: Context, tx: Tx, entries: Sequence[TableEntry]) -> b
     return is_shared or any(member.site != context.site for member in members[:1])  # the first member created the mesh
 
 
-def _note_origin(state: FileState, known: AdoptedFile | None, file: _FileFacts, context: Context) -> None:
+def _infer_existing(state: FileState, known: AdoptedFile | None, file: _FileFacts, context: Context) -> None:
     """Record what is known about a file that may have been in this mesh before, so that the user need not be asked."""
     mesh_id = context.mesh_id
     if mesh_id in (file.store_mesh, file.stamp_mesh):  # it contains an old store of this mesh, or was adopted in it
@@ -460,9 +460,9 @@ def _note_origin(state: FileState, known: AdoptedFile | None, file: _FileFacts, 
         state.version, state.gap = released.state.version, released.state.gap
     elif known is not None:  # a file was released at this path, but this may be another one
         state.existing = Existing.UNIDENTIFIED
-    elif (
-        file.stamp_mesh and len(context.membership.by_site) == 1
-    ):  # as after a reinstall that has removed only the home
+    elif file.stamp_mesh and len(context.membership.by_site) == 1:
+        # A reinstall may have removed only the home. Checkouts then keep the file's notes, so that if this device
+        # rejoins that mesh, the file is matched as a copy and the deletes that it has noted still count.
         state.former_mesh = file.stamp_mesh
 
 

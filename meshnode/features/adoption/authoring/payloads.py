@@ -177,17 +177,20 @@ def inserted_sums(change: CapturedChange, unsigned: Unsigned) -> list[str]:
 def _uncertain_sums(change: CapturedChange, unsigned: Unsigned, stored: StoreRow) -> Iterator[str]:
     """Yield the `sum` columns that an insert or a migration has set, and that may also hold a user's increment.
 
-    If two devices each insert a row with `plays = 1`, that may be one starting value or two plays.
+    If two devices each insert a row with `plays = 1`, that may be one starting value or two plays. So such a value is
+    neither added to another device's, nor taken for the same write. An `unproven` one, which a migration may have
+    written, is in the same doubt.
     """
     inserted = inserted_sums(change, unsigned)
     yield from (name for name in inserted if same_value(stored.values.get(name), change.base.mesh_row[name]))
     workspace = change.workspace
     rules = workspace.merge_rules(change.table) if unsigned.action is Action.UPDATE else {}
     for name in (each for each in unsigned.unproven if rules.get(each) is MergeRule.SUM):
-        # A new or renamed column counts only if its value happens to equal another device's later edit.
+        # A new or renamed column is compared like any other, unless it equals a user's edit and would pass for it.
         rank = stored.state.columns.get(name)
         is_edit = rank is not None and not workspace.provenance(change.table).came_with_migration(rank)
         is_equal = is_edit and same_value(stored.values[name], change.base.mesh_row.get(name))
-        # A postponed column is from an earlier migration.
-        if (name in change.base.values or is_equal) and name not in unsigned.postponed:
+        existed_before = name in change.base.values
+        # A postponed value is from an earlier migration, and is not decided here.
+        if (existed_before or is_equal) and name not in unsigned.postponed:
             yield name

@@ -41,13 +41,17 @@ def move(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[RowId, li
 
 
 def move_if_safe(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[RowId, list[LocalChange]]:
-    """Return the changes for those moves that are possible and leave no conflict behind at the old key."""
+    """Return the changes for the moves that are safe, and skip the others.
+
+    A move is skipped if it is impossible, or if a row that would change its key has an undecided conflict over a value
+    or was left hidden by the user. An open conflict that hides the row is no obstacle, because the move ends it.
+    """
     refused: set[RowId] = set()
     while True:
         mover = _Mover(workspace, {row: cells for row, cells in wanted.items() if row not in refused})
         changes = mover.changes()
         # A conflict at a child's old key fails the wanted move that caused the child to move. The rest are retried.
-        failed = {*mover.problems, *(mover.causes[row] for row in old_keys(changes) if _has_conflict(workspace, row))}
+        failed = {*mover.problems, *(mover.causes[row] for row in old_keys(changes) if _must_stay(workspace, row))}
         if not failed:
             return changes
         refused |= failed
@@ -148,7 +152,7 @@ class _Mover:
         self.problems[self.causes[row]] = f"a key in table {table!r} cannot be changed, because {reason}"
 
 
-def _has_conflict(workspace: Workspace, row: RowId) -> bool:
+def _must_stay(workspace: Workspace, row: RowId) -> bool:
     """Return whether the user has yet to decide about one of a row's values, or has decided to leave it hidden."""
     if not all(_is_repeat(workspace, each) for each in _contested_conflicts(workspace, row)):
         return True

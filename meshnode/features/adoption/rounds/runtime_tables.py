@@ -135,14 +135,19 @@ class RuntimeTables:
         self._publish(workspace, state)
 
     def _record_absent_tables(self, workspace: Workspace, state: FileState) -> None:
-        """Update the records of tables that are absent for another reason than a DROP, so that no row is deleted."""
+        """Keep the rows of a missing table from being deleted, if the application may not have dropped it in use.
+
+        Its record is removed if the file is new, or the table is no longer a run-time table. After a rename, a
+        migration or a possible restore, it is marked as dropped without signing a delete. Any other missing table is
+        left to `_record_drops`, which deletes its rows.
+        """
         session, known = self._session, state.runtime_tables
         bound = {each.name for each in workspace.bindings.values()}
         is_new_file = state.table_names is None
         for name in [name for name, own in known.items() if own.objects and name not in self._objects]:
             is_covered = peer_sql.matches(session.options.profile.create, name)
             no_longer_tracked = fold_case(name) in session.present or not is_covered
-            was_renamed = name not in bound
+            was_renamed = name not in bound  # a dropped table keeps its binding
             may_be_backup = known[name].since == state.position.count  # no checkout since the table was created
             if is_new_file or no_longer_tracked:
                 del known[name]
