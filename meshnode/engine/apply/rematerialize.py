@@ -329,7 +329,7 @@ def _shown_sql(column: Column, *, compared: bool) -> str:
     default = _default_sql(column.default)
     # In SQLite 1.0 IS 1, and a column without affinity can hold either.
     exact = f" AND typeof({name}) = typeof({default})" if column.affinity is Affinity.BLOB else ""
-    return f"{name}, {name} IS ({default}){exact}"
+    return f"{name}, {name} IS ({default}) COLLATE BINARY{exact}"
 
 
 def _default_sql(text: str) -> str:

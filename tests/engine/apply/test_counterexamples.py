@@ -250,3 +250,11 @@ def test_a_withheld_row_stays_hidden_if_the_new_key_rejects_it(tmp_path: Path, m
     follow(bench)
     assert bench.sql("SELECT * FROM t") == []
     assert differences(bench) == []
+
+
+def test_a_purged_value_that_only_collates_like_the_default_reverts_to_the_default(tmp_path: Path) -> None:
+    bench = registered(tmp_path, "CREATE TABLE t (id PRIMARY KEY, a TEXT COLLATE NOCASE NOT NULL DEFAULT 'open')")
+    bench.deliver([bench.event(2, 1, {"id": 1}, {}), bench.event(3, 2, {"id": 1}, {"a": "OPEN"})])
+    retire(bench, 3)
+    follow(bench)
+    assert bench.sql("SELECT a FROM t") == [("open",)]
