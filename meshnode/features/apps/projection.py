@@ -9,6 +9,7 @@ the node erases a row until a snapshot has shown which row that was. The file is
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import groupby
@@ -17,7 +18,7 @@ from typing import Final
 import msgspec
 
 from meshnode.api.views.apps import ProjectionPage, TableShape
-from meshnode.errors import ConfigError, CorruptStateError, StoreError
+from meshnode.errors import BusyError, ConfigError, CorruptStateError, StoreError
 from meshnode.features.app_files import remnants
 from meshnode.features.apps import projection_tables
 from meshnode.features.apps.projection_tables import Feed, IncomingChange, Rows, SnapshotPruner
@@ -29,10 +30,13 @@ from meshnode.store.log import changes
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, search_index
+from meshnode.util.log_events import LogEvent, log_event
 
 IDLE_PAGES: Final = 256  # changes to other schemas that may pass before the position is saved
 
 _NAME: Final = meta.PROJECTION
+
+logger = logging.getLogger("meshnode.attached")
 
 
 class CopyPosition(msgspec.Struct, frozen=True, kw_only=True):
@@ -83,10 +87,12 @@ class Projection:
         if all(map(self._is_idle, pages)):
             self.at = msgspec.structs.replace(self.at, seq=pages[-1].seq)
             return True
-        position, is_retrying = self.at, self.has_traces
+        position, ends_erasure = self.at, False
         try:
             with self._database.transaction() as tx:
                 for page in pages:
+                    is_erasing = position.erasing or _reports_erasure(position, page)
+                    ends_erasure |= is_erasing and page.rows in ("last", "all")
                     position, self._pruner = self._apply_page(tx, page, position)
                     # Without an epoch the position is unknown, which is expected only in the middle of a snapshot.
                     if not (continues := bool(position.epoch) or self._pruner is not None):
@@ -94,28 +100,38 @@ class Projection:
                 meta.write(tx, meta.MESH_ID, bytes.fromhex(position.mesh))
                 meta.write(tx, meta.SITE, bytes.fromhex(position.site))
                 meta.write(tx, _NAME, msgspec.json.encode(position))
-                self.has_traces = erasure.erasure_due(tx) is not None
         except BaseException:
             # The pruner removes the rows that a snapshot omits. It may have advanced past rows whose removal was rolled
             # back, so the snapshot must start again.
             self._pruner = None
             raise
         self.at = self._stored = position
-        if not is_retrying:  # a rewrite that keeps failing must not delay every page
+        if ends_erasure:
+            self.has_traces = True
             self.erase_traces()
         return continues
 
     def erase_traces(self) -> None:
-        """Remove erased rows from free pages and the WAL. If a reader or a full disk prevents it, call again later."""
+        """Remove erased rows from free pages and the WAL. If another connection prevents it, call again later."""
         if not self.has_traces:
             return
         with suppress(StoreError):
             if self._transact(erasure.erasure_due) == erasure.REWRITE:
-                vacuum(self._database, self._transact)
-                self._transact(lambda tx: erasure.record_erasure(tx, erasure.EMPTY_WAL))
+                self._rewrite()
             self._database.empty_wal(wait_ms=0)
-            self._transact(erasure.end_erasure)
+            if self._transact(erasure.erasure_due) == erasure.EMPTY_WAL:
+                self._transact(erasure.end_erasure)
             self.has_traces = False
+
+    def _rewrite(self) -> None:
+        """Rewrite the file, or leave that to the next start, as when the disk is full. Raises BusyError."""
+        try:
+            vacuum(self._database, self._transact)
+            self._transact(lambda tx: erasure.record_erasure(tx, erasure.EMPTY_WAL))
+        except BusyError:
+            raise
+        except StoreError as error:
+            log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="erasing a row", reason=str(error))
 
     def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
         self._transact(lambda tx: set_indexes(tx, self._database.sqlite, name, indexes))
@@ -151,8 +167,7 @@ class Projection:
         if page.tables is not None:  # it carries the node's table definitions
             needs_snapshot = projection_tables.sync_tables(tx, known, page.tables) or needs_snapshot
             known.update({each.name: each for each in page.tables})
-        # No page names the erased row, so only a snapshot can show which it was. 0.4.0 does not count its erasures.
-        forgot = page.erasures != position.erasures or any(each.change.op == changes.FORGET for each in page.changes)
+        forgot = _reports_erasure(position, page)  # no page names the row, so only a snapshot can show which it was
         position = msgspec.structs.replace(
             position,
             mesh=page.mesh,
@@ -179,16 +194,15 @@ class Projection:
         """Apply a snapshot page: record the differences as changes, and remove the rows that it omits."""
         if position.erasing and page.rows in ("first", "all"):
             tx.execute("DELETE FROM meshnode_changes")  # they contain the erased values
-        # Recording the removal of an erased row would store its key and values again.
-        removal_feed = feed.silent() if position.erasing else feed
+        feed.is_erasing = position.erasing
         for name, group in groupby(page.changes, lambda each: each.change.table):
             rows, incoming = Rows(tx, name), [IncomingChange.of(each) for each in group]
-            pruner.rows(tx, removal_feed, name, rows, incoming)
+            pruner.rows(tx, feed, name, rows, incoming)
             rows.write_differences(feed, incoming)
         if page.rows in ("first", "more"):
             feed.end()
             return position.without_position(), pruner
-        pruner.end(tx, removal_feed, [each.name for each in position.shapes])
+        pruner.end(tx, feed, [each.name for each in position.shapes])
         if position.erasing:
             # A full-text index may still contain the words of deleted rows.
             for _, table in queries.registered_tables(tx):
@@ -204,10 +218,17 @@ class Projection:
             return work(tx)
 
 
+def _reports_erasure(position: CopyPosition, page: ProjectionPage) -> bool:
+    """Return whether the node has erased a row since a position. 0.4.0 does not count its erasures."""
+    return page.erasures != position.erasures or any(each.change.op == changes.FORGET for each in page.changes)
+
+
 def _apply_changes(tx: Tx, feed: Feed, page: ProjectionPage) -> None:
     """Record each change and write its row."""
     tables: dict[str, tuple[Rows, list[IncomingChange]]] = {}
     for each in page.changes:
+        if each.change.op == changes.FORGET:
+            continue  # the copy's subscribers are told once the row has left it
         name = each.change.table
         if name not in tables:
             tables[name] = Rows(tx, name), []
@@ -215,7 +236,7 @@ def _apply_changes(tx: Tx, feed: Feed, page: ProjectionPage) -> None:
         incoming.append(change := IncomingChange.of(each))
         feed.add_incoming(rows.number, change)
     for rows, incoming in tables.values():
-        rows.write([each for each in incoming if each.change.op != changes.FORGET])
+        rows.write(incoming)
 
 
 def _load_attachment(tx: Tx, file: DatabaseFile, schema_name: str, wall_ms: Callable[[], int]) -> CopyPosition:

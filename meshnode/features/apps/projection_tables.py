@@ -24,6 +24,7 @@ from meshnode.store.tables.whole_rows import COPIED_INCOMPLETE, COPIED_WHOLE
 SCHEMA: Final = "main"  # regardless of the schema on the node
 
 _PLACEHOLDER: Final = b"\0"  # instead of a clock; only its presence matters here
+_FORGOTTEN: Final = RowEffect(changes.FORGET, cbor.encode({}), {}, [], b"", 0, 0)
 _AT_ONCE: Final = 256  # keys per read
 
 
@@ -119,14 +120,11 @@ class IncomingChange(NamedTuple):
 class Feed:
     """The copy's own change feed: changes from the node, and differences found in snapshots."""
 
-    def __init__(self, tx: Tx, *, keeps: bool = True) -> None:
+    def __init__(self, tx: Tx) -> None:
+        self.is_erasing = False  # a row that a snapshot omits may be a forgotten one
         self._tx = tx
-        self._keeps = keeps
         self._next = meta.read_counter(tx, meta.NEXT_CHANGE)
         self._rows: list[changes.ChangeRow] = []
-
-    def silent(self) -> Feed:
-        return Feed(self._tx, keeps=False)
 
     def add_incoming(self, table_no: int, incoming: IncomingChange) -> None:
         change = incoming.change
@@ -149,9 +147,8 @@ class Feed:
         self.add(table_no, effect)
 
     def add(self, table_no: int, change: RowEffect) -> None:
-        if self._keeps:
-            self._rows.append(changes.row(self._next, table_no, change))
-            self._next += 1
+        self._rows.append(changes.row(self._next, table_no, change))
+        self._next += 1
 
     def end(self) -> None:
         changes.append(self._tx, self._rows)
@@ -220,7 +217,8 @@ class Rows:
         before = self._table.get(key) if self._table.destination.resolves(key) else None
         if before is not None:
             self._tx.execute(self._delete, [key[name] for name in self._keys])
-            feed.add(self.number, _removal(changes.DELETE, before))
+            # A delete would store an erased row's key and values again.
+            feed.add(self.number, _FORGOTTEN if feed.is_erasing else _removal(changes.DELETE, before))
         row_states.remove(self._tx, self.number, [key_bytes])
 
 

@@ -15,6 +15,7 @@ import pytest
 from support.attached import Item, attached, serving_node, shows
 from support.nodes import PATIENCE_S, free_port, linked, loopback, take
 from support.verbs import call
+from support.waiting import eventually
 
 from meshnode import Attached, BlockingAttached, Home, Node, Where, attach, join
 from meshnode.api.views.apps import ProjectionPage, RowWrite
@@ -36,6 +37,7 @@ from meshnode.features.apps import service as apps_service
 from meshnode.features.apps.projection import Projection
 from meshnode.features.tables import change_feed
 from meshnode.home.database_file import DatabaseFile
+from meshnode.store.tables import queries
 
 pytestmark = pytest.mark.slow
 
@@ -409,9 +411,7 @@ async def test_an_erasure_that_a_reader_prevents_is_finished_later(node, tmp_pat
             await node.forget("notes.items", {"id": "a"})
             await shows(app, lambda found: found.keys() == {"b"})
             await app.caught_up()
-        async with asyncio.timeout(PATIENCE_S):
-            while files_with(b"secret-title", tmp_path):  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
+        await eventually(lambda: not files_with(b"secret-title", tmp_path))
 
 
 async def test_an_erasure_that_was_interrupted_is_finished_at_the_next_start(node, tmp_path):
@@ -432,6 +432,7 @@ async def test_a_row_that_was_forgotten_while_the_app_was_closed_is_erased(node,
     async with attached(tmp_path, node.home.path) as app:
         items = await app.table("items", Item).create(key="id")
         await items.upsert(Item("a", "secret-title"))
+        seq = await app.storage.read(queries.last_change)
     if meanwhile == "edited":  # the feed then starts after the app's position
         await node.put("notes.items", {"id": "a"}, {"number": 1})
     elif meanwhile == "deleted":  # the feed does not mention the erasure of a row that was not shown
@@ -439,9 +440,23 @@ async def test_a_row_that_was_forgotten_while_the_app_was_closed_is_erased(node,
     else:  # the copy needs a snapshot before it can read on
         await node.alter_table("notes.items", add_columns={"more": "TEXT"})
     await node.forget("notes.items", {"id": "a"})
-    async with attached(tmp_path, node.home.path):
-        pass
+    async with attached(tmp_path, node.home.path) as app:
+        assert await app.storage.read(queries.last_change) > seq  # so a subscriber learns that the row is gone
     assert files_with(b"secret-title", tmp_path) == []
+
+
+async def test_a_copy_that_cannot_be_rewritten_is_reported_once_and_its_wal_emptied(node, tmp_path, caplog):
+    async with attached(tmp_path, node.home.path) as app:
+        items = await app.table("items", Item).create(key="id")
+        await items.upsert(Item("a", "secret-title"), Item("b"))
+        with closing(sqlite3.connect(tmp_path / "notes.db")) as db:
+            db.create_collation("own", lambda one, other: (one > other) - (one < other))
+            db.executescript("CREATE TABLE own (x TEXT); CREATE INDEX i ON own (x COLLATE own)")
+        await node.forget("notes.items", {"id": "a"})
+        await shows(app, lambda found: found.keys() == {"b"})
+        await items.upsert(Item("c"))
+        await eventually(lambda: not files_with(b"secret-title", tmp_path))
+    assert caplog.text.count("erasing a row") == 1
 
 
 async def test_erasure_preserves_the_rowids_and_schema_of_app_tables(node: Node, tmp_path: Path) -> None:
