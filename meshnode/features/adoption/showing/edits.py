@@ -85,6 +85,7 @@ class FileEdits:
         """Return the edits, parent tables first."""
         pairs = {row: self._shown[row] for row in self._edited}
         rekeyed_by_app = self._join_key_changes(pairs)
+        self._keep_file_keys(pairs)
         edits = []
         for row, (old, new) in pairs.items():
             table = self._workspace.tables[row.table_no].app
@@ -115,6 +116,18 @@ class FileEdits:
                 if self._identity(row, old) not in self._inserted_keys:  # renumbering by sync keeps a row's identity
                     rekeyed_by_app.add(moved)
         return rekeyed_by_app
+
+    def _keep_file_keys(self, pairs: dict[RowId, tuple[BaseRow | None, BaseRow | None]]) -> None:
+        """Leave a row and its local values in place if only its replicated key has changed (`Capture._vacate`).
+
+        Its former key was deleted and inserted again for another row, so that is the one to add to the file.
+        """
+        for row, (old, new) in pairs.items():
+            table = self._workspace.tables[row.table_no]
+            if old and new and new.revived and table.token is None and old.mapped != new.mapped:
+                moved = RowId(row.table_no, table.encode_key(old.file_row))
+                if moved in pairs and pairs[moved][0] is None:
+                    pairs[row], pairs[moved] = (None, new), (old, pairs[moved][1])
 
     def _insertion(self, row: RowId, new: BaseRow) -> Edit:
         """Return the edit that adds a row. If it was hidden, it gets its local children and local values again."""
