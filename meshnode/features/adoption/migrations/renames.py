@@ -30,6 +30,7 @@ from meshnode.features.app_files import app_file
 from meshnode.features.app_files.row_checks import RowChecks
 from meshnode.features.app_files.tables import AppTable, Values, same_value
 from meshnode.features.definitions.mesh_schema import MeshSchema
+from meshnode.model.collations import fold_case
 from meshnode.model.formatting import quoted
 from meshnode.model.tokens import is_internal, plain_name, without_internal
 from meshnode.store.tables.adopted_files import FileOptions
@@ -147,8 +148,10 @@ def add_former_columns(session: Session) -> None:
         context, tx, has_added = workspace.context, workspace.tx, False
         for table in workspace.tables.values():
             stored = context.destination(tx, context.tables.numbered(tx, table.no))
-            reported = workspace.reported_renames(table)
-            if missed := {old: new for new, old in reported if stored and old not in stored.columns}:
+            if stored is None:
+                continue
+            taken = set(map(fold_case, (*stored.key_names, *stored.columns)))
+            if missed := {old: new for new, old in workspace.reported_renames(table) if fold_case(old) not in taken}:
                 register(context, tx, table, missed)
                 has_added = True
         return has_added
