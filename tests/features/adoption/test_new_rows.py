@@ -9,7 +9,7 @@ import pytest
 from support.working_copies import Killed, adopted, agreed, sync, with_profile
 
 from meshnode.engine.apply import local_writes
-from meshnode.features.adoption.authoring import signing, signing_queue
+from meshnode.features.adoption.authoring import cycles, signing, signing_queue
 from meshnode.features.adoption.capturing.capture import Capture
 from meshnode.features.adoption.rounds import reading
 from meshnode.features.adoption.showing import batches, visibility
@@ -179,3 +179,13 @@ def test_a_kill_at_any_commit_of_an_import_loses_and_repeats_nothing(tmp_path, s
         assert agreed(members, "SELECT count(*) FROM link JOIN item ON id = item JOIN tag ON name = tag") == [(5,)]
         assert (len(a.signed()), b.signed(), a.check(), b.check()) == (15, [], [], [])
     assert 12 < moment < 99
+
+
+def test_adopting_a_linked_list_does_not_walk_it_for_every_page(tmp_path, monkeypatch):
+    visited, parent_of = [], cycles._Parents.of
+    monkeypatch.setattr(cycles._Parents, "of", lambda self, key: visited.append(key) or parent_of(self, key))
+    monkeypatch.setattr(signing, "PAGE_ROWS", 10)
+    rows = ", ".join(f"({at}, nullif({at + 1}, 101))" for at in range(1, 101))
+    schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, next INT REFERENCES t)"
+    with_profile(tmp_path, schema, None, f"INSERT INTO t VALUES {rows}", count=1)
+    assert len(visited) <= 100

@@ -28,7 +28,7 @@ from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Reference, Values, differing
 from meshnode.model.ancestry import decode_untrusted
-from meshnode.model.conflict import Detail, Kind, Status, Version
+from meshnode.model.conflict import SITE_OF_RANK, Detail, Kind, Status, Version
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import without_internal
@@ -70,6 +70,8 @@ class FileCycles:
     def _children_of_new_rows(self, page: SigningPage, table: BoundTable, reference: Reference) -> Iterable[bytes]:
         """Return the synced rows whose dangling reference an insert has filled, which can close a cycle too."""
         tx = self._workspace.tx
+        if row_heads.sole_run(tx, table.no)[SITE_OF_RANK] == self._workspace.context.site:
+            return ()  # a cycle among one device's rows is no conflict, and adopting a long list need not walk it
         with_parent = (base for base in page.new_rows(table.no) if reference.claim(base.file_row))
         claims = [claim for base in with_parent for claim in base.claims]
         children = base_rows.linked_to_any(tx, table.no, claims, Role.CHILD, Role.CHILD)
