@@ -114,10 +114,10 @@ class _Move:
         """Return the bookkeeping cells of the repeated writes: parents' tokens, merge marks and rule exemptions."""
         cells = {}
         for reference in self._table.app.references:
-            for name in edits.keys() & reference.columns:
-                cells[reference.cell] = self._payloads[edits[name].rank].get(reference.cell)
+            if ranks := [edits[name].rank for name in reference.columns if name in edits]:
+                cells[reference.cell] = self._payloads[max(ranks)].get(reference.cell)
         for name in (MERGED, *(rule.cell for rule in self._table.app.undeclared)):
-            for write in repeated:
+            for write in sorted(repeated, key=lambda each: each.rank):
                 if name in self._payloads.get(write.rank, {}):
                     cells[name] = self._payloads[write.rank][name]
         return cells
