@@ -95,7 +95,10 @@ class Migration:
             self.users_data = sources.find(session, self._db, self.removed.ids_and_times)
 
     def finish(self, workspace: Workspace, state: FileState) -> None:
-        """Make the snapshot's version the file's, and publish it before any event is signed at it."""
+        """Record and publish the snapshot's version, columns and tables, before any of its rows is signed.
+
+        Members also learn which of this device's events belong to the migration, or depend on a new table.
+        """
         session, version = self._session, self._session.file_version
         after = clock = workspace.context.clock
         # A block that has only edited rows is no migration. By now, its edits have left the queue.
@@ -118,15 +121,17 @@ class Migration:
         for table in self._with_new_columns:
             _record_fillers(workspace, table, until_ms)
         change = VersionChange(session.file_no, version, after, migrated, until_ms, created=created, dropped=dropped)
+        # The migration may have copied values from removed rows or columns into the rows that it updated.
         moves = is_declared and any(
             _has_updates(workspace, no) for no in filter(self.removed.may_move_into, workspace.tables)
         )
+        # For each author, the clock up to which the file had all writes when the migration ran.
         had = migration_input.find(workspace, state) if is_declared and self.converts else None
         announce.announce_version(workspace, replace(change, declared=is_declared, moves=moves, input=had))
         declare_merge_rules(workspace, session.options, state)
         announce.announce_tables(workspace, session.options, session.creations)
         if version is not None and self.converts:
-            for table in session.tables:
+            for table in session.tables:  # the migration could not convert the rows that the file hides
                 unconverted.record_hidden(workspace, table, AppVersion.of(version))
         state.table_names = self._table_names
         state.version = version

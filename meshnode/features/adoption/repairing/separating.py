@@ -118,10 +118,12 @@ def _can_separate(workspace: Workspace, row: RowId, stored: StoreRow, contenders
 def _separate(
     workspace: Workspace, row: RowId, stored: StoreRow, own: Contender, contenders: list[Contender]
 ) -> dict[RowId, list[LocalChange]]:
+    """Return the changes that copy this device's row to its new key, and leave the shared key to another row."""
     table, values = workspace.tables[row.table_no], own.values | own.new_key
     copy = create_row(workspace, table, None, values, cells_of(table, values))
     others = (each for each in contenders if each is not own)
-    # The oldest parent keeps the id. Its token is the smallest, and so is the cell that ends with it.
+    # Prefer a row whose parent still has its id, and then the one with the oldest parent, which will keep that id.
+    # Reference cells with one id sort by the parent's token, so the oldest parent's comes first.
     staying = min(others, key=lambda each: (bool(each.new_key), *_parents(workspace, table, each.values).values()))
     file_conflicts.end(workspace.tx, row, VALUE, _parents(workspace, table, own.values))
     return {row: _hand_over(workspace, row, stored, own, staying), RowId(table.no, table.encode_key(values)): copy}

@@ -115,7 +115,7 @@ def trace(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | No
         seen.add(key)
         state = row_states.get(workspace.tx, table.no, key)
         tombstone = state.tombstone if state else None  # a row that was forgotten, taken back or never signed has none
-        new_key = _new_key(workspace, table, key, delete or tombstone) if tombstone else Fate.DELETED
+        new_key = _key_after_delete(workspace, table, key, delete or tombstone) if tombstone else Fate.DELETED
         if new_key is Fate.UNKNOWN or state is None:
             new_key = starter_lists.successor(workspace, table, key) or new_key
         if isinstance(new_key, Fate):
@@ -135,7 +135,7 @@ def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank
     is_starter = starter_lists.successor(workspace, table, key) is not None
     if not is_starter and (table.token is None or not table.app.has_moving_key):
         return None
-    new_key = _new_key(workspace, table, key, delete)
+    new_key = _key_after_delete(workspace, table, key, delete)
     if isinstance(new_key, Fate):  # the delete is not marked as a key change
         return None
     stored = store_rows.load(workspace.tx, table, new_key)
@@ -156,12 +156,16 @@ def load_renumbered(workspace: Workspace, table: BoundTable, stored: StoreRow | 
     return moved if moved is not None and moved.whole else None
 
 
-def _new_key(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Rank) -> bytes | Fate:
-    """Return the new key if a tombstone ends the sequence delete, write, delete. Otherwise return the row's fate."""
+def _key_after_delete(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Rank) -> bytes | Fate:
+    """Return the key to which the delete `tombstone` moved a row, or else the row's fate.
+
+    The row moved if the two events before that delete are a delete of `key` and a write to the new key. The write
+    alone is enough if its key has the same birth token.
+    """
     found = key_marks.read(workspace.tx, workspace.context.sites, (table.schema, table.name), key, tombstone)
     if found.written is not None and (found.is_marked or _has_same_birth(table, found.written, key)):
         return Fate.DELETED if found.written == key else found.written
-    # A missing mark proves a plain delete only if its author writes marks, and the events are still in the log.
+    # A missing mark proves a plain delete only if its author writes marks, and neither event has left the log.
     definition = workspace.mesh.table(table.schema, table.name).by_site.get(tombstone[SITE_OF_RANK])
     # `file` is None if the author has not adopted the table. Its deletes then count as plain ones.
     marks_changes = definition is not None and (definition.file is None or definition.file.marks_key_changes)
