@@ -402,6 +402,8 @@ def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int, shown:
             mesh.lost_attachments.update(attachment_names(each))
             if each not in shown and length_hint(value := each.cell.value) > PAYLOAD_BYTES:
                 mesh.lost_values.append(value.encode() if isinstance(value, str) else value)
+    if device.file.exists():
+        mesh.history.unwatched[device.name] = mesh.rows(device)
     mesh.had_accident = True
     mesh.did(device, action)
 
@@ -423,13 +425,13 @@ async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
     elif await _is_current(device):
         await device.node.release_file()
         device.is_released = mesh.had_accident = True
-        mesh.history.at_release[device.name] = mesh.rows(device)
+        mesh.history.unwatched[device.name] = mesh.rows(device)
         mesh.did(device, "releases")
 
 
 async def _adopt_again(mesh: Mesh, device: Device) -> None:
     await device.adopt()
-    mesh.history.at_release.pop(device.name, None)
+    mesh.history.unwatched.pop(device.name, None)
     mesh.did(device, "adopts again")
 
 

@@ -73,7 +73,7 @@ class History:
         self.writes: list[Write] = []
         self.identities = Identities(schema)
         self.broken_rules: set[str] = set()  # the tables in which a user has put two rows side by side
-        self.at_release: dict[str, Rows] = {}  # the rows with which each file was released, until it is adopted again
+        self.unwatched: dict[str, Rows] = {}  # each file's rows when it was released, or its node lost their base
         self._schema, self._enforces_references = schema, enforces_references
         self._issued: set[Any] = set()
         self._synced = 0
@@ -133,10 +133,10 @@ class History:
                 self._record_row(device, table, was, now, old_file, new_file, kind)
             if kind is Kind.EDIT and self._enforces_references and self._schema.is_numbered(table):
                 self._record_new_parents(device, [row_of(table, new[key]) for key in added], old_file)
-            # Without triggers, using an id again leaves the same file as a REPLACE of the row that had it.
-            for released in self.at_release.get(device, {}).get(table, ()):
-                if now := new.get(key_of(released)):
-                    self.identities.join(row_of(table, released), row_of(table, now))
+            # Without triggers or a base, using an id again looks like a REPLACE of the row that had it.
+            for earlier in self.unwatched.get(device, {}).get(table, ()):
+                if now := new.get(key_of(earlier)):
+                    self.identities.join(row_of(table, earlier), row_of(table, now))
 
     def _record_new_parents(self, device: str, rows: list[Row], old_file: Snapshot) -> None:
         """Record that these rows take over the children which a delete earlier in the transaction left at their ids."""
@@ -193,6 +193,7 @@ class History:
         """Record that every device has every write so far."""
         self._synced = len(self.writes)
         self._left_behind.clear()
+        self.unwatched.clear()
 
     def record_rows(self, conflicts: Iterable[ConflictView]) -> None:
         """Learn the keys of rows that no file shows, and which rows have become one, as duplicates or by a rule."""

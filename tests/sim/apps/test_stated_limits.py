@@ -6,7 +6,9 @@ from unittest.mock import patch
 import pytest
 
 from meshnode.engine.apply import changesets
+from meshnode.features.adoption.authoring.comparison import Comparison
 from meshnode.features.adoption.migrations import migration
+from meshnode.merge.heads import RowHeads
 from sim.apps import faults
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table, TypedSchema
@@ -115,3 +117,23 @@ def test_part_of_a_transaction_may_show_only_after_a_day_and_five_minutes_awake(
     assert excuses(outcome) == {"the rest of the transaction has not arrived in 24 hours"}
     with patch.object(changesets, "_GRACE_MS", 0):
         assert part_of_a_transaction(sleeps=1).failed == {"transactions_are_whole"}
+
+
+def test_a_restored_node_may_take_a_reused_id_with_alike_values_for_an_edit():
+    tags = []
+
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (4, 'v1')")
+        await act(mesh, a, "back_up", "sync", "cut", "restore")
+        await mesh.execute(a, "DELETE FROM t0")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "UPDATE t0 SET tag = 'v2', u = 'y'")
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, u) VALUES (4, 'v3', 'y')")
+        await act(mesh, a, "sync")
+        tags.extend((each.column, each.ours.value, each.theirs.value) for each in await a.node.conflicts())
+
+    assert play(script, "backups").findings == []
+    assert tags == [("tag", "v3", "v2")]
+    with patch.object(RowHeads, "clashes", lambda *_: []), patch.object(Comparison, "record", lambda *_: None):
+        assert "nothing_lost" in play(script, "backups").failed
