@@ -6,6 +6,7 @@ import pytest
 
 from meshnode.errors import BusyError
 from sim.apps import commands
+from sim.apps.actions import send_bundle
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
 
@@ -65,3 +66,25 @@ def test_setting_a_value_back_under_its_former_name_conflicts_with_an_edit_under
         assert {conflict.ours.value, conflict.theirs.value} == {"v2", "v3"}
 
     assert play(script, "migrations", schema=RENAME).findings == []
+
+
+def test_a_transaction_that_waited_for_the_upgrade_still_waits_whole_for_an_older_edit_of_one_row():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, a, "sync", "cut")
+        keys = await mesh.tasks.write(b, inserts=2)
+        await mesh.connect([b, c])
+        await asyncio.sleep(5)
+        await mesh.migrate(c)
+        await mesh.tasks.write(c, edited=keys)
+        await mesh.tasks.write(b, edited=keys[:1])
+        await asyncio.sleep(1)
+        await send_bundle(mesh, c, a)  # so that the rows arrive with the newer version's edits
+        await act(mesh, a, "sync")
+        assert await mesh.tasks.shown(a) == []
+        await mesh.migrate(a)
+        await act(mesh, a, "sync")
+        assert await mesh.tasks.shown(a) == []
+
+    features = "migrations", "database", "declared_versions", "accepts", "pages", "tasks", "observer"
+    assert play(script, *features, devices=3).findings == []

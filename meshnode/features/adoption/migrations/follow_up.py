@@ -29,19 +29,23 @@ from meshnode.engine.conflicts.records import Conflict
 from meshnode.features.adoption.authoring.cells import Source, decide
 from meshnode.features.adoption.authoring.migration_results import Results, has_latest_input
 from meshnode.features.adoption.showing import unique_choices
-from meshnode.features.adoption.state import file_conflicts, store_rows
+from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.features.adoption.state.base_rows import BaseRow
+from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.file_conflicts import Version
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.views import FileView
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Values
 from meshnode.features.definitions.versions import Order
+from meshnode.model.changeset import mark_of_rank
 from meshnode.model.conflict import Side, Status
 from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.model.schema_records import MergeRule
-from meshnode.store.tables import pending_rows, whole_rows
+from meshnode.store.log import event_log
+from meshnode.store.tables import pending_rows, row_states, whole_rows
 from meshnode.store.tables.adopted_files import FileState, Queue
+from meshnode.store.tables.pending_rows import RowId
 
 _PAGE: Final = 1024
 _REASON: Final = "one of the values came from a migration"
@@ -61,6 +65,8 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     for table_no in state.waiting:
         pending_rows.add_table(tx, table_no)
     for table in workspace.tables.values():
+        if table.no in state.waiting:
+            _rejoin_changesets(workspace, table)
         if workspace.provenance(table).unconverted:  # a row that is shown may turn out to have missed a migration
             pending_rows.add_table(tx, table.no)
     pending_rows.add(tx, file_conflicts.active_rows(tx))  # the rows that are hidden, or shown in another version
@@ -68,6 +74,24 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     workspace.requeue(Queue.WAITING)
     state.schema_digest, state.waiting = digest, []
     return True
+
+
+def _rejoin_changesets(workspace: Workspace, table: BoundTable) -> None:
+    """Queue the rows that left the queue unshown with their changesets again, so that those appear or wait whole."""
+    tx, provenance, after = workspace.tx, workspace.provenance(table), b""
+    while keys := row_states.keys_after(tx, table.no, after, _PAGE):
+        bases, after = base_rows.load(tx, table.no, keys), keys[-1]
+        for key, stored in store_rows.load_all(tx, table, keys).items():
+            base = bases.get(key)
+            unshown = store_rows.unshown_writes(tx, table, base, stored)
+            if all(provenance.order(rank).is_ahead for rank, _ in unshown):
+                continue
+            shown = store_rows.shown_clocks(tx, table, base, stored) if base else {}
+            for _, event in event_log.of_row(tx, table.no, key):  # even a replaced write ties its changeset to the row
+                names = shown if event.columns is None else event.columns
+                is_new = not base or any(shown.get(name, b"") < event.rank[:CLOCK_BYTES] for name in names)
+                if is_new and (mark := mark_of_rank(event.rank)) and not provenance.order(event.rank).is_ahead:
+                    pending_rows.add(tx, [RowId(table.no, key)], mark.changeset)
 
 
 def restore_edits(workspace: Workspace, state: FileState) -> None:
