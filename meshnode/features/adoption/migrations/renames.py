@@ -138,26 +138,20 @@ def _rarity(value: Any) -> int:
     return _COLUMN_BITS if len(value) < _PHRASE_LENGTH else _TABLE_BITS
 
 
-def add_former_columns(session: Session) -> None:
-    """Give the store's tables the columns that members have renamed and that this file never had.
+def add_former_columns(workspace: Workspace) -> bool:
+    """Give the store's tables the columns that members have renamed and this file never had. Return whether any.
 
     Conflicts are found only in the columns that the store has, and every device must list the same ones.
     """
-
-    def add(workspace: Workspace) -> bool:
-        context, tx, has_added = workspace.context, workspace.tx, False
-        for table in workspace.tables.values():
-            stored = context.destination(tx, context.tables.numbered(tx, table.no))
-            if stored is None:
-                continue
-            taken = set(map(fold_case, (*stored.key_names, *stored.columns)))
-            if missed := {old: new for new, old in workspace.reported_renames(table) if fold_case(old) not in taken}:
-                register(context, tx, table, missed)
-                has_added = True
-        return has_added
-
-    if session.run(add):
-        session.fill_new_columns()
+    context, tx, has_added = workspace.context, workspace.tx, False
+    for table in workspace.tables.values():
+        if (stored := context.destination(tx, context.tables.numbered(tx, table.no))) is None:
+            continue
+        taken = set(map(fold_case, (*stored.key_names, *stored.columns)))
+        if missed := {old: new for new, old in workspace.reported_renames(table) if fold_case(old) not in taken}:
+            register(context, tx, table, missed)
+            has_added = True
+    return has_added
 
 
 # --- Stated renames, which may come before or after the migration
