@@ -339,6 +339,7 @@ async def evict(mesh: Mesh, device: Device, chance: Chance) -> None:
     mesh.horizon_ms = mesh.synced_ms
     with suppress(NotFoundError):  # a restored node may not know the table yet
         await device.node.evict(table, before_ms=mesh.synced_ms, everything=everything)
+        device.evicted.update([table] if everything else [])
         mesh.did(device, "evicts all" if everything else "evicts", table)
 
 

@@ -324,8 +324,16 @@ async def same_conflicts(state: State) -> Findings:
                 continue
             if _is_needless_by_dropped_history(state, each, other):
                 state.excuse("only the whole history shows that a migration's result was deleted knowingly")
+            elif _has_evicted_side(state, each, other):
+                state.excuse("a device that has evicted a write cannot find its conflicts")
             else:
                 yield Finding(f"{other.name} does not list {one.name}'s {describe(each)}")
+
+
+def _has_evicted_side(state: State, conflict: ConflictView, other: Device) -> bool:
+    """Return whether `evict --all` has taken one of a conflict's writes from a device (docs/reference/conflicts.md)."""
+    earliest_ms = min(side.hlc[0] for side in (conflict.ours, conflict.theirs))
+    return conflict.kind == "write" and conflict.table in other.evicted and earliest_ms < state.mesh.horizon_ms
 
 
 def _is_needless_by_dropped_history(state: State, conflict: ConflictView, other: Device) -> bool:
