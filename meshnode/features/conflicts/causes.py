@@ -108,7 +108,8 @@ class Causes:
             # An orphan joins the conflict that hides its ancestor, or else that ancestor's delete.
             hiding = self._hiding_conflict(root) if entry.kind is Kind.ORPHAN else None
             kind = (hiding or entry).kind
-            cause = (root, entry.column, Kind.DELETE if kind is Kind.ORPHAN else kind)
+            # The id is a hash of this text, so a plain tuple keeps it the same in every release.
+            cause = (tuple(root), entry.column, Kind.DELETE if kind is Kind.ORPHAN else kind)
         return text_id(cause)
 
     def groups(self, named: Sequence[Conflict]) -> list[Group]:
