@@ -176,9 +176,9 @@ def renumbered(workspace: Workspace, row: RowId) -> Values:
 
 def fails_checks(workspace: Workspace, row: RowId) -> bool:
     """Return whether a constraint refuses the store's version of an invalid row. Otherwise a trigger has."""
-    table, base = workspace.tables[row.table_no], base_rows.get(workspace.tx, row)
+    table, base = workspace.tables[row.table_no], base_rows.get(workspace.tx, row) or BaseRow({})
     stored = store_rows.load(workspace.tx, table, row.key)
-    return stored is not None and bool(table.checks.problem({**stored.values, **(base.kept if base else {})}))
+    return stored is not None and bool(table.checks.problem(base.mesh_row_with(stored.values)))
 
 
 def sign_now(workspace: Workspace, changes: list[LocalChange]) -> Event | None:

@@ -193,6 +193,17 @@ def test_edits_that_break_a_check_together_leave_a_valid_row_and_a_conflict(tmp_
     assert [(each.detail.column, each.detail.second.value) for each in b.conflicts()] == [("lo", 8)]
 
 
+def test_a_broken_check_is_repaired_if_one_edit_has_replaced_a_default_that_was_never_signed(tmp_path):
+    members = a, b = adopted(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, hi)", "INSERT INTO t VALUES ('x', 10)")
+    for device in members:
+        device.do("ALTER TABLE t ADD lo DEFAULT 1 CHECK (lo <= hi)")
+    sync(a, b)
+    a.do("UPDATE t SET lo = 8")
+    b.do("UPDATE t SET hi = 3")
+    assert agreed(members, "SELECT lo, hi FROM t") == [(1, 3)]
+    assert [(each.detail.column, each.detail.second.value) for each in b.conflicts()] == [("lo", 8)]
+
+
 def test_a_broken_check_is_repaired_even_if_a_rival_hides_the_row_on_the_repairing_device(tmp_path):
     schema = "CREATE TABLE t (id TEXT PRIMARY KEY, name UNIQUE, lo, hi, CHECK (lo <= hi))"
     members = a, b, c = adopted(tmp_path, schema, "INSERT INTO t VALUES ('x', 'first', 1, 10)", count=3)

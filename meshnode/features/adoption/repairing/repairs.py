@@ -307,7 +307,7 @@ class Repairs:
         workspace, table = self._workspace, self._workspace.tables[row.table_no]
         stored = store_rows.load(workspace.tx, table, row.key)
         # If the checks pass, a trigger has refused the row, which no repair can change.
-        if stored is None or row in self._made_valid or not table.checks.problem({**stored.values, **base.kept}):
+        if stored is None or row in self._made_valid or not table.checks.problem(base.mesh_row_with(stored.values)):
             return
         if base.hidden is Hidden.INVALID:  # this file has no valid version, but the other author's may still show one
             is_combined = len(_authors_of_checked(workspace, row, stored)) > 1
@@ -496,7 +496,7 @@ def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
     changed = differing(base.values, stored, table.app.columns)
     # Write all that the CHECKs read, so that two concurrent repairs cannot combine into another invalid row.
     names = [name for name in table.app.columns if name in table.app.checked]
-    if table.checks.problem({**stored, **base.kept, **{name: base.mesh_row.get(name) for name in names}}):
+    if table.checks.problem(base.mesh_row_with(stored) | {name: base.mesh_row.get(name) for name in names}):
         names += [name for name in changed if name not in names]  # something else fails, such as NOT NULL
     names += [each.cell for each in table.app.references if not set(names).isdisjoint(each.columns)]
     return {name: base.mesh_row.get(name) for name in names if not limits.value_problem(base.mesh_row.get(name))}
