@@ -83,7 +83,7 @@ def _with_merged_rows(tx: Tx, row: RowId) -> tuple[list[Conflict], dict[bytes, b
     )
     shown = next((each.rival.key for each in found if each.row == row and _hides_duplicate(each)), key)
     rivals = conflict_store.select(tx, "rival = ? AND +table_no = ? AND active", shown, table_no)
-    shown_keys = {each.key_bytes: shown for each in rivals if _hides_duplicate(each)}
+    shown_keys = {each.key_bytes: each.rival.key for each in (*found, *rivals) if _hides_duplicate(each)}
     for other in sorted({shown, *shown_keys} - {each.key_bytes for each in found} - {key}):
         found += conflict_store.select(tx, f"table_no = ? AND key = ? AND {_UNDECIDED}", table_no, other)
     return found, shown_keys

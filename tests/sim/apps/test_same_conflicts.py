@@ -356,3 +356,27 @@ def test_equal_references_to_two_rows_that_had_one_id_are_two_conflicts():
         assert [(each.ours.value, each.theirs.value) for each in await a.node.conflicts()] == [(1, 3), (1, 3)]
 
     assert play(script).findings == []
+
+
+def test_a_conflict_of_two_equal_rows_stays_listed_once_when_a_third_row_with_their_id_changes():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(b, "DELETE FROM t0")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "UPDATE t0 SET b = 'v2'")
+        await act(mesh, a, "sync", "cut")
+        for device in mesh.members:
+            await mesh.execute(device, "INSERT INTO t0 (id, u) VALUES (1, 'y')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET a = 'v3'")
+        await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
+        await act(mesh, a, "sync")
+        (incomplete,) = (each for each in await a.node.conflicts() if each.kind == "incomplete")
+        await choose(mesh, a, incomplete, "b")
+        await mesh.wait()
+        for device in mesh.members:
+            assert [each.column for each in await device.node.conflicts()] == ["a"]
+
+    assert play(script).findings == []
