@@ -44,9 +44,8 @@ def cannot_issue_reason(
     subject = membership.by_site.get(body.site)
     if subject is None and not isinstance(body, Vouch):
         return f"{short_text(body.site)} is not a member"
-    return _signer_problem(membership, signer, body, label) or _subject_problem(
-        membership, signer, subject, body, label
-    )
+    problem = _signer_problem(membership, signer, body, label)
+    return problem or _subject_problem(membership, signer, subject, body, label)
 
 
 def eligible_signers(membership: Membership, body: RecordBody) -> list[Member]:

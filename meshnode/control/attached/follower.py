@@ -61,7 +61,7 @@ class ProjectionFollower:
             await self._stay_connected()
 
     async def _finish_erasures(self) -> None:
-        """Retry an erasure that a reader has prevented. No page may ever follow it."""
+        """Retry an erasure that a reader has prevented, without waiting for the node to send another change."""
         while True:
             await self._changed.until(lambda: self._projection.has_traces)
             await asyncio.sleep(REST_S)

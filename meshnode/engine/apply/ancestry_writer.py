@@ -127,7 +127,8 @@ class AncestryWriter:
         keys = {index: encode_key(changes[index].key) for index in indexes}
         rows = self._shared_rows(entry, table, list(keys.values()), {keys[index] for index in special})
         # A row that was not loaded, such as a new one, needs claims if they are explicit or deliberate, or for a sum.
-        for index in indexes if table.merge_rules or self._is_explicit else special:
+        may_need_claims = indexes if table.merge_rules or self._is_explicit else special
+        for index in may_need_claims:
             change, key = changes[index], keys[index]
             is_deliberate = change.view is not None and change.view.deliberate
             if key not in rows and (self._is_explicit or is_deliberate or self._inserted_sums(table, change)):

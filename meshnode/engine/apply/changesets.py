@@ -77,9 +77,8 @@ def count_arrivals(
         if stage is Stage.HISTORY and (tx.adopted or not is_whole):
             marked = [(mark, each) for mark, each in marked if _changes_row(tx, each)]
         if tx.adopted:
-            pending_rows.add(
-                tx, [RowId(table_no, event.key_bytes) for _, (_, _, table_no, _, event) in marked], changeset
-            )
+            rows = [RowId(table_no, event.key_bytes) for _, (_, _, table_no, _, event) in marked]
+            pending_rows.add(tx, rows, changeset)
         if marked and not is_whole:
             total = next((mark.place + 1 for mark, _ in marked if mark.last), None)
             newest = clock_bytes(*max((each[-1].hlc, each[-1].site) for _, each in marked))

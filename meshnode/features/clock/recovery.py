@@ -88,9 +88,8 @@ class FutureData:
         if peer_holds > self.limit and not self._membership.is_void(self.site, peer_holds):
             holders.append(peer)
         if holders:
-            return (
-                f"{site_label(self._tx, self._membership, holders[0])} has accepted this device's future-dated changes"
-            )
+            holder = site_label(self._tx, self._membership, holders[0])
+            return f"{holder} has accepted this device's future-dated changes"
         if others := self.other_authors():
             return f"{others[0]} also signed future-dated changes"
         for entry in TableNumbers().registered(self._tx):

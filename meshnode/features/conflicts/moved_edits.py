@@ -42,13 +42,9 @@ def find(workspace: Workspace, causes: Causes, entries: Sequence[Conflict]) -> M
         return None
     move, key = found
     new = stored_row(tx, workspace.tables[row.table_no], key)
-    # After a later delete, the new key may belong to another row.
-    if (
-        new is None
-        or not new.whole
-        or causes.is_missing(RowId(row.table_no, key))
-        or (new.state.tombstone or b"") > move.rank
-    ):
+    if new is None or not new.whole or causes.is_missing(RowId(row.table_no, key)):
+        return None
+    if (new.state.tombstone or b"") > move.rank:  # after a later delete, the new key may belong to another row
         return None
     ranks = (move.rank, *state.ranks(), *new.state.ranks())
     # Every write must have ancestry and be in the log, or the edit could overwrite a value without a conflict.

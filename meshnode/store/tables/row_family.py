@@ -318,11 +318,9 @@ class KeySpellings:
     def _groups(self) -> dict[tuple[Any, ...], list[bytes]]:
         """The table's encoded keys, live or deleted, by their folded values without the token."""
         groups = defaultdict(list)
-        after = b""
-        while page := row_states.keys_after(self._tx, self._table_no, after, _KEYS_AT_ONCE):
+        for page in row_states.key_pages(self._tx, self._table_no, _KEYS_AT_ONCE):
             for encoded in page:
                 groups[self._folded(without_internal(key_of(encoded)))].append(encoded)
-            after = page[-1]
         return groups
 
 

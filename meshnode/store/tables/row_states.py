@@ -151,6 +151,14 @@ def keys_after(tx: Tx, table_no: int, after: bytes, limit: int) -> list[bytes]:
     return [key for (key,) in found]
 
 
+def key_pages(tx: Tx, table_no: int, size: int) -> Iterator[list[bytes]]:
+    """Yield the keys of a table's live and deleted rows, in order."""
+    after = b""
+    while keys := keys_after(tx, table_no, after, size):
+        yield keys
+        after = keys[-1]
+
+
 def remove(tx: Tx, table_no: int, keys: Sequence[bytes]) -> None:
     """Delete the state of these rows, update the table's checksums, and queue the rows for any adopted file."""
     pending_rows.add(tx, (RowId(table_no, key) for key in keys))

@@ -135,6 +135,6 @@ def test_a_choice_between_two_rows_does_not_examine_the_other_conflicts(tmp_path
         number = device.number
         device.do(f"UPDATE t SET price = {number} WHERE id = 'x'; INSERT INTO t VALUES ({number}, 'same', {number})")
     assert len(listed(members)) == 2
-    with patch.object(follow_up, "_settle_conflict", wraps=follow_up._settle_conflict) as examine:
+    with patch.object(follow_up, "_decide_again", wraps=follow_up._decide_again) as examine:
         a.resolve(*a.conflicts(), first=False)
         assert (len(listed(members)), examine.call_count) == (1, 0)

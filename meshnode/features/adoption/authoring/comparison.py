@@ -326,9 +326,8 @@ class Comparison:
         conflicts with `lap`'s 1 instead of yielding as a filler.
         """
         theirs, is_new = self._stored.values.get(name), name in unsigned.unproven and name not in self._base.values
-        if not (
-            self.declared_migration and is_new and rank[SITE_OF_RANK] != self._site and self._results.migrated_ms(rank)
-        ):
+        is_from_peer = rank[SITE_OF_RANK] != self._site
+        if not (self.declared_migration and is_new and is_from_peer and self._results.migrated_ms(rank)):
             return False
         if unsigned.action is not Action.UPDATE or None in (value, theirs) or self._repeats_migration(name, value):
             return False
@@ -343,9 +342,8 @@ class Comparison:
 
     def _migrations(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> rules.Migrations:
         results, theirs = self._results, self._stored.values[name]
-        dated = (
-            [(value, self._workspace.now_ms), (theirs, results.migrated_ms(rank))] if self.declared_migration else []
-        )
+        now_ms = self._workspace.now_ms
+        dated = [(value, now_ms), (theirs, results.migrated_ms(rank))] if self.declared_migration else []
         return rules.Migrations(
             are_arbitrary=bool(dated) and all(results.is_arbitrary(name, *each) for each in dated),
             seem_generated=bool(dated) and all(results.seems_generated(name, *each) for each in dated),

@@ -158,9 +158,9 @@ def delete_remainder(workspace: Workspace, row: RowId) -> dict[RowId, list[Local
     keyed by its row, and the result is empty in any other case.
     """
     table = workspace.tables[row.table_no]
-    stored = (
-        store_rows.load(workspace.tx, table, row.key) if table.app.merges and may_write(workspace.context) else None
-    )
+    if not (table.app.merges and may_write(workspace.context)):
+        return {}
+    stored = store_rows.load(workspace.tx, table, row.key)
     if stored is None or stored.whole or stored.state.columns.keys() != {MERGED}:
         return {}
     return {row: [table.change(stored.values, None)]} if stored.latest[SITE_OF_RANK] == workspace.context.site else {}

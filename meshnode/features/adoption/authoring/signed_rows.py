@@ -49,11 +49,8 @@ class SignedRows:
         states = {table_no: row_states.load(tx, table_no, each) for table_no, each in keys.items()}
         for row, _, base in held:
             state, _ = states[row.table_no].get(row.key, (None, None))
-            if (
-                base
-                and state
-                and base.values.keys() <= {*state.columns, *self._workspace.tables[row.table_no].key_names}
-            ):
+            key_names = self._workspace.tables[row.table_no].key_names
+            if base and state and base.values.keys() <= {*state.columns, *key_names}:
                 self._set_clocks(row, base, state)
                 del self._without_clocks[row]
         base_rows.replace_all(tx, held)

@@ -48,9 +48,8 @@ def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, dele
     delete = Version.local(workspace.context.site, deleted_ms, None)
     cells = {name: value for name, value in stored.values.items() if name in table.app.columns}
     detail = Detail(VALUE, delete, Version(stored.latest, cells), text=_TEXT)
-    file_conflicts.add(
-        workspace.tx, RowId(table.no, table.encode_key(stored.values)), detail, workspace.now_ms, delete.rank
-    )
+    row = RowId(table.no, table.encode_key(stored.values))
+    file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, delete.rank)
 
 
 def _predates(workspace: Workspace, gap: CaptureGap, rank: Rank) -> bool:

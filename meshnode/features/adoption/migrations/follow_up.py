@@ -66,7 +66,7 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
         pending_rows.add_table(tx, table_no)
     for table in workspace.tables.values():
         if table.no in state.waiting:
-            _rejoin_changesets(workspace, table)
+            _queue_waiting_changesets(workspace, table)
         if workspace.provenance(table).unconverted:  # a row that is shown may turn out to have missed a migration
             pending_rows.add_table(tx, table.no)
     pending_rows.add(tx, file_conflicts.active_rows(tx))  # the rows that are hidden, or shown in another version
@@ -76,11 +76,11 @@ def retry_waiting(workspace: Workspace, state: FileState) -> bool:
     return True
 
 
-def _rejoin_changesets(workspace: Workspace, table: BoundTable) -> None:
+def _queue_waiting_changesets(workspace: Workspace, table: BoundTable) -> None:
     """Queue the rows that left the queue unshown with their changesets again, so that those appear or wait whole."""
-    tx, provenance, after = workspace.tx, workspace.provenance(table), b""
-    while keys := row_states.keys_after(tx, table.no, after, _PAGE):
-        bases, after = base_rows.load(tx, table.no, keys), keys[-1]
+    tx, provenance = workspace.tx, workspace.provenance(table)
+    for keys in row_states.key_pages(tx, table.no, _PAGE):
+        bases = base_rows.load(tx, table.no, keys)
         for key, stored in store_rows.load_all(tx, table, keys).items():
             base = bases.get(key)
             unshown = store_rows.unshown_writes(tx, table, base, stored)
@@ -105,10 +105,10 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
     while page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE):
         state.seen_conflict = page[-1].change
         conflicts = (each for each in page if each.table_no in workspace.tables and each.status is Status.OPEN)
-        workspace.sign([change for each in conflicts for change in _settle_conflict(workspace, each)])
+        workspace.sign([change for each in conflicts for change in _decide_again(workspace, each)])
 
 
-def _settle_conflict(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
+def _decide_again(workspace: Workspace, conflict: Conflict) -> list[LocalChange]:
     """End a conflict if its loser is expendable. If this device's value should have won, return a new write of it."""
     table, column, row = workspace.tables[conflict.table_no], conflict.column, conflict.row
     provenance, site = workspace.provenance(table), workspace.context.site

@@ -53,10 +53,8 @@ def _unshown_writes(workspace: Workspace, state: FileState) -> Iterator[Rank]:
     for no, table in workspace.tables.items():
         yield from chain.from_iterable(waiting_rows.of_rows(tx, no).values())
         if no in state.waiting or workspace.bindings[no].scan is Scan.MATCH:
-            after = b""
-            while keys := row_states.keys_after(tx, no, after, _PAGE_ROWS):
+            for keys in row_states.key_pages(tx, no, _PAGE_ROWS):
                 yield from _unshown_in(workspace, table, keys)
-                after = keys[-1]
         else:
             keys = [*queued.get(no, ()), *(key for (key,) in tx.execute(unsigned, (no, Queue.WRITTEN.value)))]
             for at in range(0, len(keys), _PAGE_ROWS):

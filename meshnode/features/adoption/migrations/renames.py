@@ -139,9 +139,10 @@ def _rarity(value: Any) -> int:
 
 
 def add_former_columns(workspace: Workspace) -> bool:
-    """Give the store's tables the columns that members have renamed and this file never had. Return whether any.
+    """Give the store's tables the columns that members have renamed and this file never had.
 
-    Conflicts are found only in the columns that the store has, and every device must list the same ones.
+    Conflicts are found only in the columns that the store has, and every device must list the same ones. Returns
+    whether a column was added.
     """
     context, tx, has_added = workspace.context, workspace.tx, False
     for table in workspace.tables.values():

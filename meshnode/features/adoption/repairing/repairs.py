@@ -193,10 +193,9 @@ class Repairs:
         """Return the moves for the first rule that has any. They may end the clashes of later tables."""
         keys = by_table(row for row, verdict in verdicts.items() if verdict.base.hidden)
         for table in (each for each in self._workspace.tables.values() if each.no in keys):
+            hidden = {key: verdicts[RowId(table.no, key)].base for key in keys[table.no]}
             for rule in table.app.renumbers:
-                if changes := self._renumber_by(
-                    table, rule, {k: verdicts[RowId(table.no, k)].base for k in keys[table.no]}
-                ):
+                if changes := self._renumber_by(table, rule, hidden):
                     self.moved += moves.old_keys(changes)
                     return changes
         return {}
@@ -289,9 +288,8 @@ class Repairs:
         hidden = (row for row, verdict in verdicts.items() if verdict.base.hidden)
         for table_no, keys in by_table(row for row in hidden if workspace.tables[row.table_no].has_blocks).items():
             table = workspace.tables[table_no]
-            movable = id_clashes.renumberable(
-                workspace, table, {key: verdicts[RowId(table_no, key)].base for key in keys}
-            )
+            bases = {key: verdicts[RowId(table_no, key)].base for key in keys}
+            movable = id_clashes.renumberable(workspace, table, bases)
             rows = [RowId(table_no, key) for key in movable if self._can_repair(RowId(table_no, key))]
             yield from zip(rows, id_clashes.unused_ids(workspace, table), strict=False)
 
@@ -353,7 +351,7 @@ class Repairs:
                 continue  # had the delete arrived in time, the migration would not have inserted the row
             if moved_parent(workspace, reference, base):  # the row could not follow; the old key would be a second copy
                 continue
-            if not self._can_repair(row, RowId(table.no, tombstone)):
+            if not self._can_repair(row, (table.no, tombstone)):
                 continue
             if not (changes := self._restore_if_known(parent_row)):
                 self.postponed.add(row)

@@ -70,9 +70,8 @@ def _possibly_shared(
             if differing(old.values, verdicts[row].base.values, [each.cell for each in in_key[row.table_no]]):
                 yield row
         elif row.table_no in parent_tables and old.claims:
-            children = base_rows.linked(
-                workspace.tx, row.table_no, old.claims[0], Role.CHILD
-            )  # the first claim is the id
+            id_claim = old.claims[0]
+            children = base_rows.linked(workspace.tx, row.table_no, id_claim, Role.CHILD)
             yield from (child for child in children if in_key.get(child.table_no))
 
 

@@ -43,11 +43,8 @@ def sign_group(session: Session, db: sqlite3.Connection, parts: Sequence[Part]) 
     """Capture and sign as many of the first parts as fit in a group. That is none if the first has many writes."""
     after, tables = session.state.captured_to, {table.app.number: table.app for table in session.tables}
     group = [part for part in parts if part.until <= after + PAGE_ROWS]
-    separate = (
-        list(commits.rows_of_separate_parts(db, tables, after, group))
-        if len(group) > 1 and not session.has_deferred
-        else []
-    )
+    may_group = len(group) > 1 and not session.has_deferred
+    separate = list(commits.rows_of_separate_parts(db, tables, after, group)) if may_group else []
     if 2 * len(separate) > len(group):  # a few would not be worth a transaction
         with suppress(_NotSeparateError):
             return session.in_one_transaction(partial(_sign_together, db, group[: len(separate)], separate))

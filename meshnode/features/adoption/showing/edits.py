@@ -171,9 +171,8 @@ class FileEdits:
         fate = self._fates.get(row)
         if isinstance(fate, bytes):  # its key has changed
             key: Any = cbor.load_untrusted(fate)  # validated when it was stored
-            return edit._replace(
-                successor=self._parent_for_children(RowId(row.table_no, fate)) or {**old.file_row, **key}
-            )
+            successor = self._parent_for_children(RowId(row.table_no, fate)) or {**old.file_row, **key}
+            return edit._replace(successor=successor)
         if fate is not None and self._is_reinserted(row, old):
             return edit._replace(is_reinserted=True)
         if fate is not None:

@@ -243,9 +243,8 @@ def _index_by_claim(world: World, rows: Iterable[_Row]) -> dict[_Claim, list[_Ro
     targets, by_claim = _targets(world), defaultdict(list)
     for row in rows:
         # A write through the API may refer to a parent's mapped key. Within the group, no mapping is final yet.
-        versions = (
-            (row.mesh_row, row.file_row) if row.mapped and row.id.table_no not in world.group else (row.mesh_row,)
-        )
+        has_final_mapping = row.mapped and row.id.table_no not in world.group
+        versions = (row.mesh_row, row.file_row) if has_final_mapping else (row.mesh_row,)
         for target in targets[row.id.table_no] if row.hidden not in UNFIT else ():
             row.referred.update(target.columns or ())
             for claim in {target.claim([each.get(name) for name in target.columns or ()]) for each in versions}:
