@@ -256,3 +256,14 @@ def test_missed_write_conflicts_with_an_edit_of_the_moved_row(three, sql):
     a.do("UPDATE run SET remark = 'a' WHERE id = 3"), c.do(f"{sql} WHERE id = 2")
     assert agreed(three, "SELECT remark FROM run WHERE id > 2") == ([] if "DELETE" in sql else [("c",)])
     assert [len(open_conflicts(each)) for each in three] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("order", [("wing", "room"), ("room", "wing")], ids="-".join)
+def test_missed_edits_of_a_composite_reference_keep_the_latest_reference_cell(tmp_path, order):
+    schema = """CREATE TABLE place (wing INT, room INT, PRIMARY KEY (wing, room));
+    CREATE TABLE run (id INTEGER PRIMARY KEY, name, wing INT, room INT, FOREIGN KEY (wing, room) REFERENCES place)"""
+    members = a, b, c = with_profile(tmp_path, schema, 'tables.run.ids = "dense"', "INSERT INTO place VALUES (1, 1)", 3)
+    a.do("INSERT INTO run VALUES (1, 'a', 1, 1)"), b.do("INSERT INTO run VALUES (1, 'b', 1, 1)"), sync(b, c), sync(a, b)
+    for column in order:  # each leaves the reference dangling, which its cell records with both values
+        c.do(f"UPDATE run SET {column} = 2", foreign_keys=False), c.settle()
+    assert agreed(members, "SELECT name, wing, room FROM run ORDER BY id") == [("a", 1, 1), ("b", 2, 2)]
