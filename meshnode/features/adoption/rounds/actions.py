@@ -47,6 +47,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     has_deferred: bool = False  # others could not be signed at the last attempt
     has_store_work: bool = False  # the store has rows or conflicts for the file, or a capture to save
     needs_file_write: bool = False  # a plan was spoiled, a run-time table has appeared, or the notes must be cleared
+    writes_paused: bool = False  # the node was restored, and is fetching its own events
 
 
 class Action(IntEnum):
@@ -59,6 +60,7 @@ class Action(IntEnum):
     SIGN = auto()  # one page
     FOLLOW_ROOTS = auto()  # a change of root folders waits until the writes under the old ones are captured
     FOLLOW_TABLES = auto()  # create those that other members' applications have created
+    AWAIT_OWN_EVENTS = auto()  # a checkout must be able to sign its repairs, since no later one finds them all
     CHECK_OUT = auto()
 
 
@@ -75,6 +77,7 @@ def next_action(facts: Facts, after: Action | None) -> Action:
         Action.SIGN: facts.is_thorough and (facts.has_unsigned or facts.has_deferred),
         Action.FOLLOW_ROOTS: facts.has_captured,
         Action.FOLLOW_TABLES: facts.is_thorough,
+        Action.AWAIT_OWN_EVENTS: facts.writes_paused,
         Action.CHECK_OUT: True,
     }
     return next(action for action in Action if action > (after or 0) and is_due[action])

@@ -1,0 +1,46 @@
+"""Changes that arrive while a restored node may not write are repaired once it may."""
+
+from contextlib import contextmanager
+
+import pytest
+from msgspec.structs import replace
+from support.working_copies import agreed, sync, with_profile
+
+
+@contextmanager
+def paused(device):
+    context, is_paused = device.bench.engine.context, True
+    context.env = replace(context.env, writes_paused=lambda: is_paused)
+    yield
+    is_paused = False
+
+
+def test_a_delete_follows_a_row_that_was_renumbered_during_the_pause(tmp_path):
+    schema, dense = "CREATE TABLE run (id INTEGER PRIMARY KEY, name TEXT)", 'tables.run.ids = "dense"'
+    three = a, b, c = with_profile(tmp_path, schema, dense, "INSERT INTO run (name) VALUES ('first')", count=3)
+    a.do("INSERT INTO run (name) VALUES ('a')"), b.do("INSERT INTO run (name) VALUES ('b')"), sync(b, c), sync(a, b)
+    c.do("DELETE FROM run WHERE id = 2"), c.settle()
+    with paused(c):
+        sync(*three, strict=False)
+    assert agreed(three, "SELECT name FROM run ORDER BY id") == [("first",), ("a",)]
+
+
+def test_edit_beats_an_inserted_default_after_a_pause(tmp_path):
+    profile = '[tables.t]\ndefaults = { seen = 0 }\nmerge = { seen = "latest" }'
+    two = a, b = with_profile(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, seen)", profile)
+    a.do("INSERT INTO t VALUES ('x', 0)"), a.settle(), a.do("UPDATE t SET seen = 1"), a.settle()
+    b.do("INSERT INTO t VALUES ('x', 0)")
+    with paused(a):
+        sync(*two, strict=False)
+    assert agreed(two, "SELECT seen FROM t") == [(1,)]
+
+
+@pytest.mark.parametrize("target", ["id", "code"])
+def test_set_null_child_follows_its_parent_after_a_pause(tmp_path, target):
+    schema = f"""CREATE TABLE p (id TEXT PRIMARY KEY, code TEXT UNIQUE, name);
+        CREATE TABLE c (id TEXT PRIMARY KEY, p TEXT REFERENCES p ({target}) ON DELETE SET NULL ON UPDATE CASCADE)"""
+    two = a, b = with_profile(tmp_path, schema, None, "INSERT INTO p VALUES ('k', 'k', 'n')")
+    a.do(f"UPDATE p SET {target} = 'new'"), b.do("INSERT INTO c VALUES ('c', 'k')"), b.settle()
+    with paused(b):
+        sync(*two, strict=False)
+    assert agreed(two, "SELECT p FROM c") == [("new",)]
