@@ -176,9 +176,9 @@ def renumbered(workspace: Workspace, row: RowId) -> Values:
 
 def fails_checks(workspace: Workspace, row: RowId) -> bool:
     """Return whether a constraint refuses the store's version of an invalid row. Otherwise a trigger has."""
-    table, base = workspace.tables[row.table_no], base_rows.get(workspace.tx, row) or BaseRow({})
+    table, base = workspace.tables[row.table_no], base_rows.get(workspace.tx, row)
     stored = store_rows.load(workspace.tx, table, row.key)
-    return stored is not None and bool(table.checks.problem(base.mesh_row_with(stored.values)))
+    return stored is not None and bool(table.checks.problem(workspace.current_values(table, stored, base)))
 
 
 def sign_now(workspace: Workspace, changes: list[LocalChange]) -> Event | None:
@@ -234,14 +234,16 @@ def _swap(workspace: Workspace, table: BoundTable, conflict: Conflict) -> list[L
 
     The row that got the unique value first is shown, so the rival's value is written again to make it the later one.
     """
-    rival = store_rows.load(workspace.tx, table, conflict.detail.rival or b"")
-    if rival is None:
+    row = RowId(table.no, conflict.detail.rival or b"")
+    if (rival := store_rows.load(workspace.tx, table, row.key)) is None:
         return []
-    cells = {name: rival.values.get(name) for name in table.app.columns if name in table.app.claimed}
-    if cells:
-        return [table.change(rival.values, cells)]
+    current = workspace.current_values(table, rival, base_rows.get(workspace.tx, row))
+    values = rival.values | {name: value for name, value in current.items() if not limits.value_problem(value)}
+    if cells := {name: values.get(name) for name in table.app.columns if name in table.app.claimed}:
+        return [table.change(values, cells)]
     # Only their keys clash. A key cannot be written by itself, so the rival is inserted again.
-    return create_row(workspace, table, rival, rival.values, moves.cells_of(table, rival.values))
+    repairs.require_columns(workspace, table, row)
+    return create_row(workspace, table, rival, values, moves.cells_of(table, values))
 
 
 def _make_valid(
@@ -252,7 +254,8 @@ def _make_valid(
     if stored is None or not fails_checks(workspace, row):
         return []  # a trigger has refused it, so the next checkout just tries again
     if not base.hidden:  # the file still shows a valid version
-        return [table.change(base.values, repairs.valid_cells(table, base, stored.values))]
+        current = workspace.current_values(table, stored, base)
+        return [table.change(base.values, repairs.valid_cells(table, base, current))]
     if not prefer_first:
         return [table.change(base.values, None)]
     if (earlier := last_valid_version(workspace, row, base)) is not None:

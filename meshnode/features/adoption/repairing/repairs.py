@@ -304,17 +304,19 @@ class Repairs:
         """Restore the file's valid version of a row, if this device made the latest of the edits that broke it."""
         workspace, table = self._workspace, self._workspace.tables[row.table_no]
         stored = store_rows.load(workspace.tx, table, row.key)
-        # If the checks pass, a trigger has refused the row, which no repair can change.
-        if stored is None or row in self._made_valid or not table.checks.problem(base.mesh_row_with(stored.values)):
+        if stored is None or row in self._made_valid:
+            return
+        current = workspace.current_values(table, stored, base)
+        if not table.checks.problem(current):  # a trigger has refused the row, which no repair can change
             return
         if base.hidden is Hidden.INVALID:  # this file has no valid version, but the other author's may still show one
             is_combined = len(_authors_of_checked(workspace, row, stored)) > 1
             if not is_combined or (earlier := last_valid_version(workspace, row, base)) is None:
                 return
             base = BaseRow({**base.mesh_row, **earlier})
-        cells = valid_cells(table, base, stored.values)
+        cells = valid_cells(table, base, current)
         if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row):
-            unchanged = cells.keys() - differing(cells, stored.values, cells)
+            unchanged = cells.keys() - differing(cells, current, cells)
             changes = [table.change(base.values, part, read=unchanged) for part in limits.payloads(cells, len(row.key))]
             # Each replaced value becomes a conflict. Cells that a delete has cleared need none here if every device
             # will derive a conflict with that delete by itself (`is_shared`).
@@ -323,9 +325,9 @@ class Repairs:
             cleared = dict.fromkeys(stored.state.cleared(without_internal(cells)), delete) if delete else {}
             view = FileView(workspace, row, stored, changes, base, cleared)
             to_list = (name for name in without_internal(cells) if not (is_shared and name in cleared))
-            for name in differing(cells, stored.values, [*to_list]):
+            for name in differing(cells, current, [*to_list]):
                 ours = Version.local(workspace.context.site, workspace.now_ms, cells[name])
-                view.add_conflict(name, ours, Version(stored.newest([name]), stored.values.get(name)))
+                view.add_conflict(name, ours, Version(stored.newest([name]), current.get(name)))
             self._changes[row] = view.changes()
             self._made_valid.add(row)
 
@@ -481,20 +483,23 @@ def _authors_of_checked(workspace: Workspace, row: RowId, stored: store_rows.Sto
 def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Values | None:
     """Return the latest logged cells that make an invalid row valid, or None."""
     events = whole_rows.history(workspace.tx, *row)
-    checks = workspace.tables[row.table_no].checks
+    table = workspace.tables[row.table_no]
+    # An insert omits its nulls, so a cell that no event had written yet was null, or had its default.
+    defaults = workspace.implied_defaults(table)
+    unwritten = {name: defaults.get(name) for name in whole_rows.undeleted(events) if name in table.app.checked}
     for end in range(len(events), 0, -1):
-        earlier = whole_rows.undeleted(events[:end])
-        if LargeValue not in map(type, earlier.values()) and not checks.problem({**base.mesh_row, **earlier}):
+        earlier = unwritten | whole_rows.undeleted(events[:end])
+        if LargeValue not in map(type, earlier.values()) and not table.checks.problem({**base.mesh_row, **earlier}):
             return earlier
     return None
 
 
-def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
-    """Return the cells of a valid version that, written over the store's version, make it valid again."""
-    changed = differing(base.values, stored, table.app.columns)
+def valid_cells(table: BoundTable, base: BaseRow, current: Values) -> Values:
+    """Return the cells of a valid version that, written over the `current` values, make a row valid again."""
+    changed = differing(base.mesh_row, current, table.app.columns)
     # Write all that the CHECKs read, so that two concurrent repairs cannot combine into another invalid row.
     names = [name for name in table.app.columns if name in table.app.checked]
-    if table.checks.problem(base.mesh_row_with(stored) | {name: base.mesh_row.get(name) for name in names}):
+    if table.checks.problem(current | {name: base.mesh_row.get(name) for name in names}):
         names += [name for name in changed if name not in names]  # something else fails, such as NOT NULL
     names += [each.cell for each in table.app.references if not set(names).isdisjoint(each.columns)]
     return {name: base.mesh_row.get(name) for name in names if not limits.value_problem(base.mesh_row.get(name))}
@@ -507,6 +512,18 @@ def require_migrated(workspace: Workspace, table: BoundTable, ranks: Mapping[str
         raise MissingValuesError(
             f"this row of table {table.app.name!r} has values from a newer version of the application: upgrade it first"
         )
+
+
+def require_columns(workspace: Workspace, table: BoundTable, row: RowId) -> None:
+    """Raise MissingValuesError if inserting a row again would erase a value in a column that only other files have."""
+    own = {*table.cells, *workspace.former_names(table).values()}
+    if missing := workspace.provenance(table).missing_columns(own):
+        logged = whole_rows.undeleted(whole_rows.history(workspace.tx, *row))
+        if lost := [name for name in sorted(missing) if logged.get(name) is not None]:
+            raise MissingValuesError(
+                f"this row of table {table.app.name!r} has a value in the column {lost[0]!r}, which this file lacks: "
+                "resolve the conflict on a device that has it"
+            )
 
 
 def restore_row(
@@ -523,6 +540,7 @@ def restore_row(
     events = whole_rows.history(tx, table.no, key)
     logged = {**whole_rows.undeleted(events), **stored.values}
     require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
+    require_columns(workspace, table, RowId(table.no, key))
     renamed = workspace.known_renames(table)
     carried = store_rows.carry_over(tx, table, stored, renamed)
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}

@@ -118,7 +118,7 @@ class FileEdits:
         return rekeyed_by_app
 
     def _keep_file_keys(self, pairs: dict[RowId, tuple[BaseRow | None, BaseRow | None]]) -> None:
-        """Leave a row and its local values in place if only its replicated key has changed (`Capture._vacate`).
+        """Leave a row and its local values in place if only its replicated key has changed (`Capture._free_key`).
 
         Its former key was deleted and inserted again for another row, so that is the one to add to the file.
         """

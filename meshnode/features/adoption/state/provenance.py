@@ -112,6 +112,12 @@ class Provenance:
         columns = ((site, each.name) for site, table in self._table.by_site.items() for each in table.columns)
         return {(site, name) for site, name in columns if name not in own and not is_internal(name)}
 
+    def missing_columns(self, own: Container[str]) -> set[str]:
+        """Return the columns beyond `own` that other files have, unless those are at an older version."""
+        versions = ((site, self._table.version_at(site)) for site, _, _ in self._table.in_files())
+        sites = {site for site, version in versions if self._versions.compare(version, self._own) is not Order.OLDER}
+        return {name for site, name in self.columns_beyond(own) if site in sites}
+
     def left_null(self, state: RowState, columns: Iterable[str]) -> list[str]:
         """Return those of `columns` that no event has written, although an author of the row has them.
 
