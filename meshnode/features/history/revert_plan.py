@@ -80,13 +80,17 @@ class RevertStep(NamedTuple):
     losers_after: Cutoff | None = None  # set if the losing edits after this time are rejected too
 
     def rejects(self, conflict: Conflict) -> bool:
-        """Return whether the write ends a conflict. Under a merge rule, a losing edit that is not undone stays."""
-        if self.cells is not None and conflict.column not in self.cells:
-            return False
+        """Return whether the write ends a conflict.
+
+        A losing edit that is not undone stays if its column has a merge rule, or if the row is only brought back.
+        """
+        if self.view.action != "restore":
+            if self.cells is not None and conflict.column not in self.cells:
+                return False
+            if conflict.column not in self.undoes:
+                return True
         loser = min(conflict.ours.rank, conflict.theirs.rank)
-        return conflict.column not in self.undoes or (
-            self.losers_after is not None and self.losers_after.excludes(loser)
-        )
+        return self.losers_after is not None and self.losers_after.excludes(loser)
 
     def skipped(self, reason: str) -> RevertStep:
         return self._replace(cells=None, view=replace(self.view, action="skip", changes=[], reason=reason))

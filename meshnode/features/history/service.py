@@ -160,7 +160,7 @@ def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange
     entry, destination = require_table(context, tx, *parse_table(step.view.table))
     conflicts = conflict_store.derived(tx, destination.no, step.key_bytes)
     rejected = frozenset(each.id for each in conflicts if step.rejects(each))
-    view = View(EVERYTHING, sees_conflicts=True, settles=rejected, undoes=step.undoes)
+    view = View(EVERYTHING, sees_conflicts=step.view.action != "restore", settles=rejected, undoes=step.undoes)
     change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes), view=view)
     if step.cells is None:  # the step deletes the row
         yield change(None)
