@@ -130,13 +130,17 @@ def _acknowledge(options: argparse.Namespace) -> None:
 
 
 async def _prefer(operations: Operations, options: argparse.Namespace) -> ConflictReceipt:
-    """Resolve one conflict, and warn if that leaves part of its transactions undecided."""
+    """Resolve one conflict, and warn if that leaves part of its transactions undecided, or causes another conflict."""
     before = await operations.conflicts() if not options.as_json else []
     receipt = await operations.resolve_conflict(options.id, prefer=options.prefer)
+    after = await operations.conflicts() if before else []
     card = {each.id for group in _by_cause(before) if receipt.id in (one.id for one in group) for each in group}
-    if len(card) > 1 and (rest := [each.id[:_SHORT] for each in await operations.conflicts() if each.id in card]):
+    if len(card) > 1 and (rest := [each.id[:_SHORT] for each in after if each.id in card]):
         text = f"Its card still has {pluralize(len(rest), 'open conflict')}: see `meshnode conflicts show {rest[0]}`."
         print_note(text)
+    rows, known = [(each.table, each.key) for each in before if each.id == receipt.id], {each.id for each in before}
+    if new := [each.id[:_SHORT] for each in after if (each.table, each.key) in rows and each.id not in known]:
+        print_note(f"The row may not show that, since it has a new conflict: see `meshnode conflicts show {new[0]}`.")
     return receipt
 
 

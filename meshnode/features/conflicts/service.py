@@ -35,7 +35,7 @@ from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
 from meshnode.model.problems import Problem, Remedy
-from meshnode.model.site import short_text, site_text
+from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
@@ -264,19 +264,19 @@ def _reloaded(tx: Tx, groups: Sequence[Group]) -> list[Group]:
 def _resolve(scope: Scope, conflict_id: bytes, choice: bytes | Values) -> Event | None:
     """Resolve one conflict with a site's side or the user's own cells, and return the last event that it signs."""
     entry = _find_conflict(scope.causes.tx, conflict_id.hex())
-    pick = Pick(entry, choice if isinstance(choice, dict) else _side_of(scope.causes.tx, entry, choice))
+    pick = Pick(entry, choice if isinstance(choice, dict) else _side_of(scope.causes, entry, choice))
     return Plan(scope, [pick]).carry_out()
 
 
-def _side_of(tx: Tx, entry: Conflict, site: bytes) -> Side:
+def _side_of(causes: Causes, entry: Conflict, site: bytes) -> Side:
     """Return a site's side of a conflict. If it wrote both, return the one that lost."""
     first, second = entry.sides
     if site not in (first.site, second.site):
-        both = f"{short_text(first.site)} and {short_text(second.site)}"
-        raise UsageError(f"device {short_text(site)} has no value in this conflict: it is between {both}")
+        both = f"{causes.device(first)} and {causes.device(second)}"
+        raise UsageError(f"that device has no value in this conflict: it is between {both}")
     # Between two values of an adopted file, either may have won. A hidden row is always the first side.
     if first.site == second.site and entry.detail.kind == LOST_VALUE:
-        return second if _has_first_won(tx, entry) else first
+        return second if _has_first_won(causes.tx, entry) else first
     if first.site == second.site and entry.between_events and not entry.derived:
         return min(first, second, key=lambda side: side.rank)  # only a derived conflict has its loser first
     return first if first.site == site else second

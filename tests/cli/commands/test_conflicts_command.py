@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import sqlite3
 from collections.abc import AsyncIterator
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -145,3 +146,30 @@ async def test_show_marks_the_difference_and_every_conflict_is_resolved_at_once(
             done = await meshnode("conflicts", "resolve", "--every", "--table", TABLE, "--prefer", "desk", home=path)
             assert (done.code, done.out.count("Chosen: Use desk's version")) == (0, 2)
         assert await titles(lap) == {"a": "Buy oat milk\x1b", "b": "Tea"}
+
+
+@pytest.mark.slow
+async def test_prefer_warns_if_a_check_refuses_the_chosen_value(tmp_path: Path) -> None:
+    async with LocalMesh("desk", "lap") as mesh:
+        desk, lap = mesh
+
+        def run(name: str, sql: str) -> None:
+            with closing(sqlite3.connect(tmp_path / name)) as db:
+                db.executescript(sql)
+
+        for name, node in (("desk", desk), ("lap", lap)):
+            run(name, "CREATE TABLE t (id TEXT PRIMARY KEY, stock, reserved, CHECK (reserved <= stock))")
+            await node.adopt_file(tmp_path / name)
+        run("desk", "INSERT INTO t VALUES ('k', 10, 0)")
+        await mesh.wait_synced()
+        await mesh.partition()
+        run("desk", "UPDATE t SET stock = 4")
+        await desk.wait(timeout_s=0)
+        run("lap", "UPDATE t SET reserved = 8")
+        await mesh.heal()
+        await mesh.wait_synced()
+        (conflict,), path = await lap.conflicts(), Path((await lap.status()).home)
+        async with ControlServer(lap, Home(path, Config())):
+            done = await meshnode("conflicts", "resolve", conflict.id, "--prefer", "desk", home=path)
+            (new,) = await lap.conflicts()
+            assert f"new conflict: see `meshnode conflicts show {new.id[:8]}`" in done.err
