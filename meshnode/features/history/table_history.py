@@ -173,8 +173,8 @@ class TableHistory:
         during = takewhile(lambda event: event.hlc >= transaction.start, self.events(key, transaction.end))
         return [event for event in during if transaction.has_rank(event.rank)][::-1]
 
-    def _logged(self, key: bytes, up_to: Hlc = LAST) -> Iterator[tuple[int, Event]]:
-        found = event_log.newest_of_row(self.tx, self.table.no, key, up_to=up_to)
+    def _logged(self, key: bytes, up_to: Hlc = LAST, *, annotations: bool = False) -> Iterator[tuple[int, Event]]:
+        found = event_log.newest_of_row(self.tx, self.table.no, key, up_to=up_to, annotations=annotations)
         judge = self.membership.judge
         return ((at, event) for at, event in found if judge(event.site, event.hlc) is None and not is_forged(event))
 
@@ -220,7 +220,10 @@ class TableHistory:
         to_undo = set(filter(cutoff.excludes, state.ranks()))
         undone_winners, doubts = {}, self._skipped_version_doubts(key, cutoff)
         first_undone_ms = last_position = 0
-        for position, event in self._logged(key):
+        for position, event in self._logged(key, annotations=True):
+            if event.is_annotation:  # it changes no cell, but the row's state may name it as the latest write
+                to_undo.discard(event.rank)
+                continue
             rank, last_position = event.rank, max(last_position, position)
             if cutoff.excludes(rank):
                 first_undone_ms = event.hlc.physical
