@@ -382,9 +382,11 @@ class AncestryWriter:
         for clash in clashes:
             conflict_id = id_of(row.entry, row.key, clash)
             is_touched = clash.column in (None, *replaced)
+            # An edit that has lost to a delete is not decided by a write to other columns.
+            losing = {column for column, head in clash.heads.items() if head is not heads.winner(column)} - {KEY_ONLY}
             is_named = conflict_id in view.settles or conflict_id in view.merges
             # An ordinary write does not end a conflict in a column with a merge rule (protocol §27.3).
-            is_shown = view.sees_conflicts and clash.column not in row.table.merge_rules
+            is_shown = view.sees_conflicts and clash.column not in row.table.merge_rules and losing <= {*replaced}
             if not (is_named or (is_touched and (is_shown or conflict_id in dismissed))):
                 continue
             # Include each side of the conflict, and the other losers that it stands for, such as equal values.

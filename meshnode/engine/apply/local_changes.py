@@ -50,7 +50,7 @@ class View(msgspec.Struct, frozen=True):
     read: Container[str] = ()  # the columns whose current value it had seen, unless they are `stale`
     # The columns in which it had another version: a write (`Shown`), a value, DELETED or UNSEEN.
     stale: Mapping[str, Any] = {}
-    sees_conflicts: bool = False  # the write ends the conflicts about the row, and about its columns without a rule
+    sees_conflicts: bool = False  # it ends the conflicts whose losing cells it writes, unless they have a merge rule
     settles: frozenset[bytes] = frozenset()  # the IDs of further conflicts that it ends
     merges: frozenset[bytes] = frozenset()  # in a write-back, the IDs of the conflicts whose edits it has applied
     repeats: Mapping[str, tuple[bytes, ...]] = {}  # and for columns without a rule, the clocks of the edits it repeats

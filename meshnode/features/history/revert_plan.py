@@ -80,17 +80,13 @@ class RevertStep(NamedTuple):
     losers_after: Cutoff | None = None  # set if the losing edits after this time are rejected too
 
     def rejects(self, conflict: Conflict) -> bool:
-        """Return whether the write ends a conflict.
-
-        A losing edit that is not undone stays if its column has a merge rule, or if the row is only brought back.
-        """
-        if self.view.action != "restore":
-            if self.cells is not None and conflict.column not in self.cells:
-                return False
-            if conflict.column not in self.undoes:
-                return True
-        loser = min(conflict.ours.rank, conflict.theirs.rank)
-        return self.losers_after is not None and self.losers_after.excludes(loser)
+        """Return whether the write ends a conflict, which it does only by undoing the losing edits too."""
+        if self.losers_after is None:
+            return False
+        if self.view.action == "update" and conflict.column not in (self.cells or ()):
+            return False
+        losers = conflict.cells.values() if conflict.column is None else [min(conflict.ours.rank, conflict.theirs.rank)]
+        return all(map(self.losers_after.excludes, losers))
 
     def skipped(self, reason: str) -> RevertStep:
         return self._replace(cells=None, view=replace(self.view, action="skip", changes=[], reason=reason))
@@ -194,11 +190,11 @@ class RevertPlan:
         changes = cell_changes(list(current if cells is None else cells), current, cells or {})
         return step._replace(cells=cells, view=replace(step.view, action=action, changes=changes), undoes=undoes)
 
-    def _values_in_missing_columns(self, past: PastRow) -> Values:
+    def _values_in_missing_columns(self, past: PastRow, ignored: Callable[[Rank], bool] = lambda _: False) -> Values:
         """Return a row's current values in the columns that only other devices have. A delete removes those too."""
         table = self.history.table
         events = self.history.events_from(past.key_bytes, past.state.tombstone or b"")
-        values = merge_events(None, ((event.rank, event.columns) for event in events)).values
+        values = merge_events(None, ((each.rank, each.columns) for each in events if not ignored(each.rank))).values
         known = {*table.columns, *table.aliases, *table.key_names}
         missing = {name: value for name, value in values.items() if name not in known}
         return large_values.load_available(self.history.tx, missing)
@@ -342,7 +338,8 @@ class UndoPlan(RevertPlan):
         # A modification time changes with every edit, so it must not block the undo.
         edited_later = {name for name in changed_later if rules.get(name) is not MergeRule.LATEST}
         if full_revert.cells is None:  # the transaction created the row
-            return refused if edited_later else full_revert
+            is_edited = edited_later or self._values_in_missing_columns(after, ignored=self._transaction.has_rank)
+            return refused if is_edited else full_revert
         changed_by_it = self._changed_cells(past, after.state, after.values).keys() - merged.values.keys()
         changed_by_it &= full_revert.cells.keys()
         if edited_later & changed_by_it:

@@ -9,6 +9,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from meshnode.api.interface import values_size
 from meshnode.api.views.common import Key, parse_table
 from meshnode.api.views.history import RevertedRow, RevertReport
@@ -160,15 +162,15 @@ def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange
     entry, destination = require_table(context, tx, *parse_table(step.view.table))
     conflicts = conflict_store.derived(tx, destination.no, step.key_bytes)
     rejected = frozenset(each.id for each in conflicts if step.rejects(each))
-    view = View(EVERYTHING, sees_conflicts=step.view.action != "restore", settles=rejected, undoes=step.undoes)
+    view = View(EVERYTHING, settles=rejected, undoes=step.undoes)
     change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes), view=view)
     if step.cells is None:  # the step deletes the row
         yield change(None)
         return
     first, *rest = map(change, payloads(step.cells, len(step.key_bytes)))
     # A restore may need a new delete first, or it would look like an offline edit that missed the old one.
-    yield from insert_over(context, destination, step.state, first) if step.view.action == "restore" else [first]
-    yield from rest
+    start = insert_over(context, destination, step.state, first) if step.view.action == "restore" else [first]
+    yield from (replace(each, view=view) for each in (*start, *rest))
 
 
 def _count_hidden_rows(tx: Tx) -> int:

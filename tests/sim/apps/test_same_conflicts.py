@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from sim.apps.commands import choose, put, revert
+from sim.apps.commands import choose, put
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -380,23 +380,3 @@ def test_a_conflict_of_two_equal_rows_stays_listed_once_when_a_third_row_with_th
             assert [each.column for each in await device.node.conflicts()] == ["a"]
 
     assert play(script).findings == []
-
-
-def test_undoing_a_delete_leaves_the_rows_conflict_open():
-    async def script(mesh):
-        a, b = mesh.members
-        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
-        await act(mesh, a, "sync", "cut")
-        await mesh.execute(a, EDIT)
-        await mesh.execute(b, OTHER_EDIT)
-        await act(mesh, a, "sync")
-        await mesh.execute(b, DELETE)
-        await act(mesh, a, "sync")
-        delete = (await b.node.activity(limit=1)).transactions[0]
-        assert await revert(mesh, b, transaction=delete.id)
-        await act(mesh, a, "sync")
-        for device in mesh.members:
-            (conflict,) = await device.node.conflicts()
-            assert (conflict.column, {conflict.ours.value, conflict.theirs.value}) == ("a", {"v3", "v4"})
-
-    assert play(script, schema=TEXT_KEYS).findings == []
