@@ -222,6 +222,7 @@ def write_version(
     # The file shows an `outdated` column's value only once it is written again, even if the store has it already.
     # Writing an `unconverted` one confirms it.
     names = {*differing(cells, stored.values, cells), *(base.outdated + base.unconverted if base else ())}
+    names.update(differing(cells, workspace.current_values(table, stored, base), cells))  # such as null over a default
     changed = {name: value for name, value in cells.items() if name in names}
     writes = [(stored.values, changed)]
     for _, duplicate in base_rows.rows_with(workspace.tx, *row, Role.DUPLICATE):  # so that they stay one row
@@ -242,8 +243,8 @@ def _swap(workspace: Workspace, table: BoundTable, conflict: Conflict) -> list[L
     if cells := {name: values.get(name) for name in table.app.columns if name in table.app.claimed}:
         return [table.change(values, cells)]
     # Only their keys clash. A key cannot be written by itself, so the rival is inserted again.
-    repairs.require_columns(workspace, table, row)
-    return create_row(workspace, table, rival, values, moves.cells_of(table, values))
+    cells = moves.cells_of(table, values) | repairs.missing_cells(workspace, table, row.key)
+    return create_row(workspace, table, rival, values, cells)
 
 
 def _make_valid(

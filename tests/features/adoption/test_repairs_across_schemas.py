@@ -3,11 +3,31 @@
 import pytest
 from support.working_copies import agreed, contested, migrate, sync, with_profile
 
-from meshnode.errors import UsageError
+from meshnode.features.conflicts.causes import Causes
+from meshnode.features.conflicts.plans import Pick, Plan, Scope
+from meshnode.model.tokens import lost_name
+
+DENSE = 'tables.t.ids = "dense"'
+MERGE = '[tables.t]\nunique = [{ columns = ["guid"], on_clash = "merge" }]\n'
 
 
 def of_kind(device, kind):
     return next(each for each in device.conflicts() if each.detail.kind == kind)
+
+
+def pull(device, *authors):
+    for author in authors:
+        author.settle(strict=False), device.receive(author)
+    device.settle(strict=False)
+
+
+def enter_value(device, conflict, cells):
+    def choose(workspace):
+        causes = Causes(workspace.tx, workspace.context.membership)
+        Plan(Scope(workspace.context, causes, workspace), [Pick(conflict, cells)]).carry_out()
+
+    device.copy.session.run(choose)
+    device.settle(strict=False)
 
 
 def test_swap_keeps_an_unsigned_default_in_a_unique_column(tmp_path):
@@ -92,9 +112,8 @@ def test_restored_incomplete_row_keeps_a_column_of_a_newer_version(tmp_path):
     a.do("UPDATE p SET extra = 'typed'"), sync(*two, strict=False)
     a.do("DELETE FROM p"), b.do("UPDATE p SET n = 2")
     sync(*two, strict=False)
-    with pytest.raises(UsageError, match="'extra', which this file lacks"):
-        b.resolve(of_kind(b, "incomplete"), first=True)
-    a.resolve(of_kind(a, "incomplete"), first=True)
+    b.resolve(of_kind(b, "incomplete"), first=True)
+    sync(*two, strict=False)
     migrate(b, "ALTER TABLE p ADD extra", 0)
     assert agreed(two, "SELECT * FROM p") == [("k", "n", 2, "typed")]
 
@@ -106,9 +125,8 @@ def test_swap_of_keys_keeps_a_column_of_a_newer_version(tmp_path):
     a.time.now_ms += 600_000
     a.do("INSERT INTO t VALUES ('k', 'A', 'typed')"), b.do("INSERT INTO t VALUES ('K', 'B')")
     sync(*two, strict=False)
-    with pytest.raises(UsageError, match="'extra', which this file lacks"):
-        b.resolve(of_kind(b, "unique"), first=True)
-    a.resolve(of_kind(a, "unique"), first=True)
+    b.resolve(of_kind(b, "unique"), first=True)
+    sync(*two, strict=False)
     migrate(b, "ALTER TABLE t ADD extra", 0)
     assert agreed(two, "SELECT id FROM t") == [("K",)]
     a.do("UPDATE t SET id = 'other'")
@@ -121,6 +139,96 @@ def test_restored_parent_keeps_a_column_that_only_its_restorer_has_dropped(tmp_p
     migrate(b, "ALTER TABLE p DROP extra", 0)
     a.do("DELETE FROM p"), b.do("INSERT INTO c VALUES ('c', 'k')")
     sync(*two, strict=False)
-    a.resolve(of_kind(a, "orphan"), first=True)
-    sync(*two, strict=False)
     assert (a.query("SELECT * FROM p"), b.query("SELECT * FROM p")) == ([("k", "n", "typed")], [("k", "n")])
+
+
+def test_renumbered_row_that_two_edits_made_invalid_is_repaired(tmp_path):
+    schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, name, lo, hi, CHECK (lo <= hi))"
+    three = a, b, c = with_profile(tmp_path, schema, DENSE, "INSERT INTO t VALUES (1, 'first', 0, 0)", count=3)
+    a.do("INSERT INTO t VALUES (2, 'A', 0, 0)"), a.settle()
+    b.do("INSERT INTO t VALUES (2, 'B', 1, 10)"), pull(c, b)
+    c.do("UPDATE t SET lo = 8 WHERE id = 2"), c.settle()
+    b.do("UPDATE t SET hi = 3 WHERE id = 2"), b.settle()
+    pull(b, a, c)
+    assert contested(three) == {1, 8}  # so the row stays hidden until the user has decided
+    b.resolve(of_kind(b, "id"), first=True)
+    assert agreed(three, "SELECT * FROM t WHERE name = 'B'") == [(3, "B", 1, 3)]
+
+
+@pytest.mark.parametrize("broken", [False, True])
+def test_equal_sum_is_signed_as_lost_if_the_shown_row_is_also_made_valid(tmp_path, broken):
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, guid UNIQUE, plays INT, lo, hi, CHECK (lo <= hi))"
+    three = a, b, c = with_profile(tmp_path, schema, MERGE + 'merge = { plays = "sum" }', count=3)
+    a.do("INSERT INTO t VALUES ('y', 'g', 4, 1, 10)"), a.settle()
+    b.do("INSERT INTO t VALUES ('x', 'h', 4, NULL, NULL)"), pull(c, b), pull(b, a)
+    c.do("UPDATE t SET guid = 'g'"), c.settle()
+    if broken:
+        a.do("UPDATE t SET lo = 8"), a.settle()
+        b.do("UPDATE t SET hi = 3 WHERE guid = 'g'"), b.settle()
+    pull(b, c, a)
+    sync(*three)
+    written = [event.columns or {} for _, event in b.own_log()]
+    assert [each[lost_name("plays")] for each in written if lost_name("plays") in each] == [4]
+
+
+def test_null_entered_over_an_unsigned_default_is_written(tmp_path):
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, name, body)"
+    two = a, b = with_profile(tmp_path, schema, None, "INSERT INTO t VALUES ('x', 'old', 'A')")
+    for device in two:
+        device.do("ALTER TABLE t ADD folder DEFAULT 'inbox'; CREATE UNIQUE INDEX i ON t (name, folder)")
+    sync(*two)
+    b.do("INSERT INTO t VALUES ('y', 'new', 'B', 'inbox')"), a.do("UPDATE t SET name = 'new'")
+    sync(*two)
+    enter_value(a, of_kind(a, "unique"), {"folder": None})
+    assert agreed(two, "SELECT id, folder FROM t ORDER BY 1") == [("x", None), ("y", "inbox")]
+
+
+def test_null_entered_over_a_value_under_a_former_name_is_written(tmp_path):
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, name UNIQUE, body)"
+    three = a, b, c = with_profile(tmp_path, schema, None, "INSERT INTO t VALUES ('first', 'one', '')", count=3)
+    for device in (a, b):
+        migrate(device, "ALTER TABLE t RENAME name TO title")
+    a.time.now_ms += 600_000
+    a.do("INSERT INTO t VALUES ('y', 'same', 'A')"), c.do("INSERT INTO t VALUES ('x', 'same', 'C')")
+    sync(*three, strict=False)
+    enter_value(a, of_kind(a, "unique"), {"title": None})
+    assert agreed([a, b], "SELECT id, title FROM t WHERE id <> 'first' ORDER BY 1") == [("x", None), ("y", "same")]
+
+
+def test_last_valid_version_has_the_value_under_a_former_name(tmp_path):
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, x, cap, CHECK (x <= cap))"
+    three = a, b, c = with_profile(tmp_path, schema, None, "INSERT INTO t VALUES ('first', 1, 77)", count=3)
+    for device in (a, b):
+        migrate(device, "ALTER TABLE t RENAME cap TO most")
+    sync(*three, strict=False)
+    a.time.now_ms += 600_000
+    c.do("INSERT INTO t VALUES ('k', 1, 10)"), pull(a, c)
+    c.do("UPDATE t SET x = 8 WHERE id = 'k'"), c.settle(strict=False)
+    a.do("UPDATE t SET most = 3 WHERE id = 'k'"), pull(b, a, c)
+    b.resolve(of_kind(b, "invalid"), first=True)
+    assert b.query("SELECT * FROM t WHERE id = 'k'") == [("k", 8, 10)]
+
+
+def test_deleted_row_can_be_restored_if_each_file_lacks_one_of_its_columns(tmp_path):
+    schema = "CREATE TABLE p (id TEXT PRIMARY KEY, name)"
+    two = a, b = with_profile(tmp_path, schema, None, "INSERT INTO p VALUES ('k', 'n')")
+    migrate(a, "ALTER TABLE p ADD one", 0), migrate(b, "ALTER TABLE p ADD other", 0)
+    a.time.now_ms += 600_000
+    a.do("UPDATE p SET one = 'A'"), b.do("UPDATE p SET other = 'B'"), sync(*two, strict=False)
+    a.do("DELETE FROM p"), b.do("UPDATE p SET name = 'edited'")
+    sync(*two, strict=False)
+    a.resolve(of_kind(a, "incomplete"), first=True)
+    sync(*two, strict=False)
+    assert [each.query("SELECT * FROM p") for each in two] == [[("k", "edited", "A")], [("k", "edited", "B")]]
+
+
+def test_renumbered_row_keeps_a_column_that_only_its_author_has_dropped(tmp_path):
+    schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, name, extra)"
+    three = a, b, c = with_profile(tmp_path, schema, DENSE, "INSERT INTO t VALUES (1, 'first', '')", count=3)
+    migrate(b, "ALTER TABLE t DROP extra", 0)
+    a.time.now_ms += 600_000
+    a.do("INSERT INTO t (name) VALUES ('A')"), a.settle()
+    b.do("INSERT INTO t (name) VALUES ('B')"), pull(c, b)
+    c.do("UPDATE t SET extra = 'typed' WHERE name = 'B'"), pull(b, c)
+    sync(*three, strict=False)
+    assert c.query("SELECT * FROM t WHERE name = 'B'") == [(3, "B", "typed")]

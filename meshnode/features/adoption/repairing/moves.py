@@ -86,7 +86,8 @@ class _Mover:
             else:
                 conflicts = _contested_conflicts(self._workspace, row)
                 repeats = frozenset(each.id for each in conflicts if _is_repeat(self._workspace, each))
-                delete = table.change(stored.values, None, read=stored.state.columns).marked(settles=repeats)
+                copied = stored.state.columns.keys() - self._workspace.missing_columns(table)
+                delete = table.change(stored.values, None, read=copied).marked(settles=repeats)
                 writes = self._write_whole(row, stored, moved, values)
                 changes[row] = key_changes.mark(self._workspace, moved, delete, writes)
                 changes[moved] = []  # reserves the new key, and tells the caller that it changes too
@@ -137,12 +138,14 @@ class _Mover:
             self._refuse(row, "it has values for a newer version of the application")
         elif base is not None and any(map(limits.value_problem, base.kept.values())):
             self._refuse(row, "it has a value that cannot sync")
+        elif table.checks.problem(workspace.current_values(table, stored, base)):  # only its history can repair it
+            self._refuse(row, "it fails a constraint")
         elif shared_keys.contenders(workspace, row):
             self._refuse(row, "rows of two parents share it")
         elif present is None or not present.state.exists:
             # The copy also needs the values that the row has only under its columns' former names.
             carried = store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed)
-            return create_row(workspace, table, present, values, cells_of(table, {**values, **carried}))
+            return create_row(workspace, table, present, values, cells_of(table, {**carried, **values}))
         elif differing(present.values, values, table.app.columns):
             self._refuse(row, "another row has the new one")
         return []

@@ -55,7 +55,7 @@ from meshnode.features.definitions.versions import Order
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank, hlc_of_rank
-from meshnode.model.tokens import without_internal
+from meshnode.model.tokens import plain_column, without_internal
 from meshnode.store.log import event_log, watermarks
 from meshnode.store.tables import adopted_files, row_heads, row_states, whole_rows
 from meshnode.store.tables.deleted_values import DeletedValues
@@ -277,7 +277,10 @@ class Repairs:
         if base.hidden or before is None or before.hidden is not Hidden.DUPLICATE or before.rival is None:
             return None
         stored, rival = (store_rows.load(workspace.tx, table, key) for key in (row.key, before.rival))
-        if not (stored and rival and rival.whole) or differing(stored.values, rival.values, table.app.columns):
+        if not (stored and rival and rival.whole):
+            return None
+        ours, theirs = (workspace.current_values(table, each, None) for each in (stored, rival))
+        if differing(ours, theirs, table.app.columns):
             return None
         edited = differing(before.values, stored.values, table.app.claimed)
         is_own_edit = bool(edited) and stored.newest(edited)[SITE_OF_RANK] == workspace.context.site
@@ -328,7 +331,7 @@ class Repairs:
             for name in differing(cells, current, [*to_list]):
                 ours = Version.local(workspace.context.site, workspace.now_ms, cells[name])
                 view.add_conflict(name, ours, Version(stored.newest([name]), current.get(name)))
-            self._changes[row] = view.changes()
+            self._changes.setdefault(row, []).extend(view.changes())
             self._made_valid.add(row)
 
     def _restore_parents(self, row: RowId, base: BaseRow, missing: list[Reference]) -> None:
@@ -486,9 +489,11 @@ def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Value
     table = workspace.tables[row.table_no]
     # An insert omits its nulls, so a cell that no event had written yet was null, or had its default.
     defaults = workspace.implied_defaults(table)
+    renamed = {name: old for name, old in workspace.known_renames(table).items() if old not in table.app.columns}
     unwritten = {name: defaults.get(name) for name in whole_rows.undeleted(events) if name in table.app.checked}
     for end in range(len(events), 0, -1):
-        earlier = unwritten | whole_rows.undeleted(events[:end])
+        logged = whole_rows.undeleted(events[:end])
+        earlier = unwritten | {name: logged[former] for name, former in renamed.items() if former in logged} | logged
         if LargeValue not in map(type, earlier.values()) and not table.checks.problem({**base.mesh_row, **earlier}):
             return earlier
     return None
@@ -514,16 +519,22 @@ def require_migrated(workspace: Workspace, table: BoundTable, ranks: Mapping[str
         )
 
 
-def require_columns(workspace: Workspace, table: BoundTable, row: RowId) -> None:
-    """Raise MissingValuesError if inserting a row again would erase a value in a column that only other files have."""
-    own = {*table.cells, *workspace.former_names(table).values()}
-    if missing := workspace.provenance(table).missing_columns(own):
-        logged = whole_rows.undeleted(whole_rows.history(workspace.tx, *row))
-        if lost := [name for name in sorted(missing) if logged.get(name) is not None]:
-            raise MissingValuesError(
-                f"this row of table {table.app.name!r} has a value in the column {lost[0]!r}, which this file lacks: "
-                "resolve the conflict on a device that has it"
-            )
+def missing_cells(workspace: Workspace, table: BoundTable, key: bytes) -> Values:
+    """Return a row's last values in the columns that only other files have. Inserting it again must repeat them."""
+    if not (missing := workspace.missing_columns(table)):
+        return {}
+    logged = whole_rows.undeleted(whole_rows.history(workspace.tx, table.no, key))
+    missing.update(name for name in logged if missing.intersection(plain_column(name).split(",")))  # reference cells
+    cells = {name: value for name, value in logged.items() if name in missing and name not in table.cells}
+    if LargeValue in map(type, cells.values()):
+        raise _not_arrived(table)
+    return cells
+
+
+def _not_arrived(table: BoundTable) -> MissingValuesError:
+    return MissingValuesError(
+        f"a large value of this row of table {table.app.name!r} has not arrived: try again after syncing"
+    )
 
 
 def restore_row(
@@ -540,7 +551,6 @@ def restore_row(
     events = whole_rows.history(tx, table.no, key)
     logged = {**whole_rows.undeleted(events), **stored.values}
     require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
-    require_columns(workspace, table, RowId(table.no, key))
     renamed = workspace.known_renames(table)
     carried = store_rows.carry_over(tx, table, stored, renamed)
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}
@@ -561,7 +571,6 @@ def restore_row(
             f"release, run `meshnode rehydrate {entry.text}` first"
         )
     if LargeValue in map(type, values.values()):
-        raise MissingValuesError(
-            f"a large value of this row of table {table.app.name!r} has not arrived: try again after syncing"
-        )
-    return create_row(workspace, table, stored, stored.values, moves.cells_of(table, values))
+        raise _not_arrived(table)
+    cells = moves.cells_of(table, values) | missing_cells(workspace, table, key)
+    return create_row(workspace, table, stored, stored.values, cells)

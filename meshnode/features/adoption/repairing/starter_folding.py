@@ -164,7 +164,7 @@ class Folding:
             view.add_conflict(name, ours, theirs, conflicting)
         if differing(values, twin.stored.values, table.app.key_names):
             self.moved.append(row)
-        delete = table.change(values, None, read=stored.state.columns)
+        delete = table.change(values, None, read=stored.state.columns.keys() - workspace.missing_columns(table))
         return key_changes.mark(workspace, twin.row, delete, view.changes(edited & cells.keys()))
 
     def _merged(self, row: RowId, name: str, value: Any, twin: Twin) -> Any:
