@@ -76,6 +76,11 @@ class MeshTable:
         """Yield the site, the definition and its `file` for each member whose adopted file has the table now."""
         return ((site, each, each.file) for site, each in self.by_site.items() if each.file and not each.removed)
 
+    def renames(self) -> list[tuple[str, str]]:
+        """Return the columns for which a member reports a former name, each with that name."""
+        columns = (each for definition in self.by_site.values() for each in definition.columns)
+        return [(each.name, each.renamed_from) for each in columns if each.renamed_from]
+
     def is_added(self, column: str) -> bool:
         """Return whether some rows may predate a column, because a migration has added it or a file lacks it."""
         lacking = (all(each.name != column for each in definition.columns) for _, definition, _ in self.in_files())

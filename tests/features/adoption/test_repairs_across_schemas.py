@@ -3,8 +3,10 @@
 import pytest
 from support.working_copies import agreed, contested, migrate, sync, with_profile
 
+from meshnode.errors import UsageError
 from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.plans import Pick, Plan, Scope
+from meshnode.features.retention import eviction
 from meshnode.model.tokens import lost_name
 
 DENSE = 'tables.t.ids = "dense"'
@@ -232,3 +234,53 @@ def test_renumbered_row_keeps_a_column_that_only_its_author_has_dropped(tmp_path
     c.do("UPDATE t SET extra = 'typed' WHERE name = 'B'"), pull(b, c)
     sync(*three, strict=False)
     assert c.query("SELECT * FROM t WHERE name = 'B'") == [(3, "B", "typed")]
+
+
+def compact(device):
+    sweep = eviction.compaction(device.bench.engine.context, "main", "t")
+    while sweep.step():
+        pass
+    sweep.finish()
+
+
+def test_last_valid_version_has_no_null_for_a_compacted_value(tmp_path):
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, lo, hi, CHECK (lo <= hi))"
+    a, b, c = with_profile(tmp_path, schema, None, count=3)
+    a.do("INSERT INTO t VALUES ('k', 1, 10)"), pull(b, a)
+    a.do("UPDATE t SET lo = 8"), a.settle()
+    a.time.now_ms += 1000
+    b.do("UPDATE t SET hi = 3"), b.settle()
+    c.receive(a), c.receive(b)
+    compact(c)
+    c.settle(strict=False)
+    with pytest.raises(UsageError, match="no valid version"):
+        c.resolve(of_kind(c, "invalid"), first=True)
+
+
+@pytest.mark.parametrize("version", [0, 1])
+def test_edit_under_the_old_name_survives_a_third_devices_restore(tmp_path, version):
+    schema = "CREATE TABLE p (id TEXT PRIMARY KEY, name); CREATE TABLE c (id TEXT PRIMARY KEY, p REFERENCES p)"
+    three = a, b, c = with_profile(tmp_path, schema, None, "INSERT INTO p VALUES ('k', 'n'), ('other', 'o')", count=3)
+    migrate(a, "ALTER TABLE p RENAME name TO title", version)
+    sync(*three, strict=False)
+    a.time.now_ms += 600_000
+    c.do("UPDATE p SET name = 'edited' WHERE id = 'k'"), sync(*three, strict=False)
+    c.do("DELETE FROM p WHERE id = 'k'"), b.do("INSERT INTO c VALUES ('c', 'k')")
+    sync(*three, strict=False)
+    for device in (c, b):
+        migrate(device, "ALTER TABLE p RENAME name TO title", version)
+        sync(*three, strict=False)
+    assert agreed(three, "SELECT title FROM p WHERE id = 'k'") == [("edited",)]
+
+
+def test_id_conflict_of_an_invalid_row_can_be_decided_without_its_last_editor(tmp_path):
+    schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, name, lo, hi, CHECK (lo <= hi))"
+    a, b, c = with_profile(tmp_path, schema, 'tables.t.ids = "dense"', "INSERT INTO t VALUES (1, 'f', 0, 0)", count=3)
+    a.do("INSERT INTO t VALUES (2, 'A', 0, 0)"), a.settle()
+    b.do("INSERT INTO t VALUES (2, 'B', 1, 10)"), pull(c, b)
+    b.do("UPDATE t SET hi = 3 WHERE id = 2"), b.settle()
+    a.time.now_ms += 1000
+    c.do("UPDATE t SET lo = 8 WHERE id = 2"), c.settle()
+    pull(b, a, c)
+    b.resolve(of_kind(b, "id"), first=True)
+    assert of_kind(b, "invalid").detail.first.value == {"id": 3, "name": "B", "lo": 8, "hi": 3}

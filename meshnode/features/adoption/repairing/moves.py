@@ -43,8 +43,8 @@ def move(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[RowId, li
 def move_if_safe(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[RowId, list[LocalChange]]:
     """Return the changes for the moves that are safe, and skip the others.
 
-    A move is skipped if it is impossible, or if a row that would change its key has an undecided conflict over a value
-    or was left hidden by the user. An open conflict that hides the row is no obstacle, because the move ends it.
+    A move is skipped if it is impossible, or if a row that would change its key is invalid, has an undecided conflict
+    over a value, or was left hidden by the user. An open conflict that hides the row is no obstacle: the move ends it.
     """
     refused: set[RowId] = set()
     while True:
@@ -138,8 +138,6 @@ class _Mover:
             self._refuse(row, "it has values for a newer version of the application")
         elif base is not None and any(map(limits.value_problem, base.kept.values())):
             self._refuse(row, "it has a value that cannot sync")
-        elif table.checks.problem(workspace.current_values(table, stored, base)):  # only its history can repair it
-            self._refuse(row, "it fails a constraint")
         elif shared_keys.contenders(workspace, row):
             self._refuse(row, "rows of two parents share it")
         elif present is None or not present.state.exists:
@@ -156,7 +154,9 @@ class _Mover:
 
 
 def _must_stay(workspace: Workspace, row: RowId) -> bool:
-    """Return whether the user has yet to decide about one of a row's values, or has decided to leave it hidden."""
+    """Return whether a row is invalid, has a value that the user has yet to decide, or was left hidden by the user."""
+    if (base := base_rows.get(workspace.tx, row)) and base.problem:  # its valid versions would stay with the old key
+        return True
     if not all(_is_repeat(workspace, each) for each in _contested_conflicts(workspace, row)):
         return True
     # A duplicate leaves nothing to decide: an equal or merged row stands for it.

@@ -56,7 +56,7 @@ from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import plain_column, without_internal
-from meshnode.store.log import event_log, watermarks
+from meshnode.store.log import event_log, history_gaps, watermarks
 from meshnode.store.tables import adopted_files, row_heads, row_states, whole_rows
 from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId, by_table
@@ -487,10 +487,11 @@ def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Value
     """Return the latest logged cells that make an invalid row valid, or None."""
     events = whole_rows.history(workspace.tx, *row)
     table = workspace.tables[row.table_no]
-    # An insert omits its nulls, so a cell that no event had written yet was null, or had its default.
-    defaults = workspace.implied_defaults(table)
     renamed = {name: old for name, old in workspace.known_renames(table).items() if old not in table.app.columns}
-    unwritten = {name: defaults.get(name) for name in whole_rows.undeleted(events) if name in table.app.checked}
+    # An insert omits its nulls. So if the log is whole, a cell that no event had written yet was null or a default.
+    has_gaps = history_gaps.of_table(workspace.tx, workspace.context.tables.numbered(workspace.tx, table.no))
+    names = () if has_gaps else whole_rows.undeleted(events).keys() & table.app.checked
+    unwritten = {name: workspace.implied_defaults(table).get(name) for name in sorted(names)}
     for end in range(len(events), 0, -1):
         logged = whole_rows.undeleted(events[:end])
         earlier = unwritten | {name: logged[former] for name, former in renamed.items() if former in logged} | logged
@@ -523,7 +524,13 @@ def missing_cells(workspace: Workspace, table: BoundTable, key: bytes) -> Values
     """Return a row's last values in the columns that only other files have. Inserting it again must repeat them."""
     if not (missing := workspace.missing_columns(table)):
         return {}
-    logged = whole_rows.undeleted(whole_rows.history(workspace.tx, table.no, key))
+    events = whole_rows.history(workspace.tx, table.no, key)
+    logged, provenance = whole_rows.undeleted(events), workspace.provenance(table)
+    last = {name: each.rank for each in events for name in each.columns or ()}
+    # A value that a migration has only copied to a new name is outdated if the former name was written since.
+    for name, former in workspace.mesh.table(table.schema, table.name).renames():
+        if name in last and last[name] < last.get(former, b"") and provenance.came_with_migration(last[name]):
+            missing.discard(name)
     missing.update(name for name in logged if missing.intersection(plain_column(name).split(",")))  # reference cells
     cells = {name: value for name, value in logged.items() if name in missing and name not in table.cells}
     if LargeValue in map(type, cells.values()):
