@@ -130,11 +130,14 @@ class Plan:
         self._ordered: list[LocalChange] = []  # as they are signed; peers recognize a key change by this order
         self._moved: dict[RowId, RowId] = {}  # the present key of each picked row that has got another
         self._cell_picks = defaultdict[RowId, list[Pick]](list)  # those of one row make one write
+        self._kept_edits = defaultdict[RowId, list[Pick]](list)  # so do the edits that are chosen over its delete
         self._picked = defaultdict[RowId, list[Pick]](list)
         for pick in picks:
             self._picked[pick.entry.row].append(pick)
             if pick.entry.kind is Kind.CELL:
                 self._cell_picks[pick.entry.row].append(pick)
+            elif pick.entry.between_events and pick.choice is pick.entry.write:
+                self._kept_edits[pick.entry.row].append(pick)
         skipped = scope.causes.family.skipped
         if scope.workspace is not None:
             self._add_moved_edits(scope.workspace, {each.entry.row for each in copies})
@@ -246,7 +249,7 @@ class Plan:
         context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
         settled_ids = defaultdict[RowId, set[bytes]](set)
         unchanged = defaultdict[RowId, list[str]](list)  # the rows to confirm, with their columns
-        for entry, choice in self._picks:
+        for entry, choice in (each for each in self._picks if not self._is_overruled(each)):
             # A kept orphan is confirmed too, so that a concurrent decision to delete it conflicts with this one.
             needs_event = entry.between_events or entry.kind is Kind.ORPHAN
             if needs_event and not self._writes(entry):
@@ -266,6 +269,20 @@ class Plan:
                 file_resolution.close(tx, entry, wants_row=choice is not entry.sides[1])
         confirmations = (resolution.confirmation(context, tx, row, columns) for row, columns in unchanged.items())
         return settled_ids, list(chain.from_iterable(confirmations))
+
+    def _is_overruled(self, pick: Pick) -> bool:
+        """Return whether a kept edit is not written whole, because another kept edit of its row has the same column.
+
+        The user has not chosen between the two, so its conflict is not closed.
+        """
+        context, _, workspace, _ = self._scope
+        row = self._present(pick.entry.row)
+        if pick not in self._kept_edits[pick.entry.row] or pick == self._picked[pick.entry.row][0]:
+            return False
+        cells = {name: value for each in self.changes.get(row, ()) for name, value in (each.columns or {}).items()}
+        planned = self._planned_values(workspace, row) if workspace is not None and cells else cells
+        chosen = resolution.chosen_cells(context, self._tx, *pick) or {}
+        return any(name in planned and not same_value(planned[name], value) for name, value in chosen.items())
 
     def _writes(self, entry: Conflict) -> bool:
         """Return whether the plan writes what a conflict is about, so that it needs no confirmation."""
@@ -308,7 +325,8 @@ class Plan:
     def _chosen_cells(self, pick: Pick) -> Values | None:
         """Return the cells that the picks in this one's row ask for, or None for a delete."""
         cells: Values = {}
-        for entry, choice in self._cell_picks[pick.entry.row] if pick.entry.kind is Kind.CELL else [pick]:
+        together = (self._cell_picks if pick.entry.kind is Kind.CELL else self._kept_edits)[pick.entry.row]
+        for entry, choice in together if pick in together else [pick]:
             # A conflict between events may have to read the value from the log. One that a file recorded has it.
             if entry.between_events:
                 chosen = resolution.chosen_cells(self._scope.context, self._tx, entry, choice)

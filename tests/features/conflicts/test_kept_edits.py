@@ -1,0 +1,45 @@
+"""Keeping a row that several devices have edited against its delete loses none of their edits."""
+
+import pytest
+from support.cookbook import kitchen
+
+pytestmark = pytest.mark.slow
+
+THREE = ("desk", "lap", "nas")
+NOTES = "CREATE TABLE notes (id TEXT PRIMARY KEY, title TEXT, body TEXT)"
+NOTE = "INSERT INTO notes VALUES ('k', 'old', 'old')"
+
+
+async def listed(node):
+    return [(x.column, sorted((x.ours.value, x.theirs.value), key=str)) for x in await node.conflicts()]
+
+
+async def test_keep_restores_the_edits_of_every_device(tmp_path):
+    async with kitchen(tmp_path, NOTES, NOTE, THREE) as k:
+        await k.apart(
+            ("UPDATE notes SET title = 'desk'", "UPDATE notes SET body = 'lap'", "UPDATE notes SET title = 'nas'"),
+            ("DELETE FROM notes", "", ""),
+            order=-1,
+        )
+        await k.desk.settle_conflicts(await k.ids(), choice="keep")
+        await k.assert_settled()
+        assert k.agreed("SELECT title || ' ' || body FROM notes") == ["nas lap"]
+
+
+async def test_keep_leaves_two_edits_of_one_cell_in_conflict(tmp_path):
+    async with kitchen(tmp_path, NOTES, NOTE, THREE) as k:
+        await k.apart(("UPDATE notes SET title = 'desk'", "UPDATE notes SET title = 'lap'", "DELETE FROM notes"))
+        await k.lap.settle_conflicts([x.id for x in await k.lap.conflicts() if x.column is None], choice="keep")
+        await k.sync()
+        assert [await listed(node) for node in k.mesh] == [[("title", ["desk", "lap"])]] * 3
+
+
+async def test_keep_under_a_new_key_leaves_the_edit_that_it_cannot_write_in_conflict(tmp_path):
+    async with kitchen(tmp_path, NOTES, NOTE, THREE) as k:
+        await k.apart(
+            ("UPDATE notes SET title = 'desk'", "UPDATE notes SET title = 'lap'", "UPDATE notes SET id = 'n'")
+        )
+        await k.lap.settle_conflicts([x.id for x in await k.lap.conflicts() if x.column is None], choice="keep")
+        await k.sync()
+        assert [await listed(node) for node in k.mesh] == [[(None, [None, {"title": "desk"}])]] * 3
+        assert k.agreed("SELECT id || ' ' || title FROM notes") == ["n lap"]
