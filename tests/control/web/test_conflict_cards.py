@@ -4,7 +4,7 @@ from playwright.sync_api import expect
 from support.cookbook import CLASHES, ROWS, SCHEMA, column, execute
 from support.dashboard import Served, look, violations, visiting
 from support.nodes import PATIENCE_S
-from support.separate import invite, separate
+from support.separate import invite, separate, titles, write
 
 from meshnode.control.web import live
 
@@ -111,3 +111,31 @@ def choose_between_origins(visit):
     expect(visit.page.get_by_text("No unresolved conflicts", exact=True)).to_be_visible()
     versions = visit.lap.do(visit.lap.node.versions("ratings", {"title": "Pizza"}))
     assert [each.columns["stars"] for each in versions if each.preferred] == [5]
+
+
+def test_a_choice_is_refused_if_another_value_has_arrived_since_the_card_was_shown(browser, tmp_path):
+    with (
+        Served(separate(tmp_path / "nas")) as nas,
+        Served(separate(tmp_path / "desk")) as desk,
+        Served(separate(tmp_path / "lap")) as lap,
+        visiting(browser, lap) as (page, _),
+    ):
+        for served, title in ((nas, "Tea"), (desk, "Milk"), (lap, "Jam")):
+            served.do(write(served.node, a=title))
+
+        def join(served):
+            served.do(served.node.join(lap.do(invite(lap.node))))
+            for each in (served, lap):
+                each.do(each.node.wait_synced(timeout_s=PATIENCE_S))
+
+        join(desk)
+        page.goto(lap.origin + "/conflicts")
+        choose, held = page.get_by_role("button", name="Use desk's version"), []
+        page.route("**/conflicts/resolve", lambda route: held.append(route), times=1)
+        with page.expect_request("**/conflicts/resolve"):
+            choose.click()
+        join(nas)
+        expect(choose).to_be_visible()  # lets Playwright call the route's handler
+        held.pop().continue_()
+        expect(page.get_by_text("Another edit has arrived")).to_be_visible()
+        assert (lap.do(titles(lap.node)), len(lap.do(lap.node.conflicts()))) == ({"a": "Jam"}, 2)

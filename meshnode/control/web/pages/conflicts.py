@@ -24,6 +24,7 @@ from meshnode.model.formatting import pluralize, quoted
 CARDS: Final = 10  # on a page
 PATH: Final = "/conflicts"
 _SAVED_AGAIN: Final = "The file was saved again, so nothing was changed. Look at the new changes, and choose again."
+_CHANGED_AGAIN: Final = "Another edit has arrived, so nothing was changed. Look at it, and choose again."
 _respond: Final = partial(changed_response, trigger=RefreshTrigger.CONFLICTS, back=PATH)
 
 
@@ -77,6 +78,8 @@ async def _resolve(web: Web, request: Request, form: Form) -> Response:
         return _respond(web, request, "The conflict is resolved.")
     if "versions" in form and await _has_other_versions(web, ids, form["versions"]):
         return _respond(web, request, _SAVED_AGAIN, kind="info")
+    if form.get("choice") not in (None, "keep-all") and await _has_other_conflicts(web, ids.split()):
+        return _respond(web, request, _CHANGED_AGAIN, kind="info")
     prefer = form.get("prefer") or None
     receipts = await web.operations.settle_conflicts(
         ids.split(), choice=None if prefer else form.get("choice"), prefer=prefer, value=_typed_value(form)
@@ -88,6 +91,12 @@ async def _has_other_versions(web: Web, conflict_id: str, shown: str) -> bool:
     """Return whether a whole file's card is outdated. Its conflict keeps its id while the devices go on saving."""
     cards = await web.operations.explain_conflicts([conflict_id])
     return any({side.version for side in card.sides} - {"", *shown.split()} for card in cards)
+
+
+async def _has_other_conflicts(web: Web, shown: Sequence[str]) -> bool:
+    """Return whether a card has gained a conflict, which a choice would decide unseen. A form has only so many ids."""
+    cards = await web.operations.explain_conflicts(shown) if len(shown) < CONFLICTS_PER_PAGE else []
+    return any(set(card.conflicts).difference(shown) for card in cards)
 
 
 async def _dismiss(web: Web, request: Request, form: Form) -> Response:
