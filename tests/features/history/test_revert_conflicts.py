@@ -123,3 +123,13 @@ async def test_no_conflict_stays_if_the_restored_row_shows_the_edit(memos, edit_
     assert await memos.undo(b, delete) == ["restore"]
     listed = await memos.listed()
     assert ((await a.get("memos", KEY)).columns[column], listed) == (value, [])
+
+
+async def test_importing_an_unchanged_export_ends_no_conflict(memos, tmp_path):
+    a, b, _ = memos.nodes
+    await memos.write(a, title="v3")
+    await memos.write(b, title="v4")
+    await memos.sync()
+    [_ async for _ in b.export_table("memos", tmp_path / "memos.csv")]
+    [_ async for _ in b.import_table("memos", tmp_path / "memos.csv")]
+    assert await memos.listed() == [("title", ["v3", "v4"])]
