@@ -94,7 +94,8 @@ async def _has_other_versions(web: Web, conflict_id: str, shown: str) -> bool:
 
 
 async def _has_other_conflicts(web: Web, shown: Sequence[str]) -> bool:
-    """Return whether a card has gained a conflict, which a choice would decide unseen. A form has only so many ids."""
+    """Return whether a card has gained a conflict, which a choice would decide unseen."""
+    # A form lists one page of ids at most, so a larger card cannot be compared.
     cards = await web.operations.explain_conflicts(shown) if len(shown) < CONFLICTS_PER_PAGE else []
     return any(set(card.conflicts).difference(shown) for card in cards)
 
