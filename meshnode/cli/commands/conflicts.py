@@ -140,7 +140,7 @@ async def _prefer(operations: Operations, options: argparse.Namespace) -> Confli
         print_note(text)
     rows, known = [(each.table, each.key) for each in before if each.id == receipt.id], {each.id for each in before}
     if new := [each.id[:_SHORT] for each in after if (each.table, each.key) in rows and each.id not in known]:
-        print_note(f"The row may not show that, since it has a new conflict: see `meshnode conflicts show {new[0]}`.")
+        print_note(f"The row now has a new conflict: see `meshnode conflicts show {new[0]}`.")
     return receipt
 
 

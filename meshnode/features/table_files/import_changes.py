@@ -25,9 +25,9 @@ def changes_to_import(context: Context, tx: Tx, changes: Sequence[LocalChange]) 
         is_adopted = pending_rows.is_adopted_anywhere(tx, entry)
     except CorruptStateError:  # a damaged definition must not stop writes to a table that no file here has
         is_adopted = False
-    has_conflicts = bool(conflict_store.page(tx, table_no=table.no, everything=False, limit=1))
+    skips_unchanged = is_adopted or bool(conflict_store.page(tx, table_no=table.no, everything=False, limit=1))
     # A device that may not write is told so, whatever the rows are.
-    if (is_adopted or has_conflicts) and may_write(context):
+    if skips_unchanged and may_write(context):
         from meshnode.features.history.table_history import TableHistory  # slow to import
         from meshnode.features.table_files.adopted_rows import AdoptedRows
 

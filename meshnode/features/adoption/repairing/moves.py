@@ -142,8 +142,8 @@ class _Mover:
             self._refuse(row, "rows of two parents share it")
         elif present is None or not present.state.exists:
             # The copy also needs the values that the row has only under its columns' former names.
-            carried = store_rows.carry_over(workspace.tx, table, stored, workspace.bindings[table.no].renamed)
-            return create_row(workspace, table, present, values, cells_of(table, {**carried, **values}))
+            cells = cells_of(table, workspace.current_values(table, stored, None) | values)
+            return create_row(workspace, table, present, values, cells)
         elif differing(present.values, values, table.app.columns):
             self._refuse(row, "another row has the new one")
         return []

@@ -60,7 +60,7 @@ class Action(IntEnum):
     SIGN = auto()  # one page
     FOLLOW_ROOTS = auto()  # a change of root folders waits until the writes under the old ones are captured
     FOLLOW_TABLES = auto()  # create those that other members' applications have created
-    AWAIT_OWN_EVENTS = auto()  # a checkout must be able to sign its repairs, since no later one finds them all
+    AWAIT_OWN_EVENTS = auto()  # a checkout during the pause would skip repairs, and some are never tried again
     CHECK_OUT = auto()
 
 
