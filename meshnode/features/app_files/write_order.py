@@ -315,6 +315,8 @@ class _Planner:
         if any(self._children.get(claim) for _, claim in self._given_up(row, row.now, row.goal)):
             self._try(row, self._partly_updated(row, self._referred(row.table)))
         self._write(row, row.goal, self._steps)
+        if row.now is not row.goal:  # it refers to the value that it has given up, and has followed itself
+            self._write(row, row.goal, self._steps)
         self._set(row, _ABSENT)
         row.is_done, row.goal = True, _ABSENT
 

@@ -371,3 +371,12 @@ def test_rows_that_swap_values_by_a_delete_and_an_insert_keep_their_rowids(tmp_p
     a.do("UPDATE t SET place = place + 5; UPDATE t SET place = 8 - place; INSERT INTO t VALUES ('c', 3)")
     assert agreed([a, b], "SELECT name FROM t ORDER BY place") == [("b",), ("a",), ("c",)]
     assert b.query("SELECT rowid, name FROM t ORDER BY 1")[:2] == before
+
+
+@pytest.mark.parametrize("parent", ["old", "new"])
+def test_a_rekeyed_row_refers_to_the_key_that_its_author_left_there(parent, tmp_path):
+    schema = """CREATE TABLE t (id TEXT PRIMARY KEY, name, parent REFERENCES t); CREATE TABLE log (id);
+        CREATE TRIGGER added AFTER INSERT ON t BEGIN INSERT INTO log VALUES (new.id); END"""
+    a, b = adopted(tmp_path, schema, "INSERT INTO t VALUES ('old', 'x', NULL)", local=["log"])
+    a.do(f"UPDATE t SET id = 'new', parent = '{parent}'", foreign_keys=False)
+    assert agreed([a, b], "SELECT id, parent FROM t") == [("new", parent)]
