@@ -270,6 +270,20 @@ def test_a_deliberate_cycle_is_no_conflict_if_another_device_repeats_one_of_its_
     assert play(script, schema=TEXT_KEYS).findings == []
 
 
+def test_a_deliberate_cycle_is_no_conflict_after_one_of_its_keys_is_spelled_differently():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES ('k')", "INSERT INTO t0 (id, r0) VALUES ('l', 'k')")
+        await mesh.execute(b, "INSERT INTO t0 (id) VALUES ('m')")
+        await mesh.execute(a, "UPDATE t0 SET r0 = 'l' WHERE id = 'k'")
+        await act(mesh, a, "sync")
+        await mesh.execute(b, "UPDATE t0 SET id = 'K' WHERE id = 'k'")
+        await act(mesh, a, "sync")
+        assert await a.node.conflicts() == await b.node.conflicts() == []
+
+    assert play(script, schema=Schema([Table("nocase", ("t0", "t0"))] * 2, [])).findings == []
+
+
 def test_a_cycle_that_is_captured_together_with_a_migration_is_deliberate():
     async def script(mesh):
         a, b = mesh.members

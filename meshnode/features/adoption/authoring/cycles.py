@@ -52,7 +52,7 @@ class FileCycles:
         self._found: list[RowId] = []
 
     def examine(self, page: SigningPage) -> None:
-        """Look for cycles through the page's rows that have been moved, inserted or matched with the store's."""
+        """Look for cycles through the page's rows that were moved, rekeyed, inserted or matched with the store's."""
         for table in self._workspace.tables.values():
             for reference in _self_references(table):
                 changes = dict(page.changes_to_known_rows(table.no))
@@ -60,9 +60,11 @@ class FileCycles:
                 found = {key for key, each in changes.items() if each.action is Action.FOUND}
                 columns = set(reference.columns)
                 moved = (key for key, each in changes.items() if columns.intersection([*each.written, *each.unproven]))
-                starts = {*found, *moved, *self._children_of_new_rows(page, table, reference)}
+                # A new key's insert is signed together with the old key's delete.
+                old_keys = {each.new_key: key for key, each in changes.items() if each.new_key}
+                starts = {*found, *moved, *old_keys, *self._children_of_new_rows(page, table, reference)}
                 for cycle in _cycles(_Parents(self._workspace, table, reference, {}).of, sorted(starts)):
-                    for key in cycle:
+                    for key in (*cycle, *(old_keys[each] for each in cycle if each in old_keys)):
                         self._columns.setdefault(RowId(table.no, key), set()).update(columns)
                     if not found.isdisjoint(cycle):
                         self._found += [RowId(table.no, key) for key in cycle]
