@@ -335,3 +335,23 @@ def test_choosing_to_delete_a_hidden_row_keeps_its_unlisted_edit_as_a_conflict(t
     assert conflict.write.value == {"data": "taken"}
     b.resolve(conflict, first=conflict.sides[0] is conflict.delete)
     assert listed(devices) == []
+
+
+def test_an_edit_that_equals_an_unshown_one_conflicts_with_what_replaces_that(tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA.format("TEXT"), 'name = "app"', "INSERT INTO t VALUES (1, 1, 'x')")
+    write_unshown(a, b, "changeset", "UPDATE t SET price = 2")
+    b.do("UPDATE t SET price = 2")
+    b.settle()
+    a.do("UPDATE t SET price = NULL")
+    (conflict,) = listed(devices)
+    assert {conflict.ours.value, conflict.theirs.value} == {2, None}
+
+
+def test_an_edit_that_equals_an_unshown_one_is_no_conflict(tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA.format("TEXT"), 'name = "app"', "INSERT INTO t VALUES (1, 1, 'x')")
+    write_unshown(a, b, "changeset", "UPDATE t SET price = 2")
+    b.do("UPDATE t SET price = 2")
+    b.settle()
+    assert (agreed(devices, PRICES), listed(devices)) == ([(2,)], [])
+    a.do("UPDATE t SET price = 3")
+    assert (agreed(devices, PRICES), listed(devices)) == ([(3,)], [])

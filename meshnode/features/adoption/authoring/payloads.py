@@ -42,7 +42,7 @@ def changed_cells(
     changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
     changed.update(unsigned.written if unsigned.may_be_other_row else ())
     changed.difference_update(_record_sum_conflicts(change, unsigned, stored, own))
-    payload = _repeated_by_insert(change, unsigned, stored, own, syncable)
+    payload = _repeated_cells(change, unsigned, stored, own, syncable)
     for cells in (*_edited_groups(change, unsigned, own), *_added_groups(change, unsigned, stored, own)):
         changed.difference_update(cells)
         if change.comparison.group_wins(unsigned, cells):
@@ -66,19 +66,22 @@ def changed_cells(
     return payload, [name for name in syncable if name not in defaults and name not in postponed]
 
 
-def _repeated_by_insert(
+def _repeated_cells(
     change: CapturedChange, unsigned: Unsigned, stored: StoreRow, own: Values, syncable: list[str]
 ) -> Values:
-    """Return the inserted cells that the store has already, as in a row that the file hides.
+    """Return the written cells whose value the store has already, from a write that the file has not shown.
 
-    They are signed all the same, or a concurrent delete of the store's row would remove them without a conflict.
+    They are signed all the same. Otherwise an edit or a delete by someone who has seen only that other write would
+    remove them without a conflict.
     """
-    if unsigned.action is not Action.INSERT or not is_writer(change.workspace.context):
+    if not is_writer(change.workspace.context):
         return {}
     table, rules = change.table, change.workspace.merge_rules(change.table)
-    names = (name for name in syncable if name in unsigned.written and name not in change.decision.postponed)
-    chosen = (name for name in names if name not in rules and not is_initial(table, own, name))
-    return {name: own.get(name) for name in chosen if not differing(own, stored.values, group_of(table, name))}
+    written = (name for name in syncable if name in unsigned.written and name not in change.decision.postponed)
+    equal = [name for name in written if name not in rules and not differing(own, stored.values, group_of(table, name))]
+    if unsigned.action is Action.INSERT:  # the file has not shown the row at all
+        return {name: own.get(name) for name in equal if not is_initial(table, own, name)}
+    return {name: own.get(name) for name in change.comparison.unseen(equal) if unsigned.action is Action.UPDATE}
 
 
 def _is_unset_null(change: CapturedChange, unsigned: Unsigned, stored: StoreRow, name: str) -> bool:
