@@ -18,7 +18,8 @@ of it. A new device syncs with `lap`:
 | `lap`'s watermark for `desk`       | 2 of 3         | Still wait, or they would show without any version of B        |
 | `lap`'s write of B                 | Is removed     | Appear, together with B                                        |
 
-So a changeset that may lack compacted events also waits for the other authors' events from the compacted period.
+So a changeset that may lack compacted events also waits for the other authors' events from the compacted period, and
+for all large values that are being downloaded, since `lap`'s write of B may be waiting for one of them.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from meshnode.merge.rows import merge_events
 from meshnode.model.changeset import Mark, is_state, mark_of, state_mark
 from meshnode.model.hlc import ZERO, Hlc, clock_bytes, split_clock
 from meshnode.model.schema_records import AuthorSum
+from meshnode.store.blobs import waiting_rows
 from meshnode.store.delivery import peer_watermarks
 from meshnode.store.log import changesets, history_gaps, watermarks
 from meshnode.store.log.changesets import Tally
@@ -160,7 +162,7 @@ def _has_timed_out(tx: Tx, tally: Tally, now_ms: int) -> bool:
 def _unreplaced_until_ms(context: Context, tx: Tx, drained_peers: Callable[[bytes], _Drained], peer: bytes) -> int:
     """Return a time, or -1: the changesets dated up to then go on waiting, although `peer` is drained.
 
-    They may lack compacted events whose replacements have not arrived. In the module's example, this time covers
+    They may lack compacted events whose replacements cannot be shown yet. In the module's example, this time covers
     `desk`'s transaction until the new device has `lap`'s writes too.
     """
 
@@ -172,8 +174,10 @@ def _unreplaced_until_ms(context: Context, tx: Tx, drained_peers: Callable[[byte
         return not any(source == peer or hlc >= author.newest for source, hlc in drained_peers(author.site))
 
     gaps = (gap for entry in _full_tables(context, tx) for gap in history_gaps.of_table(tx, entry))
-    not_sent = (gap for gap in gaps if gap.reason == history_gaps.NOT_SENT)
-    return max((gap.until_ms for gap in not_sent if any(map(is_outstanding, gap.expected or ()))), default=-1)
+    not_sent = [gap for gap in gaps if gap.reason == history_gaps.NOT_SENT]
+    if not_sent and not waiting_rows.expect_content(tx):
+        not_sent = [gap for gap in not_sent if any(map(is_outstanding, gap.expected or ()))]
+    return max((gap.until_ms for gap in not_sent), default=-1)
 
 
 def _full_tables(context: Context, tx: Tx) -> list[TableEntry]:

@@ -108,6 +108,15 @@ def changesets_in_transit(tx: Tx) -> list[bytes]:
     return [changeset for (changeset,) in tx.execute(sql) if changeset]
 
 
+def expect_content(tx: Tx) -> bool:
+    """Return whether a row waits for a blob that is expected soon. An adopted row counts until it is merged."""
+    sql = (
+        "SELECT DISTINCT table_no, missing FROM meshnode_waiting JOIN meshnode_blobs ON no = blob_no"
+        " WHERE coalesce(problem, '') = ''"
+    )
+    return any(is_missing or table_no in tx.adopted for table_no, is_missing in tx.execute(sql).fetchall())
+
+
 def count_events(tx: Tx) -> int:
     return int(tx.execute("SELECT count(*) FROM meshnode_waiting").fetchone()[0])
 

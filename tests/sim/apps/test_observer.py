@@ -108,6 +108,28 @@ def test_a_compacted_transaction_appears_with_the_writes_that_replaced_its_rest(
     assert observe(compacted_transaction, features, devices=3, batch_events=1).findings == []
 
 
+async def compacted_transaction_and_a_large_value(mesh):
+    """a's first transaction loses its edit to a later one, whose row then waits for a large value on c."""
+    a, b, c = mesh.members
+    keys = await mesh.tasks.write(a, inserts=1)
+    await act(mesh, a, "sync")
+    await c.stop()
+    for inserts in (1, 0):
+        await mesh.tasks.write(a, inserts=inserts, edited=keys)
+        await asyncio.sleep(3)
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, b) VALUES (1, 'v1', zeroblob(7000))", "UPDATE task0 SET b = 0")
+    await asyncio.sleep(3)
+    await b.stop()
+    await a.node.compact()
+    await c.start()
+    await asyncio.sleep(5)
+    assert len(await mesh.tasks.shown(c)) == 2
+
+
+def test_a_compacted_transaction_waits_while_its_replacement_waits_for_a_large_value():
+    assert observe(compacted_transaction_and_a_large_value, ("tasks", "blobs"), devices=3).findings == []
+
+
 async def relay_whose_last_event_waits_for_a_large_value(mesh):
     """c has no room for a row's value, so neither its insert nor the edit after that is among c's current rows."""
     a, b, c = mesh.members
