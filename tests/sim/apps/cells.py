@@ -78,6 +78,7 @@ class Identities:
         self._keys = defaultdict[object, set[object]](set)  # that each tag has been seen under
         self._tags = defaultdict[object, set[str]](set)  # that each key has been seen with
         self._joined: dict[object, set[object]] = {}  # the labels that have become one row's
+        self._late_tags: set[object] = set()  # of rows that had none at first, and may have been renumbered then
         self._rows: dict[Row, None] = {}  # all that have been seen, in order
         self._alike: dict[Row, list[Row]] = {}
         self._labels: dict[Row, frozenset[object]] = {}
@@ -97,6 +98,13 @@ class Identities:
         if not labels <= self._joined.get(next(iter(labels)), set()):
             labels = labels.union(*(self._joined.get(each, ()) for each in labels))
             self._joined |= dict.fromkeys(labels, labels)
+            self._alike, self._labels = {}, {}
+
+    def replace(self, old: Row, new: Row) -> None:
+        """Record that a REPLACE has given a numbered row another tag."""
+        self.join(old, new)
+        if old.tag is None or old.tag in self._late_tags:
+            self._late_tags.add(new.tag)
             self._alike, self._labels = {}, {}
 
     def under(self, row: Row) -> list[Row]:
@@ -128,7 +136,7 @@ class Identities:
             if row.tag is None:  # it may be a duplicate, or an edit that has arrived before its row's insert
                 found = {row.table, key, *self._tags[key]}
             elif self._schema.is_numbered(row.table):
-                found = {row.tag}
+                found = {row.tag, row.table} if row.tag in self._late_tags else {row.tag}
             else:  # rows with one key are one row, whichever tag wins
                 found = {row.tag, key, *self._keys[row.tag]}
             self._labels[row] = frozenset(found.union(*(self._joined.get(each, ()) for each in found)))

@@ -125,8 +125,8 @@ class History:
                 if repr(was) == repr(now):
                     continue
                 if was and now and was["tag"] != now["tag"] and self._schema.is_numbered(table):
-                    if kind is Kind.EDIT:  # REPLACE
-                        self.identities.join(row_of(table, was), row_of(table, now))
+                    if kind is Kind.EDIT:
+                        self.identities.replace(row_of(table, was), row_of(table, now))
                     else:  # a command has given the id to another row
                         self._record_row(device, table, was, None, old_file, new_file, kind)
                         was = None

@@ -254,3 +254,16 @@ def test_a_put_writes_the_row_that_the_file_shows_under_an_id():
             assert [(row["tag"], row["b"]) for row in mesh.rows(a)["t1"]] == [("v3", "v4")]
 
     assert play(script).findings == []
+
+
+def test_the_oracle_follows_a_row_that_is_renumbered_before_it_gets_a_tag():
+    async def script(mesh):
+        a, b = mesh.members
+        await act(mesh, a, "cut")
+        for device, value in ((b, "x"), (a, "y")):
+            await mesh.execute(device, f"INSERT INTO t1 (id, w) VALUES (1, '{value}')")
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        await mesh.execute(b, "REPLACE INTO t1 (id, tag) VALUES (2, 'v1')")
+
+    assert play(script, schema=DENSE).findings == []
