@@ -347,6 +347,16 @@ def test_an_edit_that_equals_an_unshown_one_conflicts_with_what_replaces_that(tm
     assert {conflict.ours.value, conflict.theirs.value} == {2, None}
 
 
+def test_an_edit_just_before_a_migration_that_equals_an_unshown_one_is_kept(tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA.format("TEXT"), 'name = "app"', "INSERT INTO t VALUES (1, 1, 'x')")
+    migrate(a, "ALTER TABLE t ADD note")
+    a.time.now_ms += 60_000
+    write_unshown(a, b, "version", "UPDATE t SET price = 2")
+    migrate(b, "UPDATE t SET price = 2; ALTER TABLE t ADD note", stopped=True)
+    a.do("UPDATE t SET price = NULL")
+    assert contested(devices) == {2, None}
+
+
 def test_an_edit_that_equals_an_unshown_one_is_no_conflict(tmp_path):
     devices = a, b = with_profile(tmp_path, SCHEMA.format("TEXT"), 'name = "app"', "INSERT INTO t VALUES (1, 1, 'x')")
     write_unshown(a, b, "changeset", "UPDATE t SET price = 2")

@@ -122,6 +122,15 @@ class Comparison:
         rank = self._stored.state.columns.get(name)
         return rank is not None and self._provenance.order(rank).is_ahead
 
+    def is_own_edit(self, unsigned: Unsigned, name: str, value: Any) -> bool:
+        """Return whether a user here may have typed a value that the store has from an unseen write too."""
+        theirs = self._their_source(name)
+        if name not in unsigned.unproven:
+            return theirs in (Source.EDITED, Source.MIGRATED)
+        # Equal results of two migrations are the normal case, and are not signed twice.
+        is_edit = theirs is Source.EDITED and not self.must_wait(name)
+        return is_edit and self._our_source(unsigned, name, value) is not Source.GENERATED
+
     def cell_wins(self, unsigned: Unsigned, name: str, value: Any) -> bool:
         """Return whether to sign the file's value for a cell."""
         ours, theirs, rank = self._our_source(unsigned, name, value), self._their_source(name), self._rank(name)

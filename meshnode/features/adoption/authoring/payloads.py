@@ -77,11 +77,13 @@ def _repeated_cells(
     if not is_writer(change.workspace.context):
         return {}
     table, rules = change.table, change.workspace.merge_rules(change.table)
-    written = (name for name in syncable if name in unsigned.written and name not in change.decision.postponed)
-    equal = [name for name in written if name not in rules and not differing(own, stored.values, group_of(table, name))]
+    names = (name for name in syncable if name not in rules and name not in change.decision.postponed)
+    equal = {name: own.get(name) for name in names if not differing(own, stored.values, group_of(table, name))}
     if unsigned.action is Action.INSERT:  # the file has not shown the row at all
-        return {name: own.get(name) for name in equal if not is_initial(table, own, name)}
-    return {name: own.get(name) for name in change.comparison.unseen(equal) if unsigned.action is Action.UPDATE}
+        return {name: equal[name] for name in equal if name in unsigned.written and not is_initial(table, own, name)}
+    if unsigned.action is Action.UPDATE:
+        return {name: value for name, value in equal.items() if change.comparison.is_own_edit(unsigned, name, value)}
+    return {}
 
 
 def _is_unset_null(change: CapturedChange, unsigned: Unsigned, stored: StoreRow, name: str) -> bool:
