@@ -92,6 +92,7 @@ class Card:
         self._causes = scope.causes
         self._group = group
         self._lead = group.lead
+        self._rows = [group.row]  # what the card is about
         self._noun = scope.causes.noun(group.row)  # recipe
         self._phrase = scope.causes.phrase(group.row)  # the recipe “Bread”
         self._removal = scope.causes.removal_in(group)
@@ -231,7 +232,8 @@ class Card:
 
     def _plan(self, option: Option, *, verbatim: bool = False) -> Plan:
         """Work out an option's writes without signing them. Raises UsageError if it cannot be carried out."""
-        plan = Plan(self._scope, option.picks, verbatim=verbatim)
+        children = {each.row for each in self._group.entries}.difference(self._rows)
+        plan = Plan(self._scope, option.picks, verbatim=verbatim, children=children)
         plan.check_constraints()
         if option.cascades:
             plan.delete_descendants()

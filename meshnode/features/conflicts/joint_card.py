@@ -34,8 +34,8 @@ class JointCard(Card):
         self._named = Card(scope, groups[0])
         self._groups = sorted(groups, key=_importance)
         self._parts = [Card(scope, each) for each in self._groups[:_PREVIEWED]]
+        super().__init__(scope, Group(self._groups[0].row, [each for group in self._groups for each in group.entries]))
         self._rows = list(dict.fromkeys(each.row for each in self._groups))
-        super().__init__(scope, Group(self._rows[0], [each for group in self._groups for each in group.entries]))
         # One side for each device, by the time of its first write.
         self._authors: dict[bytes, Side] = {}
         for side in sorted((side for each in self._group.entries for side in each.sides), key=lambda each: each.rank):

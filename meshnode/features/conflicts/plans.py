@@ -22,7 +22,7 @@ deletes a list with its tasks Milk and Tea, while `lap` renames Milk to Oat milk
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import Any, NamedTuple
@@ -47,7 +47,7 @@ from meshnode.features.adoption.rows import (
     read_binding,
     stored_row,
 )
-from meshnode.features.app_files.tables import Reference
+from meshnode.features.app_files.tables import Reference, differing
 from meshnode.features.conflicts import moved_edits, resolution, ruled_cell, versions
 from meshnode.features.conflicts.causes import Causes
 from meshnode.model.ancestry import Ranges
@@ -55,7 +55,7 @@ from meshnode.model.conflict import Kind, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries, row_states
+from meshnode.store.tables import queries, row_states, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
 _NeedsParent = Callable[[BoundTable, BaseRow, Reference], bool]
@@ -116,11 +116,14 @@ class Plan:
     """The changes for some picks, which are signed as one changeset. Raises UsageError if they cannot be made.
 
     Under a merge rule, a chosen side also takes the edits that do not overlap it, unless the plan is `verbatim`.
+    `children` are the picked rows that come back only because the user keeps their ancestor.
     """
 
-    def __init__(self, scope: Scope, picks: Sequence[Pick], *, verbatim: bool = False) -> None:
+    def __init__(
+        self, scope: Scope, picks: Sequence[Pick], *, verbatim: bool = False, children: Container[RowId] = ()
+    ) -> None:
         self.keeps_edits = False  # a merge rule has added other edits to a chosen value
-        self._is_verbatim = verbatim
+        self._is_verbatim, self._children = verbatim, children
         self._undoes = defaultdict[RowId, dict[str, Ranges]](dict)  # the rejected edits, by row and column with a rule
         self.changes: dict[RowId, list[LocalChange]] = {}  # by row
         self.left_deleted: list[RowId] = []  # children whose values or other parents are missing
@@ -271,14 +274,16 @@ class Plan:
         return settled_ids, list(chain.from_iterable(confirmations))
 
     def _is_overruled(self, pick: Pick) -> bool:
-        """Return whether a kept edit is not written whole, because another kept edit of its row has the same column.
+        """Return whether a kept edit is not written whole, because another edit of its row has the same column.
 
         The user has not chosen between the two, so its conflict is not closed.
         """
         context, _, workspace, _ = self._scope
         row = self._present(pick.entry.row)
-        if pick not in self._kept_edits[pick.entry.row] or pick == self._picked[pick.entry.row][0]:
+        if pick not in self._kept_edits[pick.entry.row]:
             return False
+        if pick == self._picked[pick.entry.row][0]:
+            return bool(self._lost_columns(pick))
         cells = {name: value for each in self.changes.get(row, ()) for name, value in (each.columns or {}).items()}
         planned = self._planned_values(workspace, row) if workspace is not None and cells else cells
         chosen = resolution.chosen_cells(context, self._tx, *pick) or {}
@@ -335,8 +340,22 @@ class Plan:
                 chosen = choice if isinstance(choice, dict) else {entry.column or "": value}
             if chosen is None:
                 return None
+            lost = self._lost_columns(Pick(entry, choice))
+            chosen = {name: value for name, value in chosen.items() if name not in lost}
             cells = chosen | self._under_rule(entry, choice, chosen) | cells
         return cells
+
+    def _lost_columns(self, pick: Pick) -> list[str]:
+        """Return the columns in which a deleted child's kept edit has also lost to another edit.
+
+        Keeping its ancestor does not choose between the two, so the child comes back with the winner.
+        """
+        row = pick.entry.row
+        if row not in self._children or pick not in self._kept_edits[row] or not self._tombstone(row):
+            return []
+        chosen = resolution.chosen_cells(self._scope.context, self._tx, *pick) or {}
+        logged = whole_rows.undeleted(whole_rows.history(self._tx, *row))
+        return differing(chosen, logged, [name for name in chosen if name in logged])
 
     def _under_rule(self, entry: Conflict, choice: Side | Values, chosen: Values) -> Values:
         """Return the cell that a choice writes if its column has a merge rule, and note the edits that it rejects."""

@@ -43,3 +43,14 @@ async def test_keep_under_a_new_key_leaves_the_edit_that_it_cannot_write_in_conf
         await k.sync()
         assert [await listed(node) for node in k.mesh] == [[(None, [None, {"title": "desk"}])]] * 3
         assert k.agreed("SELECT id || ' ' || title FROM notes") == ["n lap"]
+
+
+@pytest.mark.parametrize(("order", "winner"), [(1, "lap"), (-1, "desk")])
+async def test_keep_restores_a_child_as_it_was_shown_and_leaves_its_lost_value_in_conflict(tmp_path, order, winner):
+    async with kitchen(tmp_path) as k:
+        await k.apart([f"UPDATE ingredients SET name = '{name}' WHERE id = 1" for name in ("desk", "lap")], order=order)
+        await k.apart(("DELETE FROM recipes WHERE id = 1", ""))
+        await k.choose("Bread", "Keep this recipe")
+        await k.sync()
+        assert k.agreed("SELECT name FROM ingredients WHERE recipe_id = 1") == [winner, "yeast"]
+        assert [await listed(node) for node in k.mesh] == [[("name", ["desk", "lap"])]] * 2
