@@ -10,10 +10,13 @@ from meshnode.engine.core.missed_events import request_accepted_sites
 from meshnode.engine.members import purge
 from meshnode.engine.members.reissue import reissue_voided
 from meshnode.model.authorization import RETIRED_HERE
+from meshnode.model.hlc import beyond_skew
 from meshnode.model.membership import Membership, acceptable_beyond
+from meshnode.model.record import READER
 from meshnode.store.log import records as rows
 from meshnode.store.log import watermarks
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import pending_rows
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
@@ -35,6 +38,21 @@ def apply_membership_change(context: Context, tx: Tx, before: Membership, after:
         purge.begin(context, tx, revoked)
     if after.retired(context.site) is not None and before.retired(context.site) is None:
         context.record_notice(tx, OWN_RETIREMENT, context.site, RETIRED_HERE)
+    if _is_reader(before, context.site) and not _is_reader(after, context.site):
+        _retry_repairs(context, tx, after)
+
+
+def _retry_repairs(context: Context, tx: Tx, after: Membership) -> None:
+    """Queue all adopted rows, because a reader skips repairs and remembers only those of hidden rows."""
+    if member := after.by_site.get(context.site):  # the role begins by its issuer's clock, which may be ahead
+        starts = (each for each in member.role_starts if not beyond_skew(each.physical, context.env.wall_ms()))
+        context.clock = max((context.clock, *starts))
+    for table_no in context.adopted:
+        pending_rows.add_table(tx, table_no)
+
+
+def _is_reader(membership: Membership, site: bytes) -> bool:
+    return site in membership.by_site and membership.by_site[site].role == READER
 
 
 def _newly_accepted(old: Membership, new: Membership) -> list[bytes]:

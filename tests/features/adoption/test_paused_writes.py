@@ -1,10 +1,13 @@
-"""Changes that arrive while a restored node may not write are repaired once it may."""
+"""Changes that arrive while a restored node or a reader may not write are repaired once it may."""
 
 from contextlib import contextmanager
 
 import pytest
 from msgspec.structs import replace
+from support.records import FOUNDER, role, site_key, vouch
 from support.working_copies import agreed, sync, with_profile
+
+from meshnode.engine.members.membership import add_records
 
 
 @contextmanager
@@ -15,32 +18,64 @@ def paused(device):
     is_paused = False
 
 
-def test_a_delete_follows_a_row_that_was_renumbered_during_the_pause(tmp_path):
+def set_role(device, name, *, ahead_ms=0):
+    device.time.now_ms += 1000
+    records = [vouch(FOUNDER, site_key(number), 1) for number in (1, 2, 3)]
+    records.append(role(FOUNDER, device.bench.key, device.time.now_ms + ahead_ms, name))
+    device.transact(lambda context, tx: add_records(context, tx, records, peer=None))
+    device.bench.membership = device.bench.engine.context.membership
+    device.time.now_ms += 1000
+
+
+@contextmanager
+def as_reader(device):
+    set_role(device, "reader")
+    yield
+    set_role(device, "member", ahead_ms=5000)  # the authority's clock is ahead
+    device.restart()
+
+
+for_each_cause = pytest.mark.parametrize("unable_to_write", [paused, as_reader])
+
+
+@for_each_cause
+def test_a_delete_follows_a_row_that_was_renumbered_during_the_pause(tmp_path, unable_to_write):
     schema, dense = "CREATE TABLE run (id INTEGER PRIMARY KEY, name TEXT)", 'tables.run.ids = "dense"'
     three = a, b, c = with_profile(tmp_path, schema, dense, "INSERT INTO run (name) VALUES ('first')", count=3)
     a.do("INSERT INTO run (name) VALUES ('a')"), b.do("INSERT INTO run (name) VALUES ('b')"), sync(b, c), sync(a, b)
     c.do("DELETE FROM run WHERE id = 2"), c.settle()
-    with paused(c):
+    with unable_to_write(c):
         sync(*three, strict=False)
     assert agreed(three, "SELECT name FROM run ORDER BY id") == [("first",), ("a",)]
 
 
-def test_edit_beats_an_inserted_default_after_a_pause(tmp_path):
+@for_each_cause
+def test_edit_beats_an_inserted_default_after_a_pause(tmp_path, unable_to_write):
     profile = '[tables.t]\ndefaults = { seen = 0 }\nmerge = { seen = "latest" }'
     two = a, b = with_profile(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, seen)", profile)
     a.do("INSERT INTO t VALUES ('x', 0)"), a.settle(), a.do("UPDATE t SET seen = 1"), a.settle()
     b.do("INSERT INTO t VALUES ('x', 0)")
-    with paused(a):
+    with unable_to_write(a):
         sync(*two, strict=False)
     assert agreed(two, "SELECT seen FROM t") == [(1,)]
 
 
-@pytest.mark.parametrize("target", ["id", "code"])
-def test_set_null_child_follows_its_parent_after_a_pause(tmp_path, target):
+@pytest.mark.parametrize(("target", "unable_to_write"), [("id", paused), ("code", paused), ("id", as_reader)])
+def test_set_null_child_follows_its_parent_after_a_pause(tmp_path, target, unable_to_write):
     schema = f"""CREATE TABLE p (id TEXT PRIMARY KEY, code TEXT UNIQUE, name);
         CREATE TABLE c (id TEXT PRIMARY KEY, p TEXT REFERENCES p ({target}) ON DELETE SET NULL ON UPDATE CASCADE)"""
     two = a, b = with_profile(tmp_path, schema, None, "INSERT INTO p VALUES ('k', 'k', 'n')")
     a.do(f"UPDATE p SET {target} = 'new'"), b.do("INSERT INTO c VALUES ('c', 'k')"), b.settle()
-    with paused(b):
+    with unable_to_write(b):
         sync(*two, strict=False)
     assert agreed(two, "SELECT p FROM c") == [("new",)]
+
+
+@for_each_cause
+def test_a_deleted_parent_is_restored_after_a_pause(tmp_path, unable_to_write):
+    schema = "CREATE TABLE p (id TEXT PRIMARY KEY, name); CREATE TABLE c (id TEXT PRIMARY KEY, p TEXT REFERENCES p)"
+    two = a, b = with_profile(tmp_path, schema, None, "INSERT INTO p VALUES ('k', 'n')")
+    a.do("DELETE FROM p"), b.do("INSERT INTO c VALUES ('c', 'k')"), b.settle()
+    with unable_to_write(b):
+        sync(*two, strict=False)
+    assert agreed(two, "SELECT name FROM c JOIN p ON c.p = p.id") == [("n",)]
