@@ -97,6 +97,7 @@ ROWS_PER_PAGE = 1000
 ROWS_PER_IMPORT = 500
 CARDS_PER_CALL: Final = 100
 CONFLICTS_PER_PAGE = 1000
+CARD_CHANGED = "another edit has arrived, so look at the card and choose again"  # the text of a refusal
 PAGE_BYTES = 1 * MIB  # a value can be very large, so pages need a size limit; a larger row gets its own page
 ACTIVITY_PER_PAGE: Final = 20
 HISTORY_PER_PAGE = 1000
@@ -612,13 +613,22 @@ class Operations:
 
     @operation("conflicts", raises=(NotFoundError, RegistrationError, MembershipError, IdentityError), waits=True)
     async def settle_conflicts(
-        self, conflict_ids: Sequence[str], *, choice: str | None = None, prefer: str | None = None, value: Value = UNSET
+        self,
+        conflict_ids: Sequence[str],
+        *,
+        choice: str | None = None,
+        prefer: str | None = None,
+        value: Value = UNSET,
+        exact: bool = False,
     ) -> list[SettleReceipt]:
         """Make one choice on the cards of up to 1,000 conflicts, and return a receipt for each card.
 
         `choice` is the name of a card's choice, or `current` to keep what the application sees. The choice `value`
         takes `value`. Instead of a choice, `prefer` takes one device's side. A card on which the choice cannot be made
         stays as it is, and its receipt says why.
+
+        One ID stands for its whole card. If a user has seen the card, pass its `conflicts` with `exact=True`, which
+        refuses a card that has gained a conflict since. `exact` does not apply to `keep-all` or to a whole file.
 
         Use this rather than `resolve_conflict` or `acknowledge_conflict`, which act on a single conflict.
         """

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
+from meshnode.api.interface import CARD_CHANGED
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Value, Values
 from meshnode.api.views.conflicts import CardChoice, CardSide, ConflictCard, SettleReceipt
@@ -125,6 +126,12 @@ class Card:
         for entry in option.dismisses:
             dismiss(self._causes.tx, entry)
         return SettleReceipt(conflicts=self._group.ids, title=title, settled=True, text=option.label)
+
+    def refusal_if_unseen(self, shown: Collection[str]) -> SettleReceipt | None:
+        """Return a refusal if a choice would also decide an open conflict whose ID was not shown to the user."""
+        if all(each.id.hex() in shown for each in self._group.entries if each.is_open):
+            return None
+        return SettleReceipt(conflicts=self._group.ids, title=self._title(), settled=False, text=CARD_CHANGED)
 
     # --- What happened
 

@@ -113,7 +113,13 @@ class ConflictService:
         return [*cards.values(), *await self._runtime.storage.read_isolated(complete)]
 
     async def settle_conflicts(
-        self, conflict_ids: Sequence[str], *, choice: str | None = None, prefer: str | None = None, value: Value = UNSET
+        self,
+        conflict_ids: Sequence[str],
+        *,
+        choice: str | None = None,
+        prefer: str | None = None,
+        value: Value = UNSET,
+        exact: bool = False,
     ) -> list[SettleReceipt]:
         """Settle the conflicts' cards by the name of a `choice`, or with the side of the device `prefer`."""
         if (choice is None) is (prefer is None):
@@ -136,7 +142,12 @@ class ConflictService:
             batches = await self._batches(groups)
             receipts += [await self._keep_all(each) for each in dict.fromkeys(batches) if each]
             groups = [card for card, batch in zip(groups, batches, strict=True) if not batch]
-        return [*receipts, *await self._for_each_card(groups, lambda card: card.settle(chosen, value), writes=True)]
+        shown = set(conflict_ids)
+
+        def settle(card: Card) -> SettleReceipt:
+            return (exact and card.refusal_if_unseen(shown)) or card.settle(chosen, value)
+
+        return [*receipts, *await self._for_each_card(groups, settle, writes=True)]
 
     async def _keep_all(self, batch: Batch) -> SettleReceipt:
         """Keep what is shown in each of a batch's conflicts. One that refuses does not hold up the others."""

@@ -5,6 +5,7 @@ import time
 
 import pytest
 from support.cookbook import Kitchen, execute, kitchen
+from support.waiting import eventually
 
 from meshnode.features.conflicts import joint_card
 from meshnode.features.history import transactions
@@ -186,3 +187,23 @@ async def test_a_card_shows_each_edited_child_of_a_deleted_parent_once(tmp_path)
         await k.choose("Rent", "Keep this transfer")
         await k.assert_settled()
         assert k.agreed(CENTS) == [-300, 300]
+
+
+async def test_an_exact_choice_is_refused_if_the_card_has_gained_a_conflict(tmp_path):
+    async with kitchen(tmp_path, LEDGER, ROWS, ("desk", "lap", "nas")) as k:
+        await k.mesh.partition()
+        for node, path in zip(k.mesh, k.paths, strict=True):
+            execute(path, f"UPDATE transfers SET memo = '{path.stem}' WHERE id = 1")
+            await node.wait(timeout_s=0)
+        await k.mesh.partition(k.desk, k.lap)
+        await eventually(k.ids)
+        shown = await k.card("Rent")
+        await k.mesh.heal()
+        await k.sync()
+        before = await k.ids()
+        (receipt,) = await k.lap.settle_conflicts(shown.conflicts, choice=shown.choices[0].name, exact=True)
+        assert (receipt.settled, "another edit has arrived" in receipt.text, await k.ids()) == (False, True, before)
+
+        card = await k.card("Rent")
+        await k.lap.settle_conflicts(card.conflicts, choice=card.choices[0].name, exact=True)
+        await k.assert_settled()

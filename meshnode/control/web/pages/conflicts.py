@@ -11,7 +11,7 @@ from msgspec import UNSET
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshnode.api.interface import CONFLICTS_PER_PAGE
+from meshnode.api.interface import CARD_CHANGED, CONFLICTS_PER_PAGE
 from meshnode.api.json_values import parse_value
 from meshnode.api.views.common import Value
 from meshnode.api.views.conflicts import ConflictView, SettleReceipt
@@ -24,7 +24,6 @@ from meshnode.model.formatting import pluralize, quoted
 CARDS: Final = 10  # on a page
 PATH: Final = "/conflicts"
 _SAVED_AGAIN: Final = "The file was saved again, so nothing was changed. Look at the new changes, and choose again."
-_CHANGED_AGAIN: Final = "Another edit has arrived, so nothing was changed. Look at it, and choose again."
 _respond: Final = partial(changed_response, trigger=RefreshTrigger.CONFLICTS, back=PATH)
 
 
@@ -78,11 +77,13 @@ async def _resolve(web: Web, request: Request, form: Form) -> Response:
         return _respond(web, request, "The conflict is resolved.")
     if "versions" in form and await _has_other_versions(web, ids, form["versions"]):
         return _respond(web, request, _SAVED_AGAIN, kind="info")
-    if form.get("choice") not in (None, "keep-all") and await _has_other_conflicts(web, ids.split()):
-        return _respond(web, request, _CHANGED_AGAIN, kind="info")
     prefer = form.get("prefer") or None
     receipts = await web.operations.settle_conflicts(
-        ids.split(), choice=None if prefer else form.get("choice"), prefer=prefer, value=_typed_value(form)
+        ids.split(),
+        choice=None if prefer else form.get("choice"),
+        prefer=prefer,
+        value=_typed_value(form),
+        exact=not prefer and len(ids.split()) < CONFLICTS_PER_PAGE,  # a form lists one page of a card's ids at most
     )
     return _report(web, request, receipts)
 
@@ -91,13 +92,6 @@ async def _has_other_versions(web: Web, conflict_id: str, shown: str) -> bool:
     """Return whether a whole file's card is outdated. Its conflict keeps its id while the devices go on saving."""
     cards = await web.operations.explain_conflicts([conflict_id])
     return any({side.version for side in card.sides} - {"", *shown.split()} for card in cards)
-
-
-async def _has_other_conflicts(web: Web, shown: Sequence[str]) -> bool:
-    """Return whether a card has gained a conflict, which a choice would decide unseen."""
-    # A form lists one page of ids at most, so a larger card cannot be compared.
-    cards = await web.operations.explain_conflicts(shown) if len(shown) < CONFLICTS_PER_PAGE else []
-    return any(set(card.conflicts).difference(shown) for card in cards)
 
 
 async def _dismiss(web: Web, request: Request, form: Form) -> Response:
@@ -121,6 +115,8 @@ def _typed_value(form: Form) -> Value:
 
 def _report(web: Web, request: Request, receipts: Sequence[SettleReceipt]) -> Response:
     still_open = [each for each in receipts if not each.settled]
+    if [each.text for each in receipts] == [CARD_CHANGED]:
+        return _respond(web, request, f"Nothing was changed: {CARD_CHANGED}.", kind="info")
     if len(receipts) == 1 and still_open:
         raise UsageError(f"nothing was changed: {still_open[0].text}")
     if len(receipts) == 1:
