@@ -53,7 +53,7 @@ from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.schema_records import MergeRule, VersionChange
 from meshnode.model.tokens import is_internal, without_internal
 from meshnode.store.log import event_log
-from meshnode.store.tables import row_states, whole_rows
+from meshnode.store.tables import row_heads, row_states, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
 
@@ -106,6 +106,23 @@ class Comparison:
         for column, ours, theirs in self.conflicts:
             view.add_conflict(column, Version.local(self._site, self._at_ms, ours), theirs, edited)
         return view
+
+    def equal_but_converted(self, changes: Sequence[LocalChange], migrated: Collection[str]) -> dict[str, Rank]:
+        """Return the writes that only happen to equal the old values which these changes convert.
+
+        If the file's migration turns 77 minutes into seconds, it must not replace `lap`'s concurrent 77 seconds.
+        """
+        names = [name for each in changes for name in each.columns or () if name in migrated and name in self.clocks]
+        heads = row_heads.get(self._workspace.tx, *self._row) if names else ()
+        order = self._provenance.order
+        newer = [x for x in self._history if x.rank in heads and order(x.rank) is not Order.OLDER] if heads else []
+        return {
+            name: each.rank
+            for each in newer
+            for name in names
+            if order(self.clocks[name]) is Order.OLDER
+            if same_value((each.columns or {}).get(name, ...), self._base.values.get(name))
+        }
 
     def _missed_by_delete(self) -> dict[str, Version]:
         """Return the unseen values that deleting the row would lose, including those in columns that the file lacks."""
