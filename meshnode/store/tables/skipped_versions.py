@@ -39,6 +39,11 @@ def includes(tx: Tx, row: RowId, at_ms: int) -> bool:
     return any(first_ms <= at_ms < last_ms for first_ms, last_ms in _periods(tx, row))
 
 
+def exist_after(tx: Tx, row: RowId, at_ms: int) -> bool:
+    """Return whether a row had a version after this time that was never captured."""
+    return any(first_ms > at_ms for first_ms, _ in _periods(tx, row))
+
+
 def exist(tx: Tx, table_no: int) -> bool:
     sql = "SELECT 1 FROM meshnode_meta WHERE name GLOB ? LIMIT 1"
     return tx.execute(sql, (f"{_PREFIX}{table_no}_*",)).fetchone() is not None

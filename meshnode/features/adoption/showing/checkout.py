@@ -136,6 +136,7 @@ def _plan_page(
     _record_hidden(workspace, affected, repairs, result)
     _report_visibility(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
     cycles.record(workspace, affected.before, affected.after)
+    unconverted.record_set_back(workspace, affected.before, affected.after)
     if gap is not None:
         # A row that now enters the file may be one that the application deleted during the gap.
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)

@@ -17,15 +17,17 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import is_writer, write_captured
 from meshnode.engine.schema.publishing import publish
 from meshnode.features.adoption.state import base_rows, bindings, file_conflicts, store_rows
-from meshnode.features.adoption.state.base_rows import Action, Hidden
+from meshnode.features.adoption.state.base_rows import Action, BaseRow, Hidden
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
-from meshnode.features.app_files.tables import same_value
-from meshnode.features.definitions.versions import AppVersion
+from meshnode.features.app_files.tables import differing, same_value
+from meshnode.features.definitions.versions import AppVersion, Order
+from meshnode.model.conflict import Version
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import Unconverted
-from meshnode.store.tables import whole_rows
+from meshnode.store.tables import skipped_versions, whole_rows
+from meshnode.store.tables.pending_rows import RowId
 
 MAX_WRITES: Final = 8192  # per table; they take under a third of a schema record
 
@@ -61,6 +63,40 @@ def _converted_columns(workspace: Workspace, table: BoundTable, version: AppVers
             rewritten.add(name)
     has_lost_input = not set(binding.dropped).issubset(binding.renamed.values())
     return rewritten, changed.intersection(binding.added).difference(binding.renamed) if has_lost_input else set()
+
+
+def record_set_back(
+    workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: Mapping[RowId, BaseRow | None]
+) -> None:
+    """Record a conflict where a checkout converts a value that a user may have set back after the file's own migration.
+
+    With the node stopped, the migration turns 2 into 120, and a user types 2 again. Capture sees no change, but knows
+    that it has skipped a version of the row. `lap`'s 120 then replaces the 2, which is kept as a conflict.
+    """
+    tx, version = workspace.tx, workspace.version
+    for table in workspace.tables.values():
+        rewrites = workspace.bindings[table.no].rewritten_by
+        names = [name for name, ids in rewrites.items() if version and version.id in ids]
+        for row, new in after.items() if names and skipped_versions.exist(tx, table.no) else ():
+            if row.table_no == table.no and new and (old := before[row]) and not old.hidden:
+                for name in differing(old.mesh_row, new.mesh_row, names):
+                    _record_if_set_back(workspace, row, old, name)
+
+
+def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: str) -> None:
+    tx, table = workspace.tx, workspace.tables[row.table_no]
+    provenance, value, shown = workspace.provenance(table), old.mesh_row.get(name), old.clocks.get(name)
+    if value is None or shown is None or provenance.order(shown) is not Order.OLDER:
+        return
+    shown_ms = store_rows.written_ms(shown)
+    if not skipped_versions.exist_after(tx, row, shown_ms) or not (stored := store_rows.load(tx, table, row.key)):
+        return
+    writes = (each.columns or {} for each in whole_rows.history(tx, *row) if each.rank.startswith(shown))
+    if any(differing(each, old.mesh_row, [name]) for each in writes):
+        return  # the file has its own result, which signing has compared already
+    if provenance.came_with_migration(rank := stored.newest([name])):
+        ours, theirs = Version.local(workspace.context.site, shown_ms, value), Version(rank, stored.values.get(name))
+        file_conflicts.keep_value(tx, row, name, ours, theirs, workspace.now_ms)
 
 
 def write_keeping_track(workspace: Workspace, changes: Sequence[LocalChange]) -> None:
