@@ -18,6 +18,7 @@ import msgspec
 
 from meshnode.api.views.common import table_text
 from meshnode.codec.digest import blake3_256
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import exchange_covering
 from meshnode.engine.delivery.session_setup import outstanding_requests
@@ -316,6 +317,8 @@ def summarize(tx: Tx, offered: Scope, stale_files: Collection[int]) -> tuple[Tab
     for entry, table in tables:
         stored = row_checksums.read(tx, table.no)
         file_shape = file_shapes.get(file_of.get(table.no, 0))  # also None if the table is in no adopted file
+        if file_shape is not None and _lists_unconverted(tx, table.no):
+            file_shape = None
         columns = (Checksum(_column_shape(each), stored.columns.get(name, 0)) for name, each in table.columns.items())
         summaries.append(
             TableChecksums(
@@ -382,6 +385,12 @@ def _file_shape(tx: Tx, file: AdoptedFile, tables: Sequence[TableEntry | None]) 
     if file.state.waiting or version_differences(tx, file):  # `waiting` tables need the file to be migrated
         return None
     return shape_digest([described])
+
+
+def _lists_unconverted(tx: Tx, table_no: int) -> bool:
+    """Return whether a value is listed as missed by a migration. A device that converted it itself knows better."""
+    listed = conflict_store.select(tx, "active AND table_no = ? AND column_name NOT NULL", table_no)
+    return any(each.ours.rank == each.theirs.rank for each in listed)  # both sides are the one write
 
 
 def _hidden_checksum(tx: Tx, table_no: int) -> int:

@@ -1,7 +1,11 @@
 """Histories with migrations that derive, convert and number rows, and the faults that must be caught in them."""
 
+import asyncio
+from unittest.mock import patch
+
 import pytest
 
+from meshnode.features.adoption.migrations import migration_input
 from sim.apps import faults
 from sim.apps.scenarios import THREE_MIGRATIONS, act, play
 
@@ -39,3 +43,20 @@ def test_a_history_passes_unless_its_fault_is_planted(script, fault, checker):
     assert play(script, *FEATURES, schema=THREE_MIGRATIONS).findings == []
     with fault():
         assert play(script, *FEATURES, schema=THREE_MIGRATIONS).failed == {checker}
+
+
+def test_wait_succeeds_although_only_one_device_doubts_that_a_value_was_converted():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.pages.write(a)
+        for device in (a, b):
+            await act(mesh, device, "sync", "migrate")
+        await act(mesh, a, "sync", "migrate")
+        await mesh.pages.write(b, is_empty=True)
+        await asyncio.sleep(5)
+        with patch.object(migration_input, "find", return_value=()):
+            await act(mesh, b, "migrate", "sync")
+        assert [len(await each.node.conflicts()) for each in (a, b)] == [1, 0]
+        assert (await a.node.wait(timeout_s=30)).complete
+
+    assert play(script, *FEATURES, schema=THREE_MIGRATIONS).findings == []
