@@ -70,6 +70,23 @@ def test_a_reader_that_is_installed_offline_gets_the_starter_rows_of_the_mesh():
     assert play(script, "reader", "late_join", "database", "starter_rows").findings == []
 
 
+def test_a_readers_starter_row_yields_to_a_twin_that_was_both_deleted_and_edited():
+    async def script(mesh):
+        a, b, reader = mesh.devices
+        await act(mesh, a, "sync", "cut")
+        for device, action in ((a, "delete"), (b, "rename")):
+            await mesh.starter_rows.change(device, action, "lane", "todo")
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        mesh.cut(reader)
+        await mesh.join(reader)
+        await mesh.connect(mesh.members)
+        result = await reader.node.wait(timeout_s=30)
+        assert result.complete, result.reason
+
+    assert play(script, "reader", "late_join", "database", "starter_rows", devices=3).findings == []
+
+
 def test_a_migrated_row_gets_updates_although_its_dangling_reference_has_got_a_parent():
     async def script(mesh):
         a, reader = mesh.members

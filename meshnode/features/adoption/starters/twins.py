@@ -23,7 +23,7 @@ NO_SITE: Final = b""
 
 class Twin(NamedTuple):
     row: RowId
-    stored: StoreRow  # whole or deleted
+    stored: StoreRow  # one that is not whole counts as deleted
     originals: list[Original]
 
 
@@ -36,8 +36,13 @@ class Twins:
         self._exists = {key: each[0].exists for key, each in row_states.load(workspace.tx, table.no, [*keys]).items()}
         self._index = TwinIndex(table, starters.of_rows(table, self._exists))
 
-    def take(self, workspace: Workspace, originals: Iterable[Original], sites: Iterable[bytes] = ()) -> Twin | None:
-        """Return the best twin of a row that `sites` list: a live one, then the most alike, then the oldest."""
+    def take(
+        self, workspace: Workspace, originals: Iterable[Original], sites: Iterable[bytes] = (), *, partial: bool = False
+    ) -> Twin | None:
+        """Return the best twin of a row that `sites` list: a live one, then the most alike, then the oldest.
+
+        If an edit of it has outlived its delete, that conflict must be decided first, unless `partial` is set.
+        """
         starters, table = self._starters, self._table
         ranked = [
             (not self._exists[key], -strength, starters.born_ms(RowId(table.no, key)), key)
@@ -53,7 +58,7 @@ class Twins:
         if not self._exists.pop(key) and isinstance(changed := key_changes.trace(workspace, table, key), bytes):
             key = changed  # a user has changed its key
         stored = store_rows.load(workspace.tx, table, key)
-        if stored is None or stored.whole != stored.state.exists:  # its conflict must be decided first
+        if stored is None or (stored.whole != stored.state.exists and not partial):
             return None
         return Twin(RowId(table.no, key), stored, began)
 

@@ -77,7 +77,9 @@ class Withdrawal:
             for key in keys:
                 # This device lists the twin too if it has the same key, or after a checkout that was undone.
                 lists_twin = key in starters.own[no].moved or len(starters.sites[RowId(no, key)]) > 1
-                twin = twins.take(workspace, self._originals(RowId(no, key)), () if lists_twin else [starters.site])
+                sites = () if lists_twin else [starters.site]
+                # A reader cannot decide a partial twin's conflict, and its own row could never sync instead.
+                twin = twins.take(workspace, self._originals(RowId(no, key)), sites, partial=True)
                 if twin is None or pending_rows.changesets_of(tx, twin.row):
                     continue
                 if not twin.stored.whole or base_rows.get(tx, twin.row):
