@@ -170,6 +170,14 @@ class RowHeads:
         """Return the upsert whose value the cell has, or the delete that has cleared it."""
         return next((each for each in self.history(column) if _can_win(each, column)), None)
 
+    def has_lost_to_upsert(self, column: str, rank: Rank) -> bool:
+        """Return whether the cell would show another value than this write's even without the row's deletes."""
+        upserts = (each for each in self.history(column) if each.kind is Kind.UPSERT and column in each.cells)
+        last, write = next(upserts, None), next((each for each in self.writes if each.rank == rank), None)
+        if last is None or write is None or last is write:
+            return False
+        return last.rank not in write.included(column) and not write.agrees_with(last, column)
+
     def heads(self, column: str | None) -> list[Write]:
         """Return the writes to a column that no other includes, latest first."""
         if column not in self._heads:

@@ -47,7 +47,7 @@ from meshnode.features.adoption.rows import (
     read_binding,
     stored_row,
 )
-from meshnode.features.app_files.tables import Reference, differing
+from meshnode.features.app_files.tables import Reference
 from meshnode.features.conflicts import moved_edits, resolution, ruled_cell, versions
 from meshnode.features.conflicts.causes import Causes
 from meshnode.model.ancestry import Ranges
@@ -55,7 +55,7 @@ from meshnode.model.conflict import Kind, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries, row_states, whole_rows
+from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.pending_rows import RowId
 
 _NeedsParent = Callable[[BoundTable, BaseRow, Reference], bool]
@@ -350,12 +350,13 @@ class Plan:
 
         Keeping its ancestor does not choose between the two, so the child comes back with the winner.
         """
-        row = pick.entry.row
+        row, workspace = pick.entry.row, self._scope.workspace
         if row not in self._children or pick not in self._kept_edits[row] or not self._tombstone(row):
             return []
-        chosen = resolution.chosen_cells(self._scope.context, self._tx, *pick) or {}
-        logged = whole_rows.undeleted(whole_rows.history(self._tx, *row))
-        return differing(chosen, logged, [name for name in chosen if name in logged])
+        state, ranks = row_states.get(self._tx, *row), isinstance(pick.choice, Side) and pick.choice.cells
+        if not (workspace and state and ranks and (heads := workspace.heads(row, state))):
+            return []
+        return [name for name, rank in ranks.items() if heads.has_lost_to_upsert(name, rank)]
 
     def _under_rule(self, entry: Conflict, choice: Side | Values, chosen: Values) -> Values:
         """Return the cell that a choice writes if its column has a merge rule, and note the edits that it rejects."""

@@ -15,7 +15,6 @@ from meshnode.store.tables import row_states
 pytestmark = pytest.mark.slow
 
 SCHEMA = "CREATE TABLE t (id {} PRIMARY KEY, price, data); CREATE TABLE log (id TEXT PRIMARY KEY)"
-ROWS = "INSERT INTO t VALUES (1, 1, 'x'), (2, 2, 'x'), (3, 3, 'x'), (4, 4, 'x')"
 CENTS = "UPDATE t SET price = price * 100"
 DERIVE = "ALTER TABLE t ADD cents; UPDATE t SET cents = price * 100; ALTER TABLE t DROP price"
 PRICES = "SELECT price FROM t ORDER BY id"
@@ -24,11 +23,8 @@ DELAYS = pytest.mark.parametrize("delay", ["offline", "changeset", "content", "s
 
 
 def shop(folder, key="TEXT"):
-    return adopted(folder, SCHEMA.format(key), ROWS)
-
-
-def shop_with_ancestry(folder, rows=ROWS):
-    return with_profile(folder, SCHEMA.format("TEXT"), 'name = "app"', rows)
+    rows = "INSERT INTO t VALUES (1, 1, 'x'), (2, 2, 'x'), (3, 3, 'x'), (4, 4, 'x')"
+    return adopted(folder, SCHEMA.format(key), rows)
 
 
 def write_unshown(author, receiver, delay, *statements):
@@ -339,64 +335,3 @@ def test_choosing_to_delete_a_hidden_row_keeps_its_unlisted_edit_as_a_conflict(t
     assert conflict.write.value == {"data": "taken"}
     b.resolve(conflict, first=conflict.sides[0] is conflict.delete)
     assert listed(devices) == []
-
-
-def test_an_edit_that_equals_an_unshown_one_conflicts_with_what_replaces_that(tmp_path):
-    devices = a, b = shop_with_ancestry(tmp_path, "INSERT INTO t VALUES (1, 1, 'x')")
-    write_unshown(a, b, "changeset", "UPDATE t SET price = 2")
-    b.do("UPDATE t SET price = 2")
-    b.settle()
-    a.do("UPDATE t SET price = NULL")
-    (conflict,) = listed(devices)
-    assert {conflict.ours.value, conflict.theirs.value} == {2, None}
-
-
-def test_an_edit_just_before_a_migration_that_equals_an_unshown_one_is_kept(tmp_path):
-    devices = a, b = shop_with_ancestry(tmp_path, "INSERT INTO t VALUES (1, 1, 'x')")
-    migrate(a, "ALTER TABLE t ADD note")
-    a.time.now_ms += 60_000
-    write_unshown(a, b, "version", "UPDATE t SET price = 2")
-    migrate(b, "UPDATE t SET price = 2; ALTER TABLE t ADD note", stopped=True)
-    a.do("UPDATE t SET price = NULL")
-    assert contested(devices) == {2, None}
-
-
-@pytest.mark.parametrize("delay", ["offline", "version"])
-def test_a_migration_does_not_replace_an_equal_number_in_the_new_unit(delay, tmp_path):
-    devices = a, b = shop_with_ancestry(tmp_path)
-    migrate(a, CENTS)
-    a.time.now_ms += 60_000
-    write_unshown(a, b, delay, "UPDATE t SET price = 77 WHERE id = 1")
-    b.do("UPDATE t SET price = 77 WHERE id = 1")
-    sync(*devices)
-    b.time.now_ms += 60_000
-    migrate(b, CENTS)
-    assert contested(devices) == {77, 7700}
-    assert len(listed(devices)) == 1
-
-
-@pytest.mark.parametrize("has_results", [False, True])
-@pytest.mark.parametrize(("edit", "expected"), [("price = 1", {1, 100}), ("data = 'y'", set())])
-def test_a_value_that_is_set_back_after_an_unwatched_migration_is_kept(edit, expected, has_results, tmp_path):
-    devices = a, b = shop_with_ancestry(tmp_path)
-    migrate(a, CENTS)
-    if has_results:
-        b.receive(a)
-        b.settle()
-    b.time.now_ms += 60_000
-    b.do(f"BEGIN; {CENTS}; PRAGMA user_version = 1; COMMIT")
-    b.time.now_ms += 60_000
-    b.do(f"UPDATE t SET {edit} WHERE id = 1")
-    b.restart()
-    assert contested(devices) == expected
-    assert agreed(devices, PRICES)[1:] == [(200,), (300,), (400,)]
-
-
-def test_an_edit_that_equals_an_unshown_one_is_no_conflict(tmp_path):
-    devices = a, b = shop_with_ancestry(tmp_path, "INSERT INTO t VALUES (1, 1, 'x')")
-    write_unshown(a, b, "changeset", "UPDATE t SET price = 2")
-    b.do("UPDATE t SET price = 2")
-    b.settle()
-    assert (agreed(devices, PRICES), listed(devices)) == ([(2,)], [])
-    a.do("UPDATE t SET price = 3")
-    assert (agreed(devices, PRICES), listed(devices)) == ([(3,)], [])

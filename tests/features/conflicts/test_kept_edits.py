@@ -1,7 +1,13 @@
 """Keeping a row that several devices have edited against its delete loses none of their edits."""
 
 import pytest
+from support import working_copies
 from support.cookbook import kitchen
+
+from meshnode.features.conflicts import grouping
+from meshnode.features.conflicts.causes import Causes
+from meshnode.features.conflicts.joint_card import card_for
+from meshnode.features.conflicts.plans import Scope
 
 pytestmark = pytest.mark.slow
 
@@ -54,3 +60,26 @@ async def test_keep_restores_a_child_as_it_was_shown_and_leaves_its_lost_value_i
         await k.sync()
         assert k.agreed("SELECT name FROM ingredients WHERE recipe_id = 1") == [winner, "yeast"]
         assert [await listed(node) for node in k.mesh] == [[("name", ["desk", "lap"])]] * 2
+
+
+def test_keep_restores_a_child_with_an_edit_that_was_signed_after_the_delete_arrived(tmp_path):
+    schema = """CREATE TABLE p (id TEXT PRIMARY KEY, name);
+        CREATE TABLE c (id TEXT PRIMARY KEY, p TEXT REFERENCES p ON DELETE CASCADE, name)"""
+    rows = "INSERT INTO p VALUES ('p', 'Bread'); INSERT INTO c VALUES ('c', 'p', 'old')"
+    devices = a, b = working_copies.with_profile(tmp_path, schema, None, rows)
+    b.do("UPDATE c SET name = 'new'")
+    a.do("DELETE FROM p")
+    a.settle()
+    b.receive(a)  # the edit is now signed as a lost value
+    (conflict,) = working_copies.listed(devices)
+
+    def keep(workspace):
+        causes = Causes(workspace.tx, workspace.context.membership, thorough=True)
+        (groups,) = grouping.cards(causes, [conflict])
+        return card_for(Scope(workspace.context, causes, workspace), groups).settle("keep")
+
+    b.time.now_ms += 60_000
+    receipt = b.copy.session.run(keep)
+    assert receipt.settled, receipt.text
+    assert working_copies.agreed(devices, "SELECT name FROM c") == [("new",)]
+    assert working_copies.listed(devices) == []
