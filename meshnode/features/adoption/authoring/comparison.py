@@ -108,20 +108,25 @@ class Comparison:
         return view
 
     def equal_but_converted(self, changes: Sequence[LocalChange], migrated: Collection[str]) -> dict[str, Rank]:
-        """Return the writes that only happen to equal the old values which these changes convert.
+        """Return the writes of a later version that only happen to equal the values which these changes replace.
 
-        If the file's migration turns 77 minutes into seconds, it must not replace `lap`'s concurrent 77 seconds.
+        If the file shows 77 minutes, its migration, edit or delete must not replace `lap`'s concurrent 77 seconds.
         """
-        names = [name for each in changes for name in each.columns or () if name in migrated and name in self.clocks]
+        order, shown = self._provenance.order, self._base.values
+        names = {name for each in changes for name in (shown if each.columns is None else each.columns)}
+        names &= {*migrated, *self._provenance.rewritten} & self.clocks.keys()
         heads = row_heads.get(self._workspace.tx, *self._row) if names else ()
-        order = self._provenance.order
-        newer = [x for x in self._history if x.rank in heads and order(x.rank) is not Order.OLDER] if heads else []
+
+        def is_later(name: str, rank: Rank) -> bool:
+            is_migrating = name in migrated and order(self.clocks[name]) is Order.OLDER
+            return order(rank).is_ahead or (is_migrating and order(rank) is not Order.OLDER)
+
         return {
             name: each.rank
-            for each in newer
-            for name in names
-            if order(self.clocks[name]) is Order.OLDER
-            if same_value((each.columns or {}).get(name, ...), self._base.values.get(name))
+            for each in (self._history if heads else ())
+            for name in sorted(names.intersection(each.columns or ()))
+            if each.rank in heads and is_later(name, each.rank)
+            if same_value((each.columns or {})[name], shown.get(name))
         }
 
     def _missed_by_delete(self) -> dict[str, Version]:

@@ -76,14 +76,18 @@ def _repeated_cells(
     """
     if not is_writer(change.workspace.context):
         return {}
-    table, rules = change.table, change.workspace.merge_rules(change.table)
-    names = (name for name in syncable if name not in rules and name not in change.decision.postponed)
-    equal = {name: own.get(name) for name in names if not differing(own, stored.values, group_of(table, name))}
-    if unsigned.action is Action.INSERT:  # the file has not shown the row at all
-        return {name: equal[name] for name in equal if name in unsigned.written and not is_initial(table, own, name)}
-    if unsigned.action is Action.UPDATE:
-        return {name: value for name, value in equal.items() if change.comparison.is_own_edit(unsigned, name, value)}
-    return {}
+    table, rules, repeated = change.table, change.workspace.merge_rules(change.table), dict[str, Any]()
+    for name in (each for each in syncable if each not in change.decision.postponed):
+        group = group_of(table, name)
+        if rules.get(name, MergeRule.LATEST) is not MergeRule.LATEST or differing(own, stored.values, group):
+            continue
+        if unsigned.action is Action.INSERT:  # the file has not shown the row at all
+            is_typed = name in unsigned.written or change.comparison.is_own_edit(unsigned, name, own.get(name))
+            if is_typed and name not in rules and not is_initial(table, own, name):
+                repeated[name] = own.get(name)
+        elif unsigned.action is Action.UPDATE and change.comparison.is_own_edit(unsigned, name, own.get(name)):
+            repeated.update({each: own.get(each) for each in group})  # part of a group could join another version
+    return repeated
 
 
 def _is_unset_null(change: CapturedChange, unsigned: Unsigned, stored: StoreRow, name: str) -> bool:

@@ -91,11 +91,12 @@ def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: st
     shown_ms = store_rows.written_ms(shown)
     if not skipped_versions.exist_after(tx, row, shown_ms) or not (stored := store_rows.load(tx, table, row.key)):
         return
-    writes = (each.columns or {} for each in whole_rows.history(tx, *row) if each.rank.startswith(shown))
-    if any(differing(each, old.mesh_row, [name]) for each in writes):
+    writes = {x.rank: x.columns[name] for x in whole_rows.history(tx, *row) if x.columns and name in x.columns}
+    if any(rank.startswith(shown) and not same_value(each, value) for rank, each in writes.items()):
         return  # the file has its own result, which signing has compared already
-    if provenance.came_with_migration(rank := stored.newest([name])):
-        ours, theirs = Version.local(workspace.context.site, shown_ms, value), Version(rank, stored.values.get(name))
+    if any(provenance.came_with_migration(rank) and provenance.order(rank) is Order.SAME for rank in writes):
+        ours = Version.local(workspace.context.site, shown_ms, value)
+        theirs = Version(stored.newest([name]), stored.values.get(name))
         file_conflicts.keep_value(tx, row, name, ours, theirs, workspace.now_ms)
 
 

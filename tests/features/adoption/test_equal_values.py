@@ -1,0 +1,163 @@
+"""A write is not dropped because its value happens to equal one that its author has not seen."""
+
+import pytest
+from support.working_copies import agreed, contested, listed, migrate, sync, with_profile
+
+SCHEMA = "CREATE TABLE t (id TEXT PRIMARY KEY, price, data)"
+ONE_ROW = "INSERT INTO t VALUES (1, 1, 'x')"
+ROWS = ONE_ROW + ", (2, 2, 'x'), (3, 3, 'x'), (4, 4, 'x')"
+PRICES = "SELECT price FROM t ORDER BY id"
+CENTS = "UPDATE t SET price = price * 100"
+ADD_NOTE = "ALTER TABLE t ADD note"
+
+
+def shop(folder, rows=ROWS, profile='name = "app"'):
+    return with_profile(folder, SCHEMA, profile, rows)
+
+
+def write(device, sql, *, captured=True):
+    device.time.now_ms += 60_000  # so that it is not taken for a part of a migration
+    device.do(sql)
+    if captured:
+        device.settle()
+
+
+def test_an_edit_that_equals_an_unshown_one_conflicts_with_what_replaces_that(tmp_path):
+    devices = a, b = shop(tmp_path, ONE_ROW)
+    write(a, "UPDATE t SET price = 2")
+    b.receive(a)
+    write(b, "UPDATE t SET price = 2", captured=False)
+    b.settle()
+    a.do("UPDATE t SET price = NULL")
+    (conflict,) = listed(devices)
+    assert {conflict.ours.value, conflict.theirs.value} == {2, None}
+
+
+def test_an_edit_that_equals_an_unshown_one_is_no_conflict(tmp_path):
+    devices = a, b = shop(tmp_path, ONE_ROW)
+    write(a, "UPDATE t SET price = 2")
+    b.receive(a)
+    write(b, "UPDATE t SET price = 2", captured=False)
+    b.settle()
+    assert (agreed(devices, PRICES), listed(devices)) == ([(2,)], [])
+    a.do("UPDATE t SET price = 3")
+    assert (agreed(devices, PRICES), listed(devices)) == ([(3,)], [])
+
+
+def test_an_edit_that_equals_an_unshown_one_does_not_split_its_group(tmp_path):
+    schema = "CREATE TABLE stock (id INTEGER PRIMARY KEY, name TEXT, amount INTEGER, unit TEXT)"
+    profile = '[tables.stock]\ntogether = [["amount", "unit"]]\n'
+    devices = a, b, c = with_profile(tmp_path, schema, profile, "INSERT INTO stock VALUES (1, 'flour', 500, 'g')", 3)
+    write(b, "UPDATE stock SET amount = 750", captured=False)
+    write(a, "UPDATE stock SET amount = 750")
+    write(c, "UPDATE stock SET amount = 2, unit = 'kg'")
+    write(a, "UPDATE stock SET name = 'rye'")  # moves b's clock past c's edit
+    b.receive(a)
+    b.settle()
+    assert agreed(devices, "SELECT amount, unit FROM stock") in ([(2, "kg")], [(750, "g")])
+
+
+def test_the_latest_edit_wins_although_it_equals_an_unshown_one(tmp_path):
+    devices = a, b = shop(tmp_path, ONE_ROW, '[tables.t]\nmerge = { price = "latest" }')
+    write(a, "UPDATE t SET price = 2")
+    write(a, "UPDATE t SET price = 3")
+    write(b, "UPDATE t SET price = 2", captured=False)
+    assert b.receive(a, 1) == 1
+    b.settle()
+    assert agreed(devices, "SELECT price FROM t") == [(2,)]
+
+
+# --- Around a migration
+
+
+def test_an_edit_just_before_a_migration_that_equals_an_unshown_one_is_kept(tmp_path):
+    devices = a, b = shop(tmp_path, ONE_ROW)
+    migrate(a, "ALTER TABLE t ADD note")
+    write(a, "UPDATE t SET price = 2")
+    b.receive(a)
+    b.settle()
+    migrate(b, "UPDATE t SET price = 2; ALTER TABLE t ADD note", stopped=True)
+    a.do("UPDATE t SET price = NULL")
+    assert contested(devices) == {2, None}
+
+
+def test_an_insert_just_before_a_migration_that_equals_an_unshown_one_is_kept(tmp_path):
+    devices = a, b = shop(tmp_path)
+    insert = "INSERT INTO t (id, price, data) VALUES (9, 5, 'typed')"
+    migrate(a, ADD_NOTE)
+    write(a, insert)
+    b.receive(a)
+    b.settle()
+    assert b.query("SELECT * FROM t WHERE id = 9") == []
+    write(b, insert, captured=False)
+    migrate(b, ADD_NOTE, stopped=True)
+    write(a, "DELETE FROM t WHERE id = 9")
+    assert agreed(devices, "SELECT data FROM t WHERE id = 9") or listed(devices)
+
+
+@pytest.mark.parametrize("has_arrived", [False, True])
+def test_a_migration_does_not_replace_an_equal_number_in_the_new_unit(has_arrived, tmp_path):
+    devices = a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    write(a, "UPDATE t SET price = 77 WHERE id = 1")
+    if has_arrived:
+        b.receive(a)
+        b.settle()
+    b.do("UPDATE t SET price = 77 WHERE id = 1")
+    sync(*devices)
+    b.time.now_ms += 60_000
+    migrate(b, CENTS)
+    assert contested(devices) == {77, 7700}
+    assert len(listed(devices)) == 1
+
+
+def equal_numbers_in_two_units(folder):
+    """Return devices on which a's 77 cents and b's later 77 euros are concurrent."""
+    devices = a, b = shop(folder)
+    migrate(a, CENTS)
+    for device in devices:
+        write(device, "UPDATE t SET price = 77 WHERE id = 1")
+    sync(*devices)
+    return devices
+
+
+def test_an_edit_in_the_old_unit_does_not_replace_an_equal_number_in_the_new_unit(tmp_path):
+    devices = _, b = equal_numbers_in_two_units(tmp_path)
+    write(b, "UPDATE t SET price = 80 WHERE id = 1")
+    migrate(b, CENTS)
+    assert 77 in contested(devices)
+
+
+def test_a_delete_at_the_old_version_conflicts_with_an_equal_number_in_the_new_unit(tmp_path):
+    devices = _, b = equal_numbers_in_two_units(tmp_path)
+    write(b, "DELETE FROM t WHERE id = 1")
+    migrate(b, CENTS)
+    assert [each.write.value for each in listed(devices)] == [{"price": 77}]
+
+
+def migrate_and_edit_while_stopped(device, assignment):
+    write(device, f"BEGIN; {CENTS}; PRAGMA user_version = 1; COMMIT", captured=False)
+    write(device, f"UPDATE t SET {assignment} WHERE id = 1", captured=False)
+    device.restart()
+    device.settle()
+
+
+@pytest.mark.parametrize("has_results", [False, True])
+@pytest.mark.parametrize(("edit", "expected"), [("price = 1", {1, 100}), ("data = 'y'", set())])
+def test_a_value_that_is_set_back_after_an_unwatched_migration_is_kept(edit, expected, has_results, tmp_path):
+    devices = a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    if has_results:
+        b.receive(a)
+        b.settle()
+    migrate_and_edit_while_stopped(b, edit)
+    assert contested(devices) == expected
+    assert agreed(devices, PRICES)[1:] == [(200,), (300,), (400,)]
+
+
+def test_a_set_back_value_conflicts_with_an_edit_of_the_converted_one(tmp_path):
+    devices = a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    write(a, "UPDATE t SET price = 150 WHERE id = 1")
+    migrate_and_edit_while_stopped(b, "price = 1")
+    assert 1 in contested(devices)
