@@ -113,7 +113,7 @@ def test_a_migration_does_not_replace_an_equal_number_in_the_new_unit(has_arrive
 
 def equal_numbers_in_two_units(folder):
     """Return devices on which a's 77 cents and b's later 77 euros are concurrent."""
-    devices = a, b = shop(folder)
+    devices = a, _ = shop(folder)
     migrate(a, CENTS)
     for device in devices:
         write(device, "UPDATE t SET price = 77 WHERE id = 1")
