@@ -68,6 +68,8 @@ class State:
         self.mesh.happened[EXCUSE + name] += 1
 
 
+_LATE_VERSION = "two edits of a table's only row look like a migration whose version came late"
+
 Findings = AsyncIterator[Finding]
 Checker = Callable[[State], Findings]
 
@@ -147,6 +149,8 @@ async def conflicts_are_concurrent(state: State) -> Findings:
                 state.excuse("a node wrote the values again to restore their row")
             elif _had_contested_id(state, conflict):
                 state.excuse("the write may be meant for the row that had this id on its device")
+            elif _may_pass_for_a_migration(state, conflict):
+                state.excuse(_LATE_VERSION)
             else:
                 yield Finding(f"no two concurrent writes explain the {describe(conflict)}")
 
@@ -189,10 +193,25 @@ async def equals_plain_file(state: State) -> Findings:
         return
     for device in state.mesh.members:
         for conflict in await device.node.conflicts():
-            yield Finding(f"{device.name} lists the {describe(conflict)}")
+            if _may_pass_for_a_migration(state, conflict):
+                state.excuse(_LATE_VERSION)
+            else:
+                yield Finding(f"{device.name} lists the {describe(conflict)}")
     for table, rows in state.mesh.history.rows(state.mesh.plain_file.db).items():
         if differing := set(map(repr, rows)) ^ set(map(repr, state.rows[table])):
             yield Finding(f"{table} differs from a plain file's in {' and '.join(sorted(differing)[:2]):.600}")
+
+
+def _may_pass_for_a_migration(state: State, conflict: ConflictView) -> bool:
+    """Return whether a side is a value in a table's only row, which another device overwrote before a migration."""
+    history = state.mesh.history
+    return any(
+        later.device != write.device and later.number < before and history.identities.may_be(write.cell.row, row)
+        for write in history.in_conflicts([conflict])
+        for later in (state.replaced.possible[write] if write.cell.column != EXISTS else ())
+        for row, before in state.mesh.only_rows.items()
+        if later.cell.value is not Missing.ROW
+    )
 
 
 async def edits_merge(state: State) -> Findings:

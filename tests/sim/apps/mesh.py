@@ -18,7 +18,7 @@ from meshnode.errors import BusyError
 from meshnode.home.directory import Home
 from sim.apps import pages, starter_rows, tasks
 from sim.apps.application import Statement
-from sim.apps.cells import Missing, Rows
+from sim.apps.cells import Missing, Row, Rows, row_of
 from sim.apps.device import Device
 from sim.apps.history import History, Kind, Write
 from sim.apps.notes import Notes
@@ -73,6 +73,7 @@ class Mesh:
         self.synced_step = -1
         self.horizon_ms = 0  # the latest that a device has set
         self.newest_version = 0  # rows that were written at it wait, even if every file is older again
+        self.only_rows: dict[Row, int] = {}  # of a table in an undeclared migration, with the number of writes by then
         self.resumed_s: list[float] = []  # when the devices woke from a sleep of over a day
         self.step_times_ms: list[int] = []
         self._commits: list[tuple[Device, float, list[Write]]] = []  # the application's, with their times
@@ -324,6 +325,9 @@ class Mesh:
         db.executescript(script)
         self.history.record(device.name, before, self.history.rows(db), Kind.MIGRATION)
         self.newest_version = max(self.newest_version, version_of(db))
+        if not device.program:
+            only_rows = (row_of(table, rows[0]) for table, rows in before.items() if len(rows) == 1)
+            self.only_rows.update(dict.fromkeys(only_rows, len(self.history.writes)))
         self.did(device, "migrates", script[:80])
 
     def may_seem_converted(self, table: str, column: str) -> bool:

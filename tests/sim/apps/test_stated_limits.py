@@ -7,7 +7,7 @@ import pytest
 
 from meshnode.engine.apply import changesets
 from meshnode.features.adoption.authoring.comparison import Comparison
-from meshnode.features.adoption.migrations import migration
+from meshnode.features.adoption.migrations import late_versions, migration
 from meshnode.merge.heads import RowHeads
 from sim.apps import faults
 from sim.apps.profiles import Profile
@@ -165,3 +165,26 @@ def test_only_a_device_that_has_evicted_a_write_may_miss_its_conflict():
     assert outcome.findings == []
     assert excuses(outcome) == {"a device that has evicted a write cannot find its conflicts"}
     assert edit_of_an_old_copy_around_a_full_eviction(records_eviction=False).failed == {"same_conflicts"}
+
+
+def edits_in_turn_before_a_migration(rows):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, f"INSERT INTO t0 (id, tag, b) VALUES {rows}")
+        for device, value in ((a, "v3"), (b, "v4")):
+            await act(mesh, a, "sync")
+            await mesh.execute(device, f"UPDATE t0 SET b = '{value}' WHERE id = 1")
+        await act(mesh, a, "sync")
+        await asyncio.sleep(5)
+        await act(mesh, a, "migrate", "sync")
+
+    return play(script, "migrations", "turns", schema=DERIVE)
+
+
+def test_edits_in_turn_may_pass_for_a_migration_only_in_a_table_with_one_row():
+    outcome = edits_in_turn_before_a_migration("(1, 'v1', 'v2')")
+    assert outcome.findings == []
+    assert excuses(outcome) == {"two edits of a table's only row look like a migration whose version came late"}
+    with patch.object(late_versions, "_is_bulk_update", return_value=True):
+        outcome = edits_in_turn_before_a_migration("(1, 'v1', 'v2'), (2, 'v5', 'v6')")
+    assert outcome.failed == {"equals_plain_file", "conflicts_are_concurrent"}
