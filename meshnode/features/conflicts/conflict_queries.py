@@ -345,9 +345,10 @@ def _side_view(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideVi
     )
 
 
-def _has_cells(tx: Tx, sites: SiteNumbers, state: RowState, write: Side) -> bool:
-    """Return whether a row has the values of a write, as far as the log can tell."""
-    cells = write.value if isinstance(write.value, dict) else {}
+def _has_deleted_cells(tx: Tx, sites: SiteNumbers, state: RowState, write: Side, delete: Side) -> bool:
+    """Return whether a row has those values of a write that a delete has cleared, as far as the log can tell."""
+    written = write.value if isinstance(write.value, dict) else {}
+    cells = {name: each for name, each in written.items() if (write.cells or {}).get(name, write.rank) < delete.rank}
     ranks = {name: state.columns[name] for name in cells.keys() & state.columns.keys()}
     # An unwritten column is null. One whose event has left the log is not compared.
     current = dict.fromkeys(cells.keys() - ranks.keys()) | lookup_values(tx, sites, ranks)
@@ -366,7 +367,7 @@ def _side_in_table(
         write, delete = (ours, theirs) if ours.is_write else (theirs, ours)
         # The row does not count if its adopted file hides it for having only the edited columns.
         exists = state.exists and not conflict_store.hides_remainder(tx, row)
-        if exists and write.rank < delete.rank and not _has_cells(tx, sites, state, write):
+        if exists and not _has_deleted_cells(tx, sites, state, write, delete):
             return "neither", None  # the key was inserted again
         # The write is shown if the row exists, and the delete if it does not.
         who = "ours" if ours.is_write is exists else "theirs" if theirs.is_write is exists else "neither"

@@ -145,3 +145,21 @@ def test_a_revert_shows_a_renamed_column_as_it_was_under_its_new_name():
         assert [(row["tag"], row["title"]) for row in mesh.rows(a)["t0"]] == [("v1", None)]
 
     assert play(script, "migrations", "undo", schema=RENAMING).findings == []
+
+
+def test_a_side_does_not_count_as_shown_if_a_delete_has_cleared_one_of_its_values():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+        for first, second in (("UPDATE t0 SET b = 'v2'", "b = 'v3'"), (DELETE, "u = 'x'")):
+            await act(mesh, a, "sync", "cut")
+            await mesh.execute(a, first)
+            await asyncio.sleep(1)
+            await mesh.execute(b, f"UPDATE t0 SET {second}")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, u) VALUES ('k', 'v4', 'z')")
+        await act(mesh, a, "sync")
+        shown = [each.shown for each in await a.node.conflicts() if each.ours.value == {"b": "v2", "u": "z"}]
+        assert shown == ["neither"]
+
+    assert play(script, schema=TEXT_KEYS).findings == []
