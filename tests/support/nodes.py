@@ -193,7 +193,8 @@ class Process:
 
     async def _ended(self, number: signal.Signals) -> int:
         assert self._process is not None
-        os.kill(self.pid or self._process.pid, number)
+        with suppress(ProcessLookupError):  # a test has killed it, and the exit code has yet to be read
+            os.kill(self.pid or self._process.pid, number)
         async with asyncio.timeout(PATIENCE_S):
             code = await self._process.wait()
             if self._reading is not None:
