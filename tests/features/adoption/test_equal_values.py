@@ -111,6 +111,28 @@ def test_a_migration_does_not_replace_an_equal_number_in_the_new_unit(has_arrive
     assert len(listed(devices)) == 1
 
 
+def test_a_migration_does_not_replace_a_later_result_that_equals_its_input(tmp_path):
+    devices = a, b = shop(tmp_path)
+    write(b, "UPDATE t SET price = 700 WHERE id = 1")
+    write(a, "UPDATE t SET data = 'y' WHERE id = 2")  # so that a's results rank above b's edit
+    write(a, "UPDATE t SET price = 7 WHERE id = 1", captured=False)
+    migrate(a, CENTS, stopped=True)
+    sync(*devices)
+    migrate(b, CENTS)
+    assert contested(devices) == {700, 70000}
+
+
+def test_an_equal_number_in_the_new_unit_is_kept_if_the_migration_follows_the_edit_at_once(tmp_path):
+    devices = a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    for device in devices:
+        write(device, "UPDATE t SET price = 77 WHERE id = 1")
+    sync(*devices)
+    b.do(f"BEGIN; {CENTS}; PRAGMA user_version = 1; COMMIT")
+    b.time.now_ms += 1000
+    assert contested(devices) == {77, 7700}
+
+
 def equal_numbers_in_two_units(folder):
     """Return devices on which a's 77 cents and b's later 77 euros are concurrent."""
     devices = a, _ = shop(folder)
