@@ -133,6 +133,16 @@ def test_an_equal_number_in_the_new_unit_is_kept_if_the_migration_follows_the_ed
     assert contested(devices) == {77, 7700}
 
 
+def test_an_equal_number_in_the_new_unit_is_kept_if_its_event_has_won_another_column(tmp_path):
+    devices = a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    write(a, "UPDATE t SET price = 77, data = 'y' WHERE id = 1")
+    write(b, "UPDATE t SET price = 77 WHERE id = 1")
+    sync(*devices)
+    migrate(b, CENTS)
+    assert contested(devices) == {77, 7700}
+
+
 def equal_numbers_in_two_units(folder):
     """Return devices on which a's 77 cents and b's later 77 euros are concurrent."""
     devices = a, _ = shop(folder)

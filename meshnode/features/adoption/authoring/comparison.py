@@ -115,21 +115,22 @@ class Comparison:
         order, shown = self._provenance.order, self._base.values
         names = {name for each in changes for name in (shown if each.columns is None else each.columns)}
         names &= {*migrated, *self._provenance.rewritten} & self.clocks.keys()
-        heads = row_heads.get(self._workspace.tx, *self._row) if names else set()
-        if heads:  # the row has concurrent writes, and those are listed without the winners
-            heads |= set(self._stored.state.columns.values())
+        if not names:
+            return {}
+        ranks = row_heads.get(self._workspace.tx, *self._row).union(self._stored.state.columns.values())
+        heads = {rank for rank in ranks if rank[SITE_OF_RANK] != self._site and order(rank) is not Order.OLDER}
 
         def is_later(name: str, rank: Rank) -> bool:
             # An edit just before an undeclared migration counts as being at the new version.
             is_recent = self.clocks[name].endswith(self._site) and not self.declared_migration
             is_migrating = name in migrated and (is_recent or order(self.clocks[name]) is Order.OLDER)
-            return order(rank).is_ahead or (is_migrating and order(rank) is not Order.OLDER)
+            return is_migrating or order(rank).is_ahead
 
         return {
             name: each.rank
             for each in (self._history if heads else ())
             for name in sorted(names.intersection(each.columns or ()))
-            if each.rank in heads and each.site != self._site and is_later(name, each.rank)
+            if each.rank in heads and is_later(name, each.rank) and not self._is_shown(name, each.rank)
             if same_value((each.columns or {})[name], shown.get(name))
         }
 
