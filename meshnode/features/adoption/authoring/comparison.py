@@ -118,19 +118,19 @@ class Comparison:
         if not names:
             return {}
         ranks = row_heads.get(self._workspace.tx, *self._row).union(self._stored.state.columns.values())
-        heads = {rank for rank in ranks if rank[SITE_OF_RANK] != self._site and order(rank) is not Order.OLDER}
+        by_peers = {rank for rank in ranks if rank[SITE_OF_RANK] != self._site and order(rank) is not Order.OLDER}
 
         def is_later(name: str, rank: Rank) -> bool:
-            # An edit just before an undeclared migration counts as being at the new version.
-            is_recent = self.clocks[name].endswith(self._site) and not self.declared_migration
-            is_migrating = name in migrated and (is_recent or order(self.clocks[name]) is Order.OLDER)
+            # This device's own edit has the new version if it came just before an undeclared migration.
+            may_be_recent = self.clocks[name].endswith(self._site) and not self.declared_migration
+            is_migrating = name in migrated and (may_be_recent or order(self.clocks[name]) is Order.OLDER)
             return is_migrating or order(rank).is_ahead
 
         return {
             name: each.rank
-            for each in (self._history if heads else ())
+            for each in (self._history if by_peers else ())
             for name in sorted(names.intersection(each.columns or ()))
-            if each.rank in heads and is_later(name, each.rank) and not self._is_shown(name, each.rank)
+            if each.rank in by_peers and is_later(name, each.rank) and not self._is_shown(name, each.rank)
             if same_value((each.columns or {})[name], shown.get(name))
         }
 

@@ -41,7 +41,7 @@ class Twins:
     ) -> Twin | None:
         """Return the best twin of a row that `sites` list: a live one, then the most alike, then the oldest.
 
-        If an edit of it has outlived its delete, that conflict must be decided first, unless `partial` is set.
+        A twin that was both deleted and edited has a conflict to decide, and is returned only with `partial`.
         """
         starters, table = self._starters, self._table
         ranked = [
