@@ -167,8 +167,8 @@ def test_a_delete_at_the_old_version_conflicts_with_an_equal_number_in_the_new_u
     assert [each.write.value for each in listed(devices)] == [{"price": 77}]
 
 
-def migrate_and_edit_while_stopped(device, assignment):
-    write(device, f"BEGIN; {CENTS}; PRAGMA user_version = 1; COMMIT", captured=False)
+def migrate_and_edit_while_stopped(device, assignment, migration=CENTS):
+    write(device, f"BEGIN; {migration}; PRAGMA user_version = 1; COMMIT", captured=False)
     write(device, f"UPDATE t SET {assignment} WHERE id = 1", captured=False)
     device.restart()
     device.settle()
@@ -193,3 +193,28 @@ def test_a_set_back_value_conflicts_with_an_edit_of_the_converted_one(tmp_path):
     write(a, "UPDATE t SET price = 150 WHERE id = 1")
     migrate_and_edit_while_stopped(b, "price = 1")
     assert 1 in contested(devices)
+
+
+@pytest.mark.parametrize("rows", [ONE_ROW, ONE_ROW + ", (2, 2, 'x')"])
+def test_a_set_back_value_is_kept_in_a_table_too_small_to_show_the_rewrite(rows, tmp_path):
+    devices = a, b = shop(tmp_path, rows)
+    migrate(a, CENTS)
+    migrate_and_edit_while_stopped(b, "price = 1")
+    assert contested(devices) == {1, 100}
+
+
+def test_a_value_that_is_set_back_to_null_is_kept(tmp_path):
+    devices = a, b = shop(tmp_path, ROWS.replace("(1, 1,", "(1, NULL,"))
+    fill = "UPDATE t SET price = coalesce(price, 5) * 100"
+    migrate(a, fill)
+    migrate_and_edit_while_stopped(b, "price = NULL", fill)
+    assert contested(devices) == {None, 500}
+
+
+def test_a_set_back_value_is_kept_after_a_further_migration(tmp_path):
+    devices = a, b = shop(tmp_path)
+    migrate(a, CENTS)
+    migrate_and_edit_while_stopped(b, "price = 1")
+    for device in devices:
+        migrate(device, ADD_NOTE, 2)
+    assert contested(devices) == {1, 100}

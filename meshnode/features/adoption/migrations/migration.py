@@ -210,8 +210,7 @@ def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersio
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             changed.update(base.unsigned.migrated.difference(binding.added))
-    # Outside a block, one changed row among several is more likely an edit.
-    least = 1 if is_declared else file_rows.count_shown(workspace.tx, table.no, 2)
+    least = 1 if is_declared else file_rows.count_shown(workspace.tx, table.no, unconverted.REWRITTEN_ROWS)
     rewritten_by = dict(binding.rewritten_by)
     for name in sorted(name for name, rows in changed.items() if rows >= least):
         rewritten_by[name] = [*rewritten_by.get(name, []), version.id][-_VERSIONS_KEPT:]

@@ -22,14 +22,15 @@ from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import differing, same_value
-from meshnode.features.definitions.versions import AppVersion, Order
+from meshnode.features.definitions.versions import AppVersion
 from meshnode.model.conflict import Version
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import Unconverted
-from meshnode.store.tables import skipped_versions, whole_rows
+from meshnode.store.tables import file_rows, skipped_versions, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
 MAX_WRITES: Final = 8192  # per table; they take under a third of a schema record
+REWRITTEN_ROWS: Final = 2  # outside a block, one changed row among several is more likely an edit than a rewrite
 
 
 def record_hidden(workspace: Workspace, table: BoundTable, version: AppVersion) -> None:
@@ -73,20 +74,26 @@ def record_set_back(
     With the node stopped, the migration turns 2 into 120, and a user types 2 again. Capture sees no change, but knows
     that it has skipped a version of the row. `lap`'s 120 then replaces the 2, which is kept as a conflict.
     """
-    tx, version = workspace.tx, workspace.version
     for table in workspace.tables.values():
-        rewrites = workspace.bindings[table.no].rewritten_by
-        names = [name for name, ids in rewrites.items() if version and version.id in ids]
-        for row, new in after.items() if names and skipped_versions.exist(tx, table.no) else ():
+        names = _rewritten_here(workspace, table)
+        for row, new in after.items() if names and skipped_versions.exist(workspace.tx, table.no) else ():
             if row.table_no == table.no and new and (old := before[row]) and not old.hidden:
                 for name in differing(old.mesh_row, new.mesh_row, names):
                     _record_if_set_back(workspace, row, old, name)
 
 
+def _rewritten_here(workspace: Workspace, table: BoundTable) -> list[str]:
+    """Return the columns that this file's migrations have rewritten. In a tiny table, only other devices can tell."""
+    known = workspace.provenance(table).rewritten
+    is_tiny = known and file_rows.count_shown(workspace.tx, table.no, REWRITTEN_ROWS + 1) <= REWRITTEN_ROWS
+    return sorted({*workspace.bindings[table.no].rewritten_by, *(known if is_tiny else ())} & table.app.columns.keys())
+
+
 def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: str) -> None:
     tx, table = workspace.tx, workspace.tables[row.table_no]
-    provenance, value, shown = workspace.provenance(table), old.mesh_row.get(name), old.clocks.get(name)
-    if value is None or shown is None or provenance.order(shown) is not Order.OLDER:
+    provenance, value = workspace.provenance(table), old.mesh_row.get(name)
+    shown = old.clocks.get(name) or min(old.clocks.values(), default=None)  # an insert omits its nulls
+    if shown is None or not provenance.predates_rewrite(name, shown):
         return
     shown_ms = store_rows.written_ms(shown)
     if not skipped_versions.exist_after(tx, row, shown_ms) or not (stored := store_rows.load(tx, table, row.key)):
@@ -94,7 +101,7 @@ def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: st
     writes = {x.rank: x.columns[name] for x in whole_rows.history(tx, *row) if x.columns and name in x.columns}
     if any(rank.startswith(shown) and not same_value(each, value) for rank, each in writes.items()):
         return  # the file has its own result, which signing has compared already
-    if any(provenance.came_with_migration(rank) and provenance.order(rank) is Order.SAME for rank in writes):
+    if any(provenance.may_convert(rank, shown) for rank in writes):
         ours = Version.local(workspace.context.site, shown_ms, value)
         theirs = Version(stored.newest([name]), stored.values.get(name))
         file_conflicts.keep_value(tx, row, name, ours, theirs, workspace.now_ms)

@@ -69,6 +69,11 @@ class Provenance:
         had = (each for each in self._table.rewritten_by.get(column, ()) if not compare(each, self._own).is_ahead)
         return any(compare(self._version(rank), each) is Order.OLDER for each in had)
 
+    def may_convert(self, rank: Rank, earlier: Rank) -> bool:
+        """Return whether a write came with a migration that this file has had too, and that followed `earlier`."""
+        is_later = self._versions.compare(self._version(earlier), self._version(rank)) is Order.OLDER
+        return is_later and self.came_with_migration(rank) and not self.order(rank).is_ahead
+
     def is_unconverted(self, column: str, rank: Rank) -> bool:
         """Return whether a member has reported that a write missed a migration which this file has had."""
         missed = self._table.unconverted.get(column, {}).get(Unconverted.short_id(rank), b"")
