@@ -27,6 +27,7 @@ from sim.watch import EXCUSE
 RETENTION: Final = ("compaction", "eviction", "history_days")
 FEW_CONFLICTS: Final = 5  # of more, only a sample is resolved, because each side costs a restart
 CONTENT_WAIT_S: Final = 5
+LATE_VERSION_S: Final = 3600  # docs/reference/migrations.md, Limits
 
 
 @dataclass(frozen=True)
@@ -203,14 +204,14 @@ async def equals_plain_file(state: State) -> Findings:
 
 
 def _may_pass_for_a_migration(state: State, conflict: ConflictView) -> bool:
-    """Return whether a side is a value in a table's only row, which another device overwrote before a migration."""
+    """Return whether another device overwrote a side in a table's only row, in the hour before a migration."""
     history = state.mesh.history
     return any(
-        later.device != write.device and later.number < before and history.identities.may_be(write.cell.row, row)
+        later.device != write.device and history.identities.may_be(write.cell.row, row)
         for write in history.in_conflicts([conflict])
         for later in (state.replaced.possible[write] if write.cell.column != EXISTS else ())
-        for row, before in state.mesh.only_rows.items()
-        if later.cell.value is not Missing.ROW
+        for row, migrated_s in state.mesh.only_rows
+        if later.cell.value is not Missing.ROW and 0 <= migrated_s - later.at_s <= LATE_VERSION_S
     )
 
 

@@ -12,6 +12,7 @@ readings usually agree.
 from __future__ import annotations
 
 import sqlite3
+import time
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -37,6 +38,7 @@ class Write:
     number: int
     device: str
     step: int
+    at_s: float
     cell: Cell
     kind: Kind
     seen: Any  # the value that it overwrote
@@ -178,7 +180,7 @@ class History:
         self.add(device, cell, kind, seen, file)
 
     def add(self, device: str, cell: Cell, kind: Kind, seen: Any, file: Snapshot) -> None:
-        write = Write(len(self.writes), device, self.step, cell, kind, seen, file, self._synced)
+        write = Write(len(self.writes), device, self.step, time.monotonic(), cell, kind, seen, file, self._synced)
         self.identities.see(cell.row)
         self.writes.append(write)
         self._by_row.setdefault(cell.row, defaultdict(list))[cell.column].append(write)

@@ -73,7 +73,7 @@ class Mesh:
         self.synced_step = -1
         self.horizon_ms = 0  # the latest that a device has set
         self.newest_version = 0  # rows that were written at it wait, even if every file is older again
-        self.only_rows: dict[Row, int] = {}  # of a table in an undeclared migration, with the number of writes by then
+        self.only_rows: list[tuple[Row, float]] = []  # of a table in an undeclared migration, with its time
         self.resumed_s: list[float] = []  # when the devices woke from a sleep of over a day
         self.step_times_ms: list[int] = []
         self._commits: list[tuple[Device, float, list[Write]]] = []  # the application's, with their times
@@ -327,7 +327,7 @@ class Mesh:
         self.newest_version = max(self.newest_version, version_of(db))
         if not device.program:
             only_rows = (row_of(table, rows[0]) for table, rows in before.items() if len(rows) == 1)
-            self.only_rows.update(dict.fromkeys(only_rows, len(self.history.writes)))
+            self.only_rows += [(row, self.sandbox.loop.time()) for row in only_rows]
         self.did(device, "migrates", script[:80])
 
     def may_seem_converted(self, table: str, column: str) -> bool:

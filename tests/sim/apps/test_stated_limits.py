@@ -167,7 +167,7 @@ def test_only_a_device_that_has_evicted_a_write_may_miss_its_conflict():
     assert edit_of_an_old_copy_around_a_full_eviction(records_eviction=False).failed == {"same_conflicts"}
 
 
-def edits_in_turn_before_a_migration(rows):
+def edits_in_turn_before_a_migration(rows, pause_s=5):
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, f"INSERT INTO t0 (id, tag, b) VALUES {rows}")
@@ -175,7 +175,11 @@ def edits_in_turn_before_a_migration(rows):
             await act(mesh, a, "sync")
             await mesh.execute(device, f"UPDATE t0 SET b = '{value}' WHERE id = 1")
         await act(mesh, a, "sync")
-        await asyncio.sleep(5)
+        for device in (a, b):
+            await device.stop()
+        await asyncio.sleep(pause_s)
+        for device in (a, b):
+            await device.start()
         await act(mesh, a, "migrate", "sync")
 
     return play(script, "migrations", "turns", schema=DERIVE)
@@ -187,4 +191,10 @@ def test_edits_in_turn_may_pass_for_a_migration_only_in_a_table_with_one_row():
     assert excuses(outcome) == {"two edits of a table's only row look like a migration whose version came late"}
     with patch.object(late_versions, "_is_bulk_update", return_value=True):
         outcome = edits_in_turn_before_a_migration("(1, 'v1', 'v2'), (2, 'v5', 'v6')")
+    assert outcome.failed == {"equals_plain_file", "conflicts_are_concurrent"}
+
+
+def test_edits_in_turn_may_pass_for_a_migration_only_within_an_hour():
+    with patch.object(late_versions, "LATE_MS", 3 * late_versions.LATE_MS):
+        outcome = edits_in_turn_before_a_migration("(1, 'v1', 'v2')", pause_s=2 * 3600)
     assert outcome.failed == {"equals_plain_file", "conflicts_are_concurrent"}
