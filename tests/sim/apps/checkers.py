@@ -498,6 +498,7 @@ async def conflicts_resolve(state: State) -> Findings:
         for side in (each for each in (conflict.ours, conflict.theirs) if each.kept):
             text = f"{device.name} prefers {'ours' if side is conflict.ours else 'theirs'} in the {describe(conflict)}"
             async with device.undone():
+                await device.stop()  # a peer that was cut off while sending would keep new conflicts unlisted
                 await device.start()
                 try:
                     missing = await _choose(state, device, conflict, side)

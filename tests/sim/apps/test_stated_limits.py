@@ -8,6 +8,7 @@ import pytest
 from meshnode.engine.apply import changesets
 from meshnode.features.adoption.authoring.comparison import Comparison
 from meshnode.features.adoption.migrations import late_versions, migration
+from meshnode.features.replication.network import Network
 from meshnode.merge.heads import RowHeads
 from sim.apps import faults
 from sim.apps.profiles import Profile
@@ -198,3 +199,20 @@ def test_edits_in_turn_may_pass_for_a_migration_only_within_an_hour():
     with patch.object(late_versions, "LATE_MS", 3 * late_versions.LATE_MS):
         outcome = edits_in_turn_before_a_migration("(1, 'v1', 'v2')", pause_s=2 * 3600)
     assert outcome.failed == {"equals_plain_file", "conflicts_are_concurrent"}
+
+
+async def edit_of_a_row_whose_id_is_reused(mesh):
+    a, b = mesh.members
+    await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (1, 'v1'), (2, 'v2')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(b, "DELETE FROM t0 WHERE id = 2")
+    await asyncio.sleep(1)
+    await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (2, 'v3')")
+    await asyncio.sleep(1)
+    await mesh.execute(a, "UPDATE t0 SET a = 'v4' WHERE id = 2")
+
+
+def test_a_side_is_chosen_on_a_device_that_awaits_no_peer():
+    """A row that the choice leaves hidden is not listed while a connected peer is sending."""
+    with patch.object(Network, "is_receiving", property(lambda network: bool(network.linked))):
+        assert play(edit_of_a_row_whose_id_is_reused).findings == []
