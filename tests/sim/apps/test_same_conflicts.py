@@ -394,3 +394,23 @@ def test_a_conflict_of_two_equal_rows_stays_listed_once_when_a_third_row_with_th
             assert [each.column for each in await device.node.conflicts()] == ["a"]
 
     assert play(script).findings == []
+
+
+def test_a_cut_of_events_that_a_device_has_leaves_it_no_conflict_between_a_delete_and_a_migrations_result():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', NULL), (2, 'v2', 'v3')")
+        for value in ("v4", "v5"):
+            await act(mesh, a, "sync")
+            await mesh.execute(a, f"UPDATE t0 SET a = '{value}' WHERE id = 2")
+        await act(mesh, b, "sync", "cut")
+        await mesh.execute(b, "DELETE FROM t0 WHERE id = 1")
+        await act(mesh, a, "migrate")
+        await asyncio.sleep(3)
+        await act(mesh, c, "migrate", "compact")
+        await asyncio.sleep(3)
+        await act(mesh, b, "sync", "migrate", "sync")
+        assert (await mesh.conflicts(a), await mesh.conflicts(b)) == ([], [])
+
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("derive", "t0")])
+    assert play(script, "database", "migrations", "compaction", devices=3, schema=schema).findings == []

@@ -42,7 +42,7 @@ class Results:
         """Return whether a write is a result, and `has_seen` the column and rank of each edit that came before it."""
         if self.migrated_ms(rank) is None:
             return False
-        cuts, earlier = self._workspace.cuts(self._table), [each for each in self._history if each.rank < rank]
+        cuts, earlier = self._workspace.open_cuts(self._table), [each for each in self._history if each.rank < rank]
         if any(cut.issued >= hlc_of_rank(rank) for cut in cuts):
             return False  # the edit that it has replaced may be gone from the history
         if not earlier or self._may_insert(rank, earlier):
@@ -64,7 +64,7 @@ class Results:
         """Return whether a result seems generated, and cannot be a hash or another form of one of the row's edits."""
         if not self.seems_generated(name, value, migrated_ms):
             return False
-        is_unedited = not (self._workspace.cuts(self._table) or any(map(self._is_by_user, self._history[1:])))
+        is_unedited = not (self._workspace.open_cuts(self._table) or any(map(self._is_by_user, self._history[1:])))
         return is_unedited or is_uuid4(value)
 
     @property
