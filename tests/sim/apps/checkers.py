@@ -137,7 +137,9 @@ async def conflicts_are_concurrent(state: State) -> Findings:
             is_due = conflict.column == "price" and ("convert", conflict.table) in state.mesh.schema.migrations
             if is_due and not conflict.ours.value % CONVERSION:
                 continue
-            if state.mesh.may_seem_converted(conflict.table, conflict.column):
+            if is_due and state.mesh.has_skipped_conversion(conflict.table):
+                state.excuse("a device that skips a version cannot say which step has converted a column")
+            elif state.mesh.may_seem_converted(conflict.table, conflict.column):
                 state.excuse("an edit around an undeclared migration has made its column seem converted")
             else:
                 yield Finding(f"no migration has missed the value in the {describe(conflict)}")

@@ -337,6 +337,11 @@ class Mesh:
         cells = (each for each in edited if each.value is not Missing.ROW)
         return any((each.row.table, each.column) == (table, self.schema.columns[column]) for each in cells)
 
+    def has_skipped_conversion(self, table: str) -> bool:
+        """Return whether a device has converted a table's prices and gone on to a later version in one step."""
+        skipped = (version for device in self.devices for version in device.migration_windows.skipped)
+        return any(self.schema.migrations[version - 1] == ("convert", table) for version in skipped)
+
     def version(self, device: Device) -> int:
         with device.connect() as db:
             return version_of(db) if self.schema.migrations else 0

@@ -22,6 +22,7 @@ class _Window:
 
 class MigrationWindows:
     def __init__(self, now_s: Callable[[], float]) -> None:
+        self.skipped: set[int] = set()  # the versions that the file has had without the node seeing them
         self._now_s = now_s
         self._windows: list[_Window] = []
         self._started_s = math.inf  # of the node, while it runs
@@ -36,6 +37,7 @@ class MigrationWindows:
         self._start_at_stop_s, self._started_s = self._start_s(), math.inf
 
     def migrates(self, version: int) -> None:
+        self.skipped.update(each.version for each in self._windows if each.end_s == math.inf)
         self._windows.append(_Window(self._start_s(), max(self._now_s(), self._started_s), version))
 
     def version_of(self, edited_s: float) -> int:

@@ -8,9 +8,11 @@ import pytest
 from meshnode.engine.apply import changesets
 from meshnode.features.adoption.authoring.comparison import Comparison
 from meshnode.features.adoption.migrations import late_versions, migration
+from meshnode.features.adoption.state.provenance import Provenance
 from meshnode.features.replication.network import Network
 from meshnode.merge.heads import RowHeads
 from sim.apps import faults
+from sim.apps.commands import choose
 from sim.apps.profiles import Profile
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table, TypedSchema
@@ -216,3 +218,33 @@ def test_a_side_is_chosen_on_a_device_that_awaits_no_peer():
     """A row that the choice leaves hidden is not listed while a connected peer is sending."""
     with patch.object(Network, "is_receiving", property(lambda network: bool(network.linked))):
         assert play(edit_of_a_row_whose_id_is_reused).findings == []
+
+
+def row_of_a_middle_version_is_restored(*, skips):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, price) VALUES (1, 'v1', 1000), (2, 'v2', 2000)")
+        await act(mesh, b, "sync", "cut")
+        if skips:
+            b.program.release += 1
+        else:
+            await act(mesh, b, "migrate")
+        await act(mesh, b, "migrate")
+        await act(mesh, a, "migrate")
+        await mesh.execute(a, "UPDATE t0 SET price = 3001 WHERE id = 1")
+        await act(mesh, a, "migrate")
+        await mesh.execute(b, "DELETE FROM t0 WHERE id = 1")
+        await act(mesh, a, "sync")
+        (conflict,) = await mesh.conflicts(a)
+        await choose(mesh, a, conflict, "a")
+
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("convert", "t0"), ("add", "t1")])
+    return play(script, "database", "migrations", schema=schema)
+
+
+def test_a_converted_value_may_be_listed_as_unconverted_only_if_a_device_has_skipped_its_version():
+    outcome = row_of_a_middle_version_is_restored(skips=True)
+    assert outcome.findings == []
+    assert excuses(outcome) == {"a device that skips a version cannot say which step has converted a column"}
+    with patch.object(Provenance, "predates_rewrite", return_value=True):
+        assert row_of_a_middle_version_is_restored(skips=False).failed == {"conflicts_are_concurrent"}
