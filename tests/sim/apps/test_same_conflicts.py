@@ -414,3 +414,24 @@ def test_a_cut_of_events_that_a_device_has_leaves_it_no_conflict_between_a_delet
 
     schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("derive", "t0")])
     assert play(script, "database", "migrations", "compaction", devices=3, schema=schema).findings == []
+
+
+@pytest.mark.parametrize("joins_late", [False, True])
+def test_an_insert_over_a_hidden_row_keeps_its_edit_under_a_columns_former_name(joins_late):
+    async def script(mesh):
+        a, b = mesh.members[:2]
+        await mesh.execute(a, "INSERT INTO t0 (id, a, b) VALUES ('k', 'v1', 'v2')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, DELETE)
+        await asyncio.sleep(1)
+        await mesh.execute(b, EDIT)
+        await act(mesh, a, "sync")
+        for device in mesh.members:
+            await act(mesh, device, "migrate")
+        await act(mesh, a, "join", "sync")
+        while await mesh.migrate(mesh.members[2]):
+            await act(mesh, a, "sync")
+        await mesh.execute(mesh.members[2], "INSERT INTO t0 (id, title) VALUES ('k', 'v4')")
+
+    features = ["database", "migrations", *(["late_join"] if joins_late else [])]
+    assert play(script, *features, devices=3, schema=RENAMING).findings == []

@@ -403,11 +403,22 @@ class Comparison:
     # --- Columns that the file lacks
 
     def _in_other_columns(self) -> Iterable[tuple[str, Version]]:
-        """Return the latest write to each column that the file has dropped or never had, and its author still has."""
+        """Return the latest write to each column that the file lacks, unless its author has dropped or moved it."""
         columns, tombstone = self._provenance.columns_beyond(self._table.app.columns), self._stored.state.tombstone
-        events = (each for each in self._history if each.rank > (tombstone or b"")) if columns else ()
+        former_names = self._workspace.former_names(self._table).items()
+        new_names = {former: name for name, former in former_names if former not in self._table.app.columns}
+        events = (each for each in self._history if each.rank > (tombstone or b"")) if columns or new_names else ()
         latest = {name: Version(each.rank, value) for each in events for name, value in (each.columns or {}).items()}
-        return [(name, each) for name, each in latest.items() if (each.site, name) in columns]
+        return [
+            (name, each)
+            for name, each in latest.items()
+            if (each.site, name) in columns or (name in new_names and not self._has_moved(each, new_names[name]))
+        ]
+
+    def _has_moved(self, write: Version, new_name: str) -> bool:
+        """Return whether a value has reached its column's new name. A migration does not move a hidden row's."""
+        is_replaced = self._stored.whole and self._stored.state.columns.get(new_name, b"") > write.rank
+        return is_replaced or bool(self._writes_of(new_name, write.value))
 
     def _is_missed(self, name: str, write: Version) -> bool:
         """Return whether a write to a column that the file lacks is unseen, and may have a user's value."""
