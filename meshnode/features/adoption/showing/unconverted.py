@@ -27,7 +27,7 @@ from meshnode.model.conflict import Version
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import Unconverted
 from meshnode.store.tables import file_rows, skipped_versions, whole_rows
-from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.pending_rows import RowId, by_table
 
 MAX_WRITES: Final = 8192  # per table; they take under a third of a schema record
 REWRITTEN_ROWS: Final = 2  # outside a block, one changed row among several is more likely an edit than a rewrite
@@ -74,10 +74,11 @@ def record_set_back(
     With the node stopped, the migration turns 2 into 120, and a user types 2 again. Capture sees no change, but knows
     that it has skipped a version of the row. `lap`'s 120 then replaces the 2, which is kept as a conflict.
     """
-    for table in workspace.tables.values():
-        names = _rewritten_here(workspace, table)
-        for row, new in after.items() if names and skipped_versions.exist(workspace.tx, table.no) else ():
-            if row.table_no == table.no and new and (old := before[row]) and not old.hidden:
+    for table_no, keys in by_table(after).items() if workspace.mesh.versions.has_migrations else ():
+        names = _rewritten_here(workspace, workspace.tables[table_no])
+        for key in keys if names and skipped_versions.exist(workspace.tx, table_no) else ():
+            row = RowId(table_no, key)
+            if (new := after[row]) and (old := before[row]) and not old.hidden:
                 for name in differing(old.mesh_row, new.mesh_row, names):
                     _record_if_set_back(workspace, row, old, name)
 
