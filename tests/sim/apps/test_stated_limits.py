@@ -30,6 +30,9 @@ def excuses(outcome):
 async def delete_of_a_migrated_row_that_is_compacted(mesh):
     a, b = mesh.members
     await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1'), (2, 'v2')")
+    for value in ("v5", "v6"):  # so that the compaction has an event to drop
+        await act(mesh, a, "sync")
+        await mesh.execute(a, f"UPDATE t0 SET b = '{value}' WHERE id = 2")
     await act(mesh, a, "sync", "cut", "migrate")
     await mesh.execute(b, "DELETE FROM t0 WHERE id = 1", "UPDATE t0 SET a = 'v3'")
     await asyncio.sleep(1)
