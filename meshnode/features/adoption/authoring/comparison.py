@@ -405,8 +405,7 @@ class Comparison:
     def _in_other_columns(self) -> Iterable[tuple[str, Version]]:
         """Return the latest write to each column that the file lacks, unless its author has dropped or moved it."""
         columns, tombstone = self._provenance.columns_beyond(self._table.app.columns), self._stored.state.tombstone
-        former_names = self._workspace.former_names(self._table).items()
-        new_names = {former: name for name, former in former_names if former not in self._table.app.columns}
+        new_names = self._workspace.new_names(self._table)
         events = (each for each in self._history if each.rank > (tombstone or b"")) if columns or new_names else ()
         latest = {name: Version(each.rank, value) for each in events for name, value in (each.columns or {}).items()}
         return [

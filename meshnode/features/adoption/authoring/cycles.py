@@ -274,8 +274,7 @@ def _earlier_parents(
     events = [each for each in whole_rows.history(workspace.tx, table.no, key) if each.rank < move]
     start = max((at + 1 for at, each in enumerate(events) if each.columns is None), default=0)
     times = pairwise([*(each.hlc.physical for each in events[start:]), hlc_of_rank(move).physical])
-    # Old events use a column's former name. Translate it, unless another column has that name now.
-    renamed = {former: name for name, former in workspace.former_names(table).items() if former not in table.cells}
+    renamed = workspace.new_names(table)  # old events use a column's former name
     cells = {name: workspace.implied_defaults(table).get(name) for name in (*reference.columns, reference.cell)}
     written_ms, versions = dict.fromkeys(reference.columns, -1), []
     for event, (at_ms, next_ms) in zip(events[start:], times, strict=True):
