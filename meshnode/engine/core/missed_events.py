@@ -84,7 +84,24 @@ def request_if_resumed(context: Context, tx: Tx, peer_no: int, *, met: bool) -> 
     `met` says that the peer has sent data before, so it has already been asked.
     """
     if not met and meta.read(tx, RESUMED) is not None:
-        request_site(context, tx, peer_no, context.site)
+        _request_once(tx, peer_no, _site_request(context, context.site), restored=True)
+
+
+def may_lack_own_events(context: Context, tx: Tx) -> bool:
+    """Return whether an open request for this site's events keeps this node from reporting its own watermarks.
+
+    A new peer is asked only as a precaution, and one that sent a bundle may never answer. Such a request therefore
+    counts only until another peer has answered.
+    """
+    asked, is_precaution = set[int](), True
+    for peer_no in {number for _, number, _ in inbound.all_requests(tx)}:
+        peer = context.sites.site_of(tx, peer_no)
+        for request, restored in inbound.incomplete_requests(tx, Stream(peer, peer_no, PATH)):
+            # An unreadable request (None) may be for our own events too.
+            if (request is None or request.site == context.site) and context.membership.retired(peer) is None:
+                asked.add(peer_no)
+                is_precaution &= restored
+    return bool(asked) and (not is_precaution or asked.issuperset(inbound.peers_that_sent(tx)))
 
 
 def request_everything(context: Context, tx: Tx, peer_no: int) -> None:
@@ -186,8 +203,8 @@ def _site_request(context: Context, site: bytes) -> Request:
 def _request_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = False) -> None:
     """Store a request, unless an equal one is pending.
 
-    `restored` says that only relayed events may be missing, so the peer's own watermarks still count meanwhile. A
-    pending request loses that exception if this one lacks it.
+    `restored` says that only events which the peer would relay may be missing, so each side's own watermarks still
+    count meanwhile. A pending request loses that exception if this one lacks it.
     """
     for request_id, number, body in inbound.all_requests(tx):
         request = read_request(body) if number == peer_no else None

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from meshnode.engine.apply.changesets import closing_entries
 from meshnode.engine.conflicts.ack_tracking import confirm_possible, record_acks
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.missed_events import resend_schema_records, restart_answers
+from meshnode.engine.core.missed_events import may_lack_own_events, resend_schema_records, restart_answers
 from meshnode.engine.delivery import catch_up
 from meshnode.engine.delivery.catch_up import CatchUpPlans
 from meshnode.engine.delivery.offer_planner import PeerCache, PeerCaches
@@ -35,7 +35,7 @@ from meshnode.engine.delivery.staging import FrameStager, LiveCursor
 from meshnode.errors import CorruptStateError
 from meshnode.limits import BATCH_EVENTS, REQUESTS_PER_PEER
 from meshnode.model.scope import WILDCARD
-from meshnode.store.delivery import ack_history, backfills, catch_ups, inbound, outbound_stream, resend_queue
+from meshnode.store.delivery import ack_history, backfills, catch_ups, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.delivery.peer_delivery import PeerDelivery
@@ -338,19 +338,13 @@ def _with_starting_point(
 def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection[bytes]) -> tuple[WatermarkEntry, ...]:
     """Return the watermarks to report to a peer, within its scope (SSP/1 §14.2).
 
-    To fail closed, this omits groups that the policy accepts only in part, own groups while own events are requested
-    from an unretired peer, and the authors in `waiting`, whose offers are delayed (protocol §14).
+    To fail closed, this omits groups that the policy accepts only in part, own groups while this node may lack own
+    events, and the authors in `waiting`, whose offers are delayed (protocol §14).
 
     Other requests only stop watermarks from advancing (`engine.core.missed_events`), so a peer that never answers
     cannot suppress the reports.
     """
-    requests = [
-        inbound.read_request(body)
-        for _, peer_no, body in inbound.all_requests(tx)
-        if context.membership.retired(context.sites.site_of(tx, peer_no)) is None
-    ]
-    # An unreadable request (None) may be for our own events too.
-    may_lack_own = any(request is None or request.site == context.site for request in requests)
+    may_lack_own = may_lack_own_events(context, tx)
 
     def is_sent(each: Watermark) -> bool:
         """Return whether the peer is sent any of a group's events, and none of them is missing here or delayed."""

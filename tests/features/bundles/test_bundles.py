@@ -10,7 +10,10 @@ from support.mesh_context import START_MS
 from support.pair import NOTES, Node, Stopped, Wire, mesh
 from support.records import founding, retirement, role, site_key, vouch
 
-from meshnode.engine.core.missed_events import request_everything
+from meshnode.engine.core.missed_events import request_everything, request_lost_events
+from meshnode.engine.delivery.incarnation import resume
+from meshnode.engine.delivery.outbox import claimable, stream_of
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.bundles.bundle_format import PROBE_SITE
 from meshnode.features.bundles.peer_cursors import start_for
@@ -20,6 +23,7 @@ from meshnode.model.hlc import Hlc
 from meshnode.model.policy import DAY_MS, Policy, TableClass
 from meshnode.model.scope import Scope
 from meshnode.store.log.watermarks import all_watermarks
+from meshnode.wire.stream_state import BUNDLE_PATH
 
 
 def watermarks(node: Node) -> dict[tuple[bytes, str], Hlc]:
@@ -455,3 +459,20 @@ def test_bundles_that_cross_in_transit_leave_no_gap(tmp_path: Path) -> None:
         assert [each.gap for each in taken] == [False, False], number
         assert number < 2 or max(events) <= 5, number
     assert left.events() == right.events()
+
+
+def test_a_resumed_node_reports_its_watermarks_although_a_new_peer_sends_bundles_one_way(tmp_path, file):
+    def reported():
+        with resumed.context.transaction() as tx:
+            return [each.site for each in claimable(resumed.context, tx, PeerFilter(), ())]
+
+    resumed, near, far = mesh(tmp_path, 3)
+    resumed.write("n1", "Milk")
+    resume(resumed.context, bytes(16))
+    carry(far, resumed, file)
+    assert reported() == []  # no peer has answered yet
+    Wire(resumed, near).settle()
+    assert reported() == [resumed.site]
+    with resumed.context.transaction() as tx:  # now it knows that the far peer has some of its events
+        request_lost_events(resumed.context, tx, stream_of(resumed.context, tx, far.site, BUNDLE_PATH))
+    assert reported() == []
