@@ -7,6 +7,7 @@ import pytest
 from support.own_database import signed, until
 
 from meshnode.errors import MembershipError
+from meshnode.features.adoption.rounds.follower import LoopHost
 from meshnode.features.adoption.row_identity import starter_lists
 from meshnode.features.adoption.row_identity.originals import Original, digest
 
@@ -17,6 +18,7 @@ RANDOM = "lower(hex(randomblob(16)))"
 KEYS = {"numbered": ("INTEGER", "NULL"), "random": ("TEXT", RANDOM), "chosen": ("TEXT", "lower(column1)")}
 NAMES = "SELECT name FROM folder"
 NOTES = "SELECT body, name FROM note LEFT JOIN folder ON folder.id = folder"
+HINT = "INSERT INTO note (body) VALUES ('Hint')"
 
 
 def folders(keys="numbered"):
@@ -361,6 +363,23 @@ def test_a_reader_can_join_with_starter_rows_but_not_with_its_own(mesh, desk, ke
     with pytest.raises(MembershipError, match="reader"):
         used.node.join(desk.invite(role="reader").invite)
     assert ("Mine", "Inbox") in used.rows(NOTES)
+
+
+@pytest.mark.parametrize("role", ["reader", "member"])
+@pytest.mark.parametrize("release", [folders(), folders().split("INSERT")[0] + HINT], ids=["seeded", "empty"])
+def test_a_migration_between_a_join_and_its_first_sync_adds_no_twin(mesh, desk, monkeypatch, role, release):
+    trash = "INSERT INTO folder (name) VALUES ('Trash')"
+    first = App(desk).migrate(release).migrate(trash)
+    names = first.rows(NAMES)
+    late = App(mesh.add("lap", paired=False)).migrate(release)
+    own = ["Mine"] if role == "member" else []
+    late.run(*(f"INSERT INTO folder (name) VALUES ('{name}')" for name in own), "SELECT 1")
+    signed(late.db)
+    with monkeypatch.context() as slow_peer:
+        slow_peer.setattr(LoopHost, "caught_up", lambda _host, everyone=False: False)
+        late.node.join(desk.invite(role=role).invite)
+        late.migrate(trash)
+    assert_synced(mesh, [first, late], {NAMES: sorted(names + own)})
 
 
 @pytest.fixture

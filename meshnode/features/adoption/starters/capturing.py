@@ -41,7 +41,7 @@ class Origin(Enum):
     DECLARED = auto()  # a declared migration
     CREATION = auto()  # the transaction that created the table, which counts as a migration
     USER = auto()  # the same, in a file that declares its migrations; they are listed only as having no reserved ids
-    FORMER_MESH = auto()  # the device has joined another mesh, and its list says which are starter rows
+    FORMER_MESH = auto()  # the device has joined another mesh; its list and the notes say which are starter rows
 
 
 class StarterCapture:
@@ -67,7 +67,7 @@ class StarterCapture:
             elif is_new:
                 origin = Origin.USER if declares else Origin.CREATION
                 self.tables[no] = NewRows(workspace, starters, table, origin, is_new=True)
-            elif not has_base and state.existing is Existing.MERGE and starters.own_keys(table):
+            elif not has_base and state.existing is Existing.MERGE and (is_declared or starters.own_keys(table)):
                 self.tables[no] = NewRows(workspace, starters, table, Origin.FORMER_MESH, is_new=False)
             if declares and starters.own[no].declared_ms is None:
                 starters.own[no] = replace(starters.own[no], declared_ms=0 if is_new else workspace.now_ms)
@@ -143,12 +143,20 @@ class NewRows:
         self._listed: Twins | None = None
         self._unlisted: Twins | None = None
 
+    @property
+    def explains_rows(self) -> bool:
+        """Whether the rows that the table began with are known as starter rows, so that no question is needed."""
+        return self.origin is not Origin.FORMER_MESH or bool(self._former)
+
     def survey(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
         """Pick the rows to list. If only generated values tell some of them apart, those count as ordinary values."""
         table, alike = self.table, defaultdict[str, dict[Key, str]](dict)
         names = table.app.columns if table.is_numbered else table.app.names
-        for key, values, note in () if self.origin is Origin.FORMER_MESH else rows:
+        for key, values, note in rows:
             if values is None or (note and note.is_edit) or len(self._generated) >= self._room:
+                continue
+            # After a join no row has a base, so only its note shows that a migration has inserted it since.
+            if self.origin is Origin.FORMER_MESH and (key in self._former or not (note and note.is_seeded)):
                 continue
             if base_rows.holder(workspace.tx, table.no, table.app.uniques[0].claim(key)) is None:
                 seeming = generated_columns(table, values, self._now_ms)
@@ -168,7 +176,8 @@ class NewRows:
         A UNIQUE name identifies a row, unless it has another parent or another user's id. A UNIQUE number, as in
         'INV-1', may be given to any row.
         """
-        if self.origin is not Origin.DECLARED or not self.users_data.exists:
+        is_seeded = self.origin is Origin.FORMER_MESH and self.table.app.key_of(values) in self._generated
+        if not (self.users_data.exists and (self.origin is Origin.DECLARED or is_seeded)):
             return ()
         app, seeming = self.table.app, generated_columns(self.table, values, self._now_ms)
         copied = [name for name in seeming if held_form(values[name], self._now_ms) in self.users_data.held]
@@ -197,7 +206,7 @@ class NewRows:
         if not twin.stored.whole:
             return twin.row, base  # it comes back, unless `StarterCapture.finish` finds that it can go
         own = mesh_form(workspace, table, values)
-        is_new = self.origin is not Origin.FORMER_MESH
+        is_new = table.app.key_of(values) not in self._former
         edited = () if is_new else yielding.edited(table, own, originals)
         replacing, added, conflicting = yielding.compare(own, originals, edited, twin, is_new=is_new)
         base.unsigned = Unsigned(Action.UPDATE, replacing, [*added, *conflicting], watched=not edited)
