@@ -239,7 +239,8 @@ class History:
             return False  # a delete clears the tag
         # The key alone proves nothing, because a row without a tag may have been renumbered.
         cells = (each for each in Snapshot(self._schema, {}).cells(row, values) if each.value is not None)
-        return any(all(write.cell.row.tag for write in self.behind(cell)) for cell in cells)
+        # A value without a write proves nothing either: a `put` is recorded only once it returns.
+        return any(behind and all(write.cell.row.tag for write in behind) for behind in map(self.behind, cells))
 
     def behind(self, cell: Cell, file: Snapshot | None = None) -> list[Write]:
         """Return the writes that may have given a cell its value, in a file or else in a conflict."""

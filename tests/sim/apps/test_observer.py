@@ -167,3 +167,17 @@ def test_a_failed_migration_that_is_published_is_caught():
     assert observe(failed_upgrade, features).findings == []
     with faults.failed_migrations_count_as_complete():
         assert observe(failed_upgrade, features).failed >= {"failed_migrations_pause", "rows_were_written"}
+
+
+def test_an_edit_without_its_insert_is_caught():
+    verdicts = []
+
+    async def script(mesh):
+        a, _ = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')", "UPDATE t0 SET b = 'v2'")
+        (row,) = mesh.rows(a)["t0"]
+        only_the_edit = {**dict.fromkeys(row), "id": 1, "b": "v2"}
+        verdicts.extend(mesh.history.lacks_insert("t0", each) for each in (row, only_the_edit))
+
+    assert observe(script, ()).findings == []
+    assert verdicts == [False, True]
