@@ -41,17 +41,18 @@ def take(node: Node, path: Path) -> IntakeView:
         shown, asks, opened = intake.preamble()
         intake.epoch = opened.epoch
         intake.begun = ingest.begin_untrusted(context, head, shown, asks, opened)
-        peer = head.site
+        peer, gap = head.site, intake.begun.gap
         while (read := intake.read()) is not None:
             part, frame, checked = read
             if frame is None:
                 assert isinstance(part, Watermarks)
-                ingest.apply_watermarks_untrusted(context, peer, part.entries)
+                ingest.apply_watermarks_untrusted(context, peer, part.entries, after_gap=gap)
             elif frame.no < intake.begun.next:
                 intake.count_repeated(frame)
             else:
                 settle = intake.total.settled
-                intake.total.add(ingest.commit_frame(context, peer, opened.epoch, frame, checked, settle=settle))
+                outcome = ingest.commit_frame(context, peer, opened.epoch, frame, checked, settle=settle, after_gap=gap)
+                intake.total.add(outcome)
         node.grew()
         node.ask()
         return intake.view(done=True)

@@ -101,12 +101,21 @@ class IngestBatch:
         self._peer = peer
         self._stage = stage
         self._is_newly_signed = peer is None and author_stream
-        self._watermarks = WatermarkTracker(context, tx, completeness or StreamCompleteness())
+        completeness = completeness or StreamCompleteness()
+        self._watermarks = WatermarkTracker(context, tx, completeness)
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
         self._counts_changesets = peer is not None or (bool(tx.adopted) and not captured)
         detector = ConflictDetector(context, tx, local=peer is None, captured=captured)
         local = peer is None and not states_only
-        self.rows = Materializer(context, tx, states_only=states_only, local=local, stage=stage, detector=detector)
+        self.rows = Materializer(
+            context,
+            tx,
+            states_only=states_only,
+            local=local,
+            stage=stage,
+            after_gap=completeness.after_gap,
+            detector=detector,
+        )
         self._log: list[event_log.NewEvent] = []
         self._held: Counter[tuple[int, int]] = Counter()  # events, by site number and table number
         self._held_bytes: Counter[tuple[int, int]] = Counter()

@@ -3,6 +3,9 @@
 An insert and an edit are both upserts. But the ancestry of an edit names the writes that its author saw, so the oldest
 write of an absent row should name none. If it does, the missing write is tracked like an incomplete changeset of that
 write's author, and the wait ends in the same ways (`changesets.py`).
+
+An edit does not name its author's own writes, since they are sent before it. So in a bundle that comes *after a gap*,
+any write may be an edit, and the row waits until the author's earlier events have arrived.
 """
 
 from __future__ import annotations
@@ -38,15 +41,17 @@ def waiting_among(tx: Tx, rows: Iterable[RowId]) -> list[RowId]:
     return [by_id[each] for each in changesets.incomplete(tx, by_id)]
 
 
-def track(context: Context, tx: Tx, table: ReplicatedTable, events: _ByRow, *, may_wait: bool) -> list[bytes]:
+def track(
+    context: Context, tx: Tx, table: ReplicatedTable, events: _ByRow, *, may_wait: bool, after_gap: bool
+) -> list[bytes]:
     """Start or end the waits of the rows that have these new events. Return the ids of those that have ended."""
     waited = {key for _, key in waiting_among(tx, (RowId(table.no, key) for key in events))}
-    edited = _with_claims(events) if may_wait else set()
+    edited = (set(events) if after_gap else _with_claims(events)) if may_wait else set()
     states = row_states.load(tx, table.no, sorted(waited | edited))
     ended = []
     for key in sorted(waited | edited):
         state, _ = states.get(key, (None, None))
-        clock = _awaited_write(context, tx, table, state, events[key]) if may_wait else None
+        clock = _awaited_write(context, tx, table, state, events[key], after_gap=after_gap) if may_wait else None
         if key in waited:
             changesets.end(tx, _changeset_id(table.no, key))
         if clock:
@@ -66,29 +71,35 @@ def report_partial(context: Context, tx: Tx, table: ReplicatedTable, events: _By
             context.record_notice(tx, "partial", None, sample, table=table.text)
 
 
-def missing_write(context: Context, table: ReplicatedTable, state: RowState | None, ranked: _Ranked) -> bytes | None:
-    """Return the clock of a write without which these events would create only part of an absent row, or None."""
+def missing_write(
+    context: Context, table: ReplicatedTable, state: RowState | None, ranked: _Ranked, *, after_gap: bool = False
+) -> bytes | None:
+    """Return the clock of a write without which these events would create only part of an absent row, or None.
+
+    After a gap, the write may be unnamed. The oldest upsert's own clock then stands for all of its author's before it.
+    """
     if state and state.exists:
         return None
     deletes = [rank for rank, event in ranked if event.columns is None]
     tombstone = max([(state and state.tombstone) or b"", *deletes])
     upserts = [event for rank, event in sorted(ranked, key=itemgetter(0)) if rank > tombstone]
     written = {table.current_name(name) for each in upserts for name in each.columns or ()}
-    if not upserts or upserts[0].ancestry is None or written >= table.columns.keys():
+    if not upserts or written >= table.columns.keys():
         return None
-    named = ancestry.named_untrusted(upserts[0].ancestry, context.membership.by_site)
-    return min((clock for clock in named if tombstone < clock < upserts[0].rank[:CLOCK_BYTES]), default=None)
+    cell, oldest = upserts[0].ancestry, upserts[0].rank[:CLOCK_BYTES]
+    named = () if cell is None else ancestry.named_untrusted(cell, context.membership.by_site)
+    return min((clock for clock in named if tombstone < clock < oldest), default=oldest if after_gap else None)
 
 
 def _awaited_write(
-    context: Context, tx: Tx, table: ReplicatedTable, state: RowState | None, new: _Ranked
+    context: Context, tx: Tx, table: ReplicatedTable, state: RowState | None, new: _Ranked, *, after_gap: bool
 ) -> bytes | None:
     """Return the clock of the write that a row should wait for after these events, or None."""
     # This device's own events never wait, because its next write would claim to have seen them.
     if (state and state.exists) or any(event.site == context.site for _, event in new):
         return None
     waiting = waiting_events(tx, context.sites, table.no, new[0][1].key_bytes)
-    clock = missing_write(context, table, state, [*new, *((each.rank, each) for each in waiting)])
+    clock = missing_write(context, table, state, [*new, *((each.rank, each) for each in waiting)], after_gap=after_gap)
     return clock if clock and _may_arrive(context, tx, table, clock) else None
 
 

@@ -71,6 +71,7 @@ class Materializer:
         states_only: bool = False,
         local: bool = False,
         stage: Stage | None = None,
+        after_gap: bool = False,
         detector: ConflictDetector | None = None,
     ) -> None:
         self._context = context
@@ -82,6 +83,7 @@ class Materializer:
         self._stage = stage  # of the catch-up that brought the events
         # Whether an edit may have overtaken its row. The current state lacks only writes that are superseded.
         self._may_be_early = not (replay or states_only or local or stage is Stage.STATE)
+        self._after_gap = after_gap  # their authors' earlier events may be missing
         self._has_references = False
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
         self._ignored: Counter[tuple[int, str, bytes]] = Counter()  # by table, column and author
@@ -108,7 +110,9 @@ class Materializer:
         self._positions = {event.event_id: position for position, _, _, _, event in logged}
         completed = dict(completed or {})
         for _, destination, events in () if self._replay else self._tables.values():
-            ended = early_edits.track(self._context, self._tx, destination, events, may_wait=self._may_be_early)
+            ended = early_edits.track(
+                self._context, self._tx, destination, events, may_wait=self._may_be_early, after_gap=self._after_gap
+            )
             completed.update(dict.fromkeys(ended, 1))
         if self._has_references or waiting_rows.exist(self._tx) or (not self._local and changesets.exist(self._tx)):
             gate = MergeGate(self._context, self._tx, self._positions, local=self._local, stage=self._stage)

@@ -301,6 +301,7 @@ class StreamCompleteness(msgspec.Struct, frozen=True):
     has_whole_epoch: bool = True  # every frame of the epoch was received
     requests: tuple[Request | None, ...] = ()  # our unanswered requests to the peer
     restored: tuple[Request | None, ...] = ()  # the same, but only relayed events may be missing
+    after_gap: bool = False  # a bundle builds on events that this node lacks, even those of its writer
 
     def is_complete_for(self, site: bytes, schema: str, table: str) -> bool:
         # A request made after our restore only concerns events that the peer relays, not those that it wrote.

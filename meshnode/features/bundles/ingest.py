@@ -48,7 +48,16 @@ from meshnode.store.delivery.peers import PeerRow
 from meshnode.store.log import event_log, relay_positions
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frame_decoder import decode_control_untrusted
-from meshnode.wire.frames import FEATURE_COVERING, Answered, BatchFrame, Open, Records, Request, WatermarkEntry
+from meshnode.wire.frames import (
+    ALL_TABLES,
+    FEATURE_COVERING,
+    Answered,
+    BatchFrame,
+    Open,
+    Records,
+    Request,
+    WatermarkEntry,
+)
 from meshnode.wire.stream_state import BUNDLE_PATH, AdoptEpoch, PeerWatermark, ReceivedFrame, StoredAck
 
 _COVERING = frozenset({FEATURE_COVERING})
@@ -160,11 +169,12 @@ def commit_frame(
     checked: Sequence[VerificationResult],
     *,
     settle: bool,
+    after_gap: bool,
 ) -> IngestOutcome:
     """Commit a frame of the bundle `epoch`. `checked` has the verification results of its events.
 
     Pass `settle=False` once an earlier frame had a rejected item. The cursor then stays before that frame, so that the
-    peer sends it again.
+    peer sends it again. `after_gap` is the `gap` of its `ImportStart`.
     """
 
     def work(tx: Tx) -> IngestOutcome:
@@ -175,7 +185,7 @@ def commit_frame(
         # A peer that sends events without having announced that it records ancestry counts as an old release.
         if checked:
             note_old_member(context, tx, peer)
-        outcome = _commit(context, tx, stream, frame, checked)
+        outcome = _commit(context, tx, stream, frame, checked, after_gap=after_gap)
         if settle and outcome.settled:
             # Advance the cursor. The stored ack is empty, because our next bundle's header acknowledges the frame.
             inbound.record(tx, stream, [StoredAck(frame.no, frame.digest, b"")])
@@ -185,7 +195,13 @@ def commit_frame(
 
 
 def _commit(
-    context: Context, tx: Tx, stream: Stream, frame: ReceivedFrame, checked: Sequence[VerificationResult]
+    context: Context,
+    tx: Tx,
+    stream: Stream,
+    frame: ReceivedFrame,
+    checked: Sequence[VerificationResult],
+    *,
+    after_gap: bool,
 ) -> IngestOutcome:
     outcome, content = IngestOutcome(), frame.content
     if isinstance(content, BatchFrame):
@@ -197,7 +213,7 @@ def _commit(
             author_stream=True,
             scope=context.policy.scope,
             peer=stream.peer,
-            completeness=read_completeness(tx, stream),
+            completeness=msgspec.structs.replace(read_completeness(tx, stream), after_gap=after_gap),
         )
         # Events from a bundle are later offered to their own author, in case it has lost them in a restore.
         relay_positions.record(tx, first, stream_of=None)
@@ -237,7 +253,9 @@ def verify_frame(context: Context, frame: ReceivedFrame) -> Sequence[Verificatio
     return verify_untrusted(frame.content.events, context.snapshot)
 
 
-def apply_watermarks_untrusted(context: Context, peer: bytes, reported: Sequence[WatermarkEntry]) -> bool:
+def apply_watermarks_untrusted(
+    context: Context, peer: bytes, reported: Sequence[WatermarkEntry], *, after_gap: bool
+) -> bool:
     """Store the writer's watermarks once all frames are committed. Return whether they advanced this node's."""
     now_ms = context.env.wall_ms()
     claims = [each for each in reported if not beyond_skew(each.physical, now_ms)]
@@ -256,6 +274,8 @@ def apply_watermarks_untrusted(context: Context, peer: bytes, reported: Sequence
         # The peer has events by this device that are newer than any in our log, as after a restore here.
         if own_ahead_untrusted(context, tx, claims) is not None:
             request_lost_events(context, tx, stream)
-        return apply_relay_watermarks_untrusted(context, tx, stream, claims, context.policy.scope)
+        # A closing entry would end the wait for the events in the gap.
+        usable = [each for each in claims if not (after_gap and (each.schema, each.table) == ALL_TABLES)]
+        return apply_relay_watermarks_untrusted(context, tx, stream, usable, context.policy.scope)
 
     return context.transact(work)

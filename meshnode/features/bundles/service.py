@@ -142,18 +142,23 @@ class BundleService:
         """Commit a frame or the final watermarks. A frame from an earlier import is only counted."""
         part, frame, checked = read
         peer, epoch, settle = importer.head.site, importer.epoch, importer.total.settled
+        gap = importer.begun.gap
         # Table definitions go after the membership records that admit their signers, and before the events.
         if not isinstance(part, Records):
             await self._import_schema_records(importer)
         if frame is None:
             assert isinstance(part, Watermarks)
             await self._runtime.storage.write(
-                lambda engine: ingest.apply_watermarks_untrusted(engine.context, peer, part.entries), peer
+                lambda engine: ingest.apply_watermarks_untrusted(engine.context, peer, part.entries, after_gap=gap),
+                peer,
             )
             await self._notify_peers(membership_changed=False)
         elif frame.no >= importer.begun.next:
             outcome = await self._runtime.storage.write(
-                lambda engine: ingest.commit_frame(engine.context, peer, epoch, frame, checked, settle=settle), peer
+                lambda engine: ingest.commit_frame(
+                    engine.context, peer, epoch, frame, checked, settle=settle, after_gap=gap
+                ),
+                peer,
             )
             importer.total.add(outcome)
             await self._notify_peers(
