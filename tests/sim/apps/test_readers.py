@@ -104,3 +104,26 @@ def test_a_migrated_row_gets_updates_although_its_dangling_reference_has_got_a_p
 
     schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("derive", "t1")])
     assert play(script, "reader", "database", "migrations", "dangling", schema=schema).findings == []
+
+
+def test_a_readers_result_gives_way_if_the_writer_was_hiding_the_row():
+    async def script(mesh):
+        a, b, reader = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('j', 'v1'), ('k', 'v2')")
+        await act(mesh, a, "sync")
+        await act(mesh, reader, "cut", "migrate")
+        mesh.cut(a)
+        for device, key in ((a, "j"), (b, "k")):
+            await mesh.execute(device, f"UPDATE t0 SET u = 'x' WHERE id = '{key}'")
+            await asyncio.sleep(1)
+        await mesh.connect([a, b])
+        await asyncio.sleep(3)
+        for device in (a, b):
+            await act(mesh, device, "migrate")
+        await mesh.execute(a, "UPDATE t0 SET u = NULL")
+        await asyncio.sleep(3)
+        await act(mesh, a, "sync")
+        assert [(row["id"], row["label"]) for row in mesh.rows(reader)["t0"]] == [("j", "of v1"), ("k", None)]
+
+    schema = Schema([Table("text", ("t0", "t0"), uniques=("(u)",))] * 2, [("derive", "t0")])
+    assert play(script, "reader", "database", "migrations", schema=schema, devices=3).findings == []

@@ -37,8 +37,9 @@ class OldChanges:
         if (digest := changes.conversions.digest()) != state.conversions:
             state.conversions = digest
             pending_rows.add(workspace.tx, file_conflicts.active_rows(workspace.tx))
-            for table in filter(changes.conversions.rewritten, workspace.tables.values()):
-                pending_rows.add_table(workspace.tx, table.no)
+            for table in workspace.tables.values():
+                if changes.conversions.rewritten(table) or table.no in changes.conversions.final:
+                    pending_rows.add_table(workspace.tx, table.no)
         return changes
 
     @property

@@ -12,20 +12,24 @@ Suppose that `desk` writes a price at version 1, and that version 2 converts pri
 | `desk` is retired, or starts with a new file  | Missed for good, so it is shown, and listed             |
 | Neither                                       | Awaited, since `desk` will convert it                   |
 
-Only a file that declares its migrations uses this. Nothing here discards a value.
+A reader cannot sign its migration's results, and shows them until the writers' arrive. A table is *final* once all of
+those have. A result that is left then, as for a row that the writers' files were hiding, gives way to the store.
+
+Only a file that declares its migrations uses this. Nothing here discards a write.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
 
 from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.features.app_files.tables import same_value
 from meshnode.features.definitions.mesh_schema import MeshTable
 from meshnode.features.definitions.versions import AppVersion, Order, Upgrade
 from meshnode.model.conflict import SITE_OF_RANK
@@ -72,17 +76,21 @@ class Conversions:
         self._rewrites = {no: self._rewrites_in(each) for no, each in self._tables.items()}
         self.unsettled = {no for no in self._tables if self._has_unconverted_period(no)}
         """The tables that may have a write which is awaited or missed."""
+        self._writers = {site for site in membership.by_site if membership.judge(site, _LATEST) is None}
+        has_results = self._site not in self._writers and any(each.site == self._site for each in self._upgrades)
+        self.final = {no for no in self._tables if has_results and self._has_all_results(no)}
 
     def is_current(self, workspace: Workspace, state: FileState) -> bool:
         is_same = self._inputs == _inputs(workspace, state)
         return is_same and not any(self._has_arrived(workspace, each) for each in self._arriving)
 
     def digest(self) -> bytes:
-        """Return a hash that changes when a write may get another verdict. It is empty if all are converted."""
+        """Return a hash that changes when a write may get another verdict. It is empty if none can."""
         columns = ((no, name, found) for no in self.unsettled for name, found in self._rewrites[no].items())
         rewrites = sorted((no, name, each.after.id) for no, name, found in columns for each in found)
         arrived = [(each.site, each.change.issued) for each in self._arrived]
-        return blake3_256(msgpack.encode([rewrites, arrived, self._accepts])) if self.unsettled else b""
+        facts = [rewrites, arrived, self._accepts, *sorted(self.final)]
+        return blake3_256(msgpack.encode(facts)) if self.unsettled or self.final else b""
 
     # --- Verdicts
 
@@ -120,6 +128,16 @@ class Conversions:
         version = self._write(table.no, rank).version
         rewrites = (each for found in self._rewrites[table.no].values() for each in found)
         return any(self._compare(version, each.after) is Order.OLDER for each in rewrites)
+
+    def is_left_over(self, table: BoundTable, column: str, value: Any) -> bool:
+        """Return whether a reader's value in a cell without a write is a result that no writer's file has.
+
+        A writer's filler is not, because a column's first default stays in its rows without being signed.
+        """
+        if table.no not in self.final:
+            return False
+        fillers = self._tables[table.no].fillers.get(column, {})
+        return not any(site in self._writers and same_value(value, each.filler) for site, each in fillers.items())
 
     def rewritten(self, table: BoundTable) -> list[str]:
         return list(self._rewrites[table.no]) if table.no in self.unsettled else []
@@ -221,6 +239,12 @@ class Conversions:
                 if end > period.change.after and (is_missed or self._is_unreadable(table_no, write)):
                     return True
         return False
+
+    def _has_all_results(self, table_no: int) -> bool:
+        """Return whether every writer with the table is at this file's version, and its migrations have arrived."""
+        table = self._tables[table_no]
+        versions = [table.version_at(site) for site, _, _ in table.in_files() if site in self._writers]
+        return not self._arriving and {self._compare(each, self._own) for each in versions} == {Order.SAME}
 
     def _has_arrived(self, workspace: Workspace, upgrade: Upgrade) -> bool:
         """Return whether the store has all events of a migration. Its records come first."""
