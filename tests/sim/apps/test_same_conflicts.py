@@ -435,3 +435,26 @@ def test_an_insert_over_a_hidden_row_keeps_its_edit_under_a_columns_former_name(
 
     features = ["database", "migrations", *(["late_join"] if joins_late else [])]
     assert play(script, *features, devices=3, schema=RENAMING).findings == []
+
+
+@pytest.mark.parametrize("edits_first", [False, True])
+def test_a_delete_keeps_an_unshown_edit_that_a_newer_version_has_moved_to_another_column(edits_first):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync", "cut")
+        steps = [act(mesh, a, "migrate"), mesh.execute(b, "UPDATE t0 SET a = 'v2'")]
+        for step in steps[::-1] if edits_first else steps:
+            await step
+            await asyncio.sleep(3)
+        b.program.release = 2  # in one block, so the moved value is too new for a's file
+        await b.program.migrate()
+        await mesh.connect(mesh.members)
+        await asyncio.sleep(5)
+        assert [row["title"] for row in mesh.rows(a)["t0"]] == ["v1"]
+        await mesh.execute(a, DELETE)
+        await asyncio.sleep(5)
+        assert "'v2'" in repr(await mesh.conflicts(a))
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0"), ("derive", "t1")])
+    assert play(script, "database", "migrations", "declared_versions", schema=schema).findings == []

@@ -411,13 +411,22 @@ class Comparison:
         return [
             (name, each)
             for name, each in latest.items()
-            if (each.site, name) in columns or (name in new_names and not self._has_moved(each, new_names[name]))
+            if (each.site, name) in columns or (name in new_names and not self._has_moved(each, name, new_names[name]))
         ]
 
-    def _has_moved(self, write: Version, new_name: str) -> bool:
-        """Return whether a value has reached its column's new name. A migration does not move a hidden row's."""
-        is_replaced = self._stored.whole and self._stored.state.columns.get(new_name, b"") > write.rank
-        return is_replaced or bool(self._writes_of(new_name, write.value))
+    def _has_moved(self, write: Version, name: str, new_name: str) -> bool:
+        """Return whether the file has shown a value, or what replaced it, under its column's new name.
+
+        A migration does not move a hidden row's value, and may have moved an older one than this.
+        """
+        shown = self.clocks.get(new_name, b"")
+        if any(each.rank[:CLOCK_BYTES] <= shown for each in self._writes_of(new_name, write.value)):
+            return True
+        if not (self._stored.whole and shown > write.rank):
+            return False
+        return not (
+            self._provenance.came_with_migration(shown) and self._writes_of(name, self._base.values.get(new_name))
+        )
 
     def _is_missed(self, name: str, write: Version) -> bool:
         """Return whether a write to a column that the file lacks is unseen, and may have a user's value."""
