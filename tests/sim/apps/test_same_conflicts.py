@@ -270,6 +270,22 @@ def test_a_deliberate_cycle_is_no_conflict_if_another_device_repeats_one_of_its_
     assert play(script, schema=TEXT_KEYS).findings == []
 
 
+def test_a_cycle_whose_moves_two_devices_have_written_again_is_listed_on_all_or_none():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(
+            a, "INSERT INTO t0 (id, r0) VALUES ('k', NULL), ('l', 'k')", "UPDATE t0 SET r0 = 'l' WHERE id = 'k'"
+        )
+        for device, child, parent in ((a, "k", "l"), (b, "l", "k")):
+            await act(mesh, a, "sync")
+            async with mesh.deciding(device):  # as a repair does that restores the row
+                await device.node.put("t0", {"id": child}, {"r0": parent})
+        await act(mesh, a, "sync", "join", "sync")
+        assert len({len(await mesh.conflicts(each)) for each in mesh.members}) == 1
+
+    assert play(script, "late_join", devices=3, schema=TEXT_KEYS).findings == []
+
+
 def test_a_deliberate_cycle_is_no_conflict_after_one_of_its_keys_is_spelled_differently():
     async def script(mesh):
         a, b = mesh.members

@@ -120,7 +120,7 @@ def _conflicts(
     shown = {key: new for (table_no, key), new in after.items() if table_no == table.no and new and not new.hidden}
     for key, new in shown.items():
         old = before[RowId(table.no, key)]
-        if old is not None and not old.hidden and differing(old.file_row, new.file_row, reference.columns):
+        if old is not None and not old.hidden and _is_moved(old, new, reference):
             moved.add(key)
     parents = _Parents(workspace, table, reference, after)
     # No row of a cycle is shown without its parent, so a cycle that enters the file does so in one checkout.
@@ -141,6 +141,12 @@ def _conflicts(
         if not is_deliberate:
             (key, last), (other_key, other_move) = moves[0], other
             yield key, Detail(Kind.CYCLE, last, other_move, text=_TEXT, rival=other_key)
+
+
+def _is_moved(old: BaseRow, new: BaseRow, reference: Reference) -> bool:
+    """Return whether a row has another parent, or the same one by another write, which may have another author."""
+    columns = reference.columns
+    return bool(differing(old.file_row, new.file_row, columns) or differing(old.clocks, new.clocks, columns))
 
 
 def _equal_moves(workspace: Workspace, row: RowId, reference: Reference, move: Version) -> list[Rank]:
