@@ -332,6 +332,19 @@ def test_a_cycle_that_an_insert_closes_over_a_dangling_reference_is_deliberate(r
     assert play(script, "dangling", schema=TEXT_KEYS).findings == []
 
 
+def test_a_cycle_that_an_arriving_row_closes_over_a_dangling_reference_is_listed_everywhere():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, r0) VALUES ('l', 'k'), ('m', NULL)")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET r0 = 'l' WHERE id = 'm'")
+        await mesh.execute(b, "INSERT INTO t0 (id, r0) VALUES ('k', 'm')")
+        await act(mesh, a, "sync")
+        assert [[each.kind for each in await device.node.conflicts()] for device in (a, b)] == [["cycle"]] * 2
+
+    assert play(script, "dangling", schema=TEXT_KEYS).findings == []
+
+
 @pytest.mark.parametrize("lost", ["UPDATE t0 SET a = 'v4'", DELETE], ids=["edit", "delete"])
 def test_a_device_that_never_had_a_renamed_column_lists_its_conflicts(lost):
     async def script(mesh):

@@ -116,14 +116,16 @@ def _conflicts(
     workspace: Workspace, table: BoundTable, reference: Reference, before: Bases, after: Bases, listed: set[bytes]
 ) -> Iterator[tuple[bytes, Detail]]:
     """Yield the conflicts along one foreign key that involve a checkout's rows, or those with a `listed` conflict."""
-    moved = set[bytes]()
     shown = {key: new for (table_no, key), new in after.items() if table_no == table.no and new and not new.hidden}
-    for key, new in shown.items():
-        old = before[RowId(table.no, key)]
-        if old is not None and not old.hidden and _is_moved(old, new, reference):
-            moved.add(key)
-    parents = _Parents(workspace, table, reference, after)
-    # No row of a cycle is shown without its parent, so a cycle that enters the file does so in one checkout.
+    stayed = {key: old for key in shown if (old := before[RowId(table.no, key)]) and not old.hidden}
+    parents, arrived = _Parents(workspace, table, reference, after), shown.keys() - stayed.keys()
+    # A dangling reference whose parent arrives counts as a move too.
+    moved = {
+        key
+        for key, old in stayed.items()
+        if _is_moved(old, shown[key], reference) or parents.among_given(key) in arrived
+    }
+    # Other rows are not shown without their parents, so a cycle of new rows enters the file in one checkout.
     entering = (cycle[0] for cycle in _cycles(parents.among_given, shown))
     former_parents = _Parents(workspace, table, reference, before)
     for cycle in _cycles(parents.of, sorted({*moved, *listed, *entering, *parents.successors(former_parents)})):
