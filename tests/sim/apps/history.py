@@ -218,8 +218,18 @@ class History:
     def reject(self, conflict: ConflictView, *sides: SideView, sparing: Container[Write] = ()) -> None:
         """Record that a user has decided against some sides of a conflict."""
         for side in sides:
-            for write in self.on_side(conflict, side) if side.kept else self._by_author(conflict, side):
+            writes = self.on_side(conflict, side) if side.kept else self._by_author(conflict, side)
+            for write in writes or self._with_unique_value(conflict, side):
                 write.rejected |= write not in sparing
+
+    def _with_unique_value(self, conflict: ConflictView, side: SideView) -> list[Write]:
+        """Return the writes of a cell's value that only one user has typed.
+
+        A row can be merged and renumbered before any file shows it, so the conflict's key may not lead to them.
+        """
+        if conflict.column is None or side.value not in self._issued:
+            return []
+        return [each for each in self.writes if each.cell.row.table == conflict.table and each.cell.value == side.value]
 
     # --- Finding the writes behind a value
 
