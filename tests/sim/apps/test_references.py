@@ -63,7 +63,8 @@ def test_a_reference_to_a_row_whose_edit_arrived_before_its_insert(monkeypatch):
         assert [(row["tag"], row["w"]) for row in mesh.rows(c)["t0"]] == [(None, 2)]
         await mesh.execute(c, "INSERT INTO t1 (tag, r0) VALUES ('v2', 1)")
 
-    monkeypatch.setattr(early_edits, "missing_write", lambda *_: None)  # as when its wait for the insert has ended
+    # As when its wait for the insert has ended.
+    monkeypatch.setattr(early_edits, "missing_write", lambda *_, **__: None)
     assert play(script, devices=3).findings == []
 
 
