@@ -46,7 +46,9 @@ def track(
 ) -> list[bytes]:
     """Start or end the waits of the rows that have these new events. Return the ids of those that have ended."""
     waited = {key for _, key in waiting_among(tx, (RowId(table.no, key) for key in events))}
-    edited = (set(events) if after_gap else _with_claims(events)) if may_wait else set()
+    edited = set[bytes]()
+    if may_wait:
+        edited = set(events) if after_gap else _with_claims(events)
     states = row_states.load(tx, table.no, sorted(waited | edited))
     ended = []
     for key in sorted(waited | edited):
@@ -76,7 +78,8 @@ def missing_write(
 ) -> bytes | None:
     """Return the clock of a write without which these events would create only part of an absent row, or None.
 
-    After a gap, the write may be unnamed. The oldest upsert's own clock then stands for all of its author's before it.
+    After a gap, if no write is named, return the oldest upsert's own clock. The row then waits until its author's
+    watermark has reached that upsert.
     """
     if state and state.exists:
         return None

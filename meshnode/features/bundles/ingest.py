@@ -174,7 +174,7 @@ def commit_frame(
     """Commit a frame of the bundle `epoch`. `checked` has the verification results of its events.
 
     Pass `settle=False` once an earlier frame had a rejected item. The cursor then stays before that frame, so that the
-    peer sends it again. `after_gap` is the `gap` of its `ImportStart`.
+    peer sends it again. `after_gap` says that the bundle builds on events that this node lacks.
     """
 
     def work(tx: Tx) -> IngestOutcome:

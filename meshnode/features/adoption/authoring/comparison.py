@@ -415,18 +415,19 @@ class Comparison:
         ]
 
     def _has_moved(self, write: Version, name: str, new_name: str) -> bool:
-        """Return whether the file has shown a value, or what replaced it, under its column's new name.
+        """Return whether the file has shown a write to the column `name`, or its replacement, under `new_name`.
 
-        A migration does not move a hidden row's value, and may have moved an older one than this.
+        Suppose that `lap` changes `title` from A to B, while this file's migration copies A to `heading`. That copy may
+        be later than B, but does not replace it. And no migration copies the values of a hidden row.
         """
         shown = self.clocks.get(new_name, b"")
         if any(each.rank[:CLOCK_BYTES] <= shown for each in self._writes_of(new_name, write.value)):
             return True
         if not (self._stored.whole and shown > write.rank):
             return False
-        return not (
-            self._provenance.came_with_migration(shown) and self._writes_of(name, self._base.values.get(new_name))
-        )
+        shown_value = self._base.values.get(new_name)
+        is_copy_of_other_value = self._provenance.came_with_migration(shown) and self._writes_of(name, shown_value)
+        return not is_copy_of_other_value
 
     def _is_missed(self, name: str, write: Version) -> bool:
         """Return whether a write to a column that the file lacks is unseen, and may have a user's value."""

@@ -12,8 +12,9 @@ Suppose that `desk` writes a price at version 1, and that version 2 converts pri
 | `desk` is retired, or starts with a new file  | Missed for good, so it is shown, and listed             |
 | Neither                                       | Awaited, since `desk` will convert it                   |
 
-A reader cannot sign its migration's results, and shows them until the writers' arrive. A table is *final* once all of
-those have. A result that is left then, as for a row that the writers' files were hiding, gives way to the store.
+A reader cannot sign the values that its migration computes, so they stay in its file until a writer sends its own. A
+table is *final* once every writer has migrated it and those events have arrived. The reader then clears the values that
+no writer has sent, as in a row that was hidden in the writers' files when they migrated.
 
 Only a file that declares its migrations uses this. Nothing here discards a write.
 """
