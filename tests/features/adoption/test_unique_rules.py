@@ -321,3 +321,20 @@ def test_a_value_that_was_carried_over_is_carried_over_again_when_it_is_written_
         change = LocalChange(insert.schema, insert.table, insert.key, {"title": title})
         b.transact(lambda context, tx, change=change: write_changes(context, tx, [change]))
         assert agreed(two, TITLES) == [(title,)]
+
+
+@pytest.mark.parametrize("rule", ["", 'merge = { title = "text" }'], ids=["no rule", "text"])
+@pytest.mark.parametrize("reuses_key", [0, 1], ids=["shown", "hidden"])
+def test_a_value_of_a_deleted_row_with_the_same_key_is_not_taken_for_an_older_version(tmp_path, rule, reuses_key):
+    schema = "CREATE TABLE t (id TEXT PRIMARY KEY, guid TEXT, title TEXT)"
+    two = with_profile(tmp_path, schema, f'[tables.t]\nunique = [{{ columns = ["guid"], on_clash = "merge" }}]\n{rule}')
+    titles = ["a", "b"]
+    two[reuses_key].do(f"INSERT INTO t VALUES ('{reuses_key}', 'old', '{titles[1 - reuses_key]}')"), sync(*two)
+    two[reuses_key].do("DELETE FROM t"), sync(*two)
+    for key, device in enumerate(two):
+        device.do(f"INSERT INTO t VALUES ('{key}', 'g', '{titles[key]}')"), device.settle()
+    ((title,),) = agreed(two, "SELECT title FROM t")
+    if rule:
+        assert sorted(title.split()) == titles
+    else:
+        assert [{each.ours.value, each.theirs.value} for each in listed(two)] == [{*titles}]

@@ -12,7 +12,7 @@ carried over by its author, and until then the row has an open conflict.
 | In a column with a merge rule             | Merged, from the value that both began with   |
 | Anything else                             | In conflict with it, and the later write wins |
 
-The columns of a `together` group count as one value.
+The columns of a `together` group count as one value. What a row has had counts only since its last delete.
 
 The author marks each value that it has *handled*, with a digest in the hidden row's `MERGED` cell, because compaction
 may remove the other evidence.
@@ -69,7 +69,9 @@ class _Side:
 
     @cached_property
     def _writes(self) -> list[Values]:
-        return [dict(each.columns) for each in self.events if each.columns]
+        """The writes since the last delete. Earlier ones may be those of an unrelated row that had the same key."""
+        start = max((at for at, each in enumerate(self.events) if each.columns is None), default=0)
+        return [dict(each.columns) for each in self.events[start:] if each.columns]
 
     def history(self, name: str) -> list[Any]:
         """Return the logged values of a cell, starting with the one that it was inserted with."""
@@ -77,6 +79,11 @@ class _Side:
         # An edit soon after the insert is signed with it, so the log may lack the profile's default.
         initial = [self._initial[name]] if name in self._initial else []
         return [*initial, first.get(name, self._defaults.get(name)), *(each[name] for each in later if name in each)]
+
+    def first_amount(self, name: str) -> Any:
+        """Return the value that a sum began with. A restored row goes on counting, so a delete does not reset it."""
+        first = next((each.columns for each in self.events if each.columns), self.base.mesh_row)
+        return self._initial.get(name, first.get(name, self._defaults.get(name)))
 
     def has_had(self, name: str, value: Any) -> bool:
         return any(same_value(value, each) for each in self.history(name))
@@ -137,12 +144,12 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
     hidden = _Side(workspace, row, base, stored[row.key])
     shown = _Side(workspace, RowId(table.no, base.rival), rival, stored[base.rival])
     # Without a `merge` rule nothing is carried over, so later increments count once too.
-    counted_once = {name: hidden.history(name)[0] if base.merged else base.mesh_row.get(name) for name in sums}
+    counted_once = {name: hidden.first_amount(name) if base.merged else base.mesh_row.get(name) for name in sums}
     defaults = {**table.checks.defaults, **table.profile.defaults}
     names = [
         name
         for name, value in counted_once.items()
-        if value and value != defaults.get(name) and (not base.merged or value == shown.history(name)[0])
+        if value and value != defaults.get(name) and (not base.merged or value == shown.first_amount(name))
     ]
     view = FileView(workspace, shown.row, shown.stored, [])
     for name in names:
@@ -304,12 +311,12 @@ class RowMerge:
 
     def _ancestor(self, name: str) -> Any:
         """Return the starting point for a three-way merge: the hidden row's last value that the shown one includes."""
-        history = self._hidden.history(name)
+        hidden, shown = self._hidden, self._shown
         if self._is_sum(name):  # rows that began with the same amount count it once
-            return history[0] if same_value(history[0], self._shown.history(name)[0]) else None
-        known = (
-            each for each in history[::-1] if _digest(name, each) in self._marks or self._shown.has_had(name, each)
-        )
+            amount = hidden.first_amount(name)
+            return amount if same_value(amount, shown.first_amount(name)) else None
+        history = reversed(hidden.history(name))
+        known = (each for each in history if _digest(name, each) in self._marks or shown.has_had(name, each))
         return next(known, None)
 
     def _combined(self, name: str) -> Any:
