@@ -114,6 +114,12 @@ def request_history(context: Context, tx: Tx, peer_no: int) -> None:
     _request_once(tx, peer_no, _table_request(context, WILDCARD, WILDCARD, covering=False))
 
 
+def awaits_history(tx: Tx, stream: Stream) -> bool:
+    """Return whether the peer has yet to answer a `request_history`."""
+    unanswered = filter(None, read_completeness(tx, stream).requests)
+    return any((each.schema, each.table) == (WILDCARD, WILDCARD) and not each.covering for each in unanswered)
+
+
 def request_accepted_sites(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
     """Request newly acceptable sites from every peer that has sent data. Too many become one wildcard request."""
     if not sites:

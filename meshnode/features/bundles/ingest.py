@@ -17,6 +17,7 @@ from meshnode.engine.core.ancestry_periods import note_old_member
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import (
     asks_for_own_events,
+    awaits_history,
     read_completeness,
     request_history,
     request_if_resumed,
@@ -65,7 +66,7 @@ _COVERING = frozenset({FEATURE_COVERING})
 
 class ImportStart(msgspec.Struct, frozen=True):
     next: int  # earlier frames are already committed
-    gap: bool  # the bundle builds on missing events, which have now been requested
+    gap: bool  # the bundle builds on missing events, which have been requested
     membership_changed: bool  # by the writer's introduction
 
 
@@ -120,18 +121,21 @@ def begin_untrusted(
         received = inbound.read_inbound(tx, stream)
         # After `identity resume`, a new peer may have events that another copy of this device wrote.
         request_if_resumed(context, tx, stream.no, met=received is not None)
-        # Each bundle has its own epoch, so this one was imported before, at least in part.
+        # Each bundle has its own epoch, so a known one was imported before, at least in part.
         if received is not None and received.epoch == opened.epoch:
-            return ImportStart(received.next, gap=False, membership_changed=generation != context.generation)
-        # The bundle names some of our events that its writer has. If this store never had one, it was restored.
-        if peer_cursors.detect_rollback_untrusted(context, tx, asks):
-            request_lost_events(context, tx, stream)
-        # The bundle may continue from a point that this device has not reached, as after a restore.
-        gap = head.after is not None and not has_reached_any(context, tx, head.site, head.after)
-        if gap:
-            request_history(context, tx, stream.no)
-        inbound.adopt_epoch(tx, stream, AdoptEpoch(opened.epoch, opened.next))
-        return ImportStart(opened.next, gap, generation != context.generation)
+            next_no = received.next
+        else:
+            # The bundle names some of our events that its writer has. If this store never had one, it was restored.
+            if peer_cursors.detect_rollback_untrusted(context, tx, asks):
+                request_lost_events(context, tx, stream)
+            # The bundle may continue from a point that this device has not reached, as after a restore.
+            if head.after is not None and not has_reached_any(context, tx, head.site, head.after):
+                request_history(context, tx, stream.no)
+            inbound.adopt_epoch(tx, stream, AdoptEpoch(opened.epoch, opened.next))
+            next_no = opened.next
+        # A gap lasts until the writer answers, which it does with a bundle that builds on nothing.
+        gap = head.after is not None and awaits_history(tx, stream)
+        return ImportStart(next_no, gap, generation != context.generation)
 
     return context.transact(work)
 

@@ -27,7 +27,8 @@ async def test_a_bundle_has_the_write_that_was_committed_just_before_it(tmp_path
             assert f"tag {number}" in column(k.paths[1], "SELECT name FROM tags")
 
 
-async def test_after_a_gap_an_edit_waits_for_the_insert_by_its_own_author(tmp_path):
+@pytest.mark.parametrize("then", ["nothing", "the same bundle", "a later bundle"])
+async def test_after_a_gap_an_edit_waits_for_the_insert_by_its_own_author(tmp_path, then):
     async def shown(node):
         return [tuple(row.values()) for row in await node.query("SELECT id, title, body FROM items ORDER BY id")]
 
@@ -38,6 +39,7 @@ async def test_after_a_gap_an_edit_waits_for_the_insert_by_its_own_author(tmp_pa
                 await node.add_table("items", key={"id": "TEXT"}, columns={"title": "TEXT", "body": "TEXT"})
         shutil.copytree(peer_home, tmp_path / "copy")
         await desk.put("items", {"id": "a"}, {"title": "Milk"})
+        await desk.put("items", {"id": "d"}, {"title": "Oil"})
         async with Node(peer_home, config=loopback()) as lap:
             await carry(desk, lap, tmp_path)
             await carry(lap, desk, tmp_path)
@@ -47,6 +49,11 @@ async def test_after_a_gap_an_edit_waits_for_the_insert_by_its_own_author(tmp_pa
         await desk.put("items", {"id": "c"}, {"title": "Jam", "body": "plum"})
         async with Node(peer_home, config=loopback()) as lap:
             assert (await carry(desk, lap, tmp_path)).gap
+            if then == "the same bundle":
+                [_ async for _ in lap.import_events(tmp_path / "x.bundle")]
+            elif then == "a later bundle":
+                await desk.put("items", {"id": "d"}, {"body": "olive"})
+                await carry(desk, lap, tmp_path)
             assert await shown(lap) == [("c", "Jam", "plum")]
             await carry(lap, desk, tmp_path)
             await carry(desk, lap, tmp_path)
