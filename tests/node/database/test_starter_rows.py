@@ -382,6 +382,22 @@ def test_a_migration_between_a_join_and_its_first_sync_adds_no_twin(mesh, desk, 
     assert_synced(mesh, [first, late], {NAMES: sorted(names + own)})
 
 
+@pytest.mark.parametrize("created", [NOW, "NULL"], ids=["dated", "equal"])
+def test_a_delete_between_a_join_and_its_first_sync_holds(mesh, desk, monkeypatch, created):
+    release = folders().replace(NOW, created)
+    first = App(desk).migrate(release)
+    first.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'")
+    late = App(mesh.add("lap", paired=False)).migrate(release)
+    late.run(add_note("Mine", "Inbox"))
+    signed(late.db)
+    with monkeypatch.context() as slow_peer:
+        slow_peer.setattr(LoopHost, "caught_up", lambda _host, everyone=False: False)
+        late.node.join(desk.invite().invite)
+        late.run("DELETE FROM folder WHERE name IN ('Samples', 'Work')")
+    notes = [("Hint", "Old"), ("Mine", "Inbox"), ("Welcome", "Inbox")]
+    assert_synced(mesh, [first, late], {NAMES: ["Inbox", "Office", "Old"], NOTES: notes})
+
+
 @pytest.fixture
 def with_reader(mesh):
     """Desk and the reader lap, which have synced a first release and are now apart."""

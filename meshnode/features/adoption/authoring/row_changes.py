@@ -10,6 +10,7 @@ from meshnode.features.adoption.authoring import current_rows, merged_rows, pare
 from meshnode.features.adoption.authoring.captured_change import CapturedChange, Decision
 from meshnode.features.adoption.authoring.parent_cells import Parents, in_mesh_form
 from meshnode.features.adoption.authoring.payloads import changed_cells, inserted_sums, whole_row
+from meshnode.features.adoption.row_identity.starter_lists import listed_keys
 from meshnode.features.adoption.state import base_rows, exemptions
 from meshnode.features.adoption.state.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.features.adoption.state.bindings import BoundTable
@@ -72,17 +73,18 @@ def _postpone_for_content(change: CapturedChange, unsigned: Unsigned) -> bool:
 
 def _delete(change: CapturedChange) -> None:
     """Delete the row and the hidden duplicates that it stands for, unless an unseen edit wins."""
-    stored = change.stored
-    if stored is None or not stored.state.exists:
-        return
-    if not change.comparison.delete_wins():
+    workspace, stored = change.workspace, change.stored
+    if stored is None:  # a join empties the store, but the twins of a starter row must still learn of its delete
+        if not (is_writer(workspace.context) and change.row.key in listed_keys(workspace, change.table)):
+            return
+    elif not (stored.state.exists and change.comparison.delete_wins()):
         return
     change.decision.changes.append(change.table.change(change.base.values, None))
     for key, base in _duplicates(change):
         # A duplicate by a `merge` rule may have values that this row lacks, which are kept as a conflict.
         row, delete = RowId(change.table.no, key), change.table.change(base.values, None)
-        merged = merged_rows.find(change.workspace, row, base)
-        change.decision.changes += merged.delete() if merged else user_views.as_user(change.workspace, row, [delete])
+        merged = merged_rows.find(workspace, row, base)
+        change.decision.changes += merged.delete() if merged else user_views.as_user(workspace, row, [delete])
 
 
 def _write(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> None:

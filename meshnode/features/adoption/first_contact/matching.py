@@ -304,6 +304,9 @@ class Matcher:
     def _match_delete(self, workspace: Workspace, values: Sequence[Any], note: Note, at_ms: int) -> None:
         """Capture the delete of the key `values`, unless it is signed already or the row has been inserted again."""
         table = self._table
+        if self.starters and table.token and (former := self.starters.former_row(workspace, tuple(values))):
+            _queue_delete(workspace, *former, at_ms)  # its twins yield to this, as to a delete before the join
+            return
         key = dict(zip(self._table.app.key_names, values, strict=True))
         # The note has only the id. That identifies a row only in a copy of the mesh's data.
         if table.token is not None:
@@ -318,8 +321,7 @@ class Matcher:
             return
         stored = store_rows.load(workspace.tx, table, row.key)
         self.lacks_deleted_row |= stored is None and self._may_have_synced(note)
-        is_in_file = base_rows.get(workspace.tx, row) is not None
-        if stored is None or not stored.state.exists or is_in_file:
+        if stored is None or not stored.state.exists:
             return
         if stored.state.tombstone is not None and written_ms(stored.state.tombstone) >= at_ms:
             return  # the store's row was inserted after this delete
@@ -327,9 +329,7 @@ class Matcher:
         if self._state.existing is Existing.CURRENT:  # the file had shown every write up to the delete
             later = {name for name, rank in stored.state.columns.items() if written_ms(rank) > at_ms}
             shown = {name: value for name, value in stored.values.items() if name not in later}
-        base = BaseRow(shown, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
-        base_rows.replace(workspace.tx, row, None, base)
-        workspace.enqueue(row, Queue.WRITTEN, at_ms)
+        _queue_delete(workspace, row, shown, at_ms)
 
     def _may_have_synced(self, note: Note) -> bool:
         """Return whether other members may have a noted row that the store lacks."""
@@ -609,6 +609,14 @@ def _terms(unique: Unique) -> list[str]:
 def _is_unset(table: BoundTable, column: str, value: Any) -> bool:
     """Return whether a value is null or the column's default."""
     return value is None or same_value(value, table.checks.defaults.get(column))
+
+
+def _queue_delete(workspace: Workspace, row: RowId, shown: Values, at_ms: int) -> None:
+    """Queue the delete of a row without a base. It is in conflict with any of the store's cells outside `shown`."""
+    if base_rows.get(workspace.tx, row) is None:  # otherwise another row of the file stands for it
+        base = BaseRow(shown, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
+        base_rows.replace(workspace.tx, row, None, base)
+        workspace.enqueue(row, Queue.WRITTEN, at_ms)
 
 
 def _has_had(events: Sequence[Event], column: str, value: Any) -> bool:

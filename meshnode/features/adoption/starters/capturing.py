@@ -217,6 +217,16 @@ class NewRows:
         base.mapped = {name: values[name] for name in differing(values, base.mesh_row, table.app.names)}
         return twin.row, base
 
+    def former_row(self, workspace: Workspace, file_key: Key) -> tuple[RowId, Values] | None:
+        """Return the starter row that had this key before a join, with the store's cells that are as it began."""
+        if file_key not in self._former:
+            return None
+        row = RowId(self.table.no, self._former[file_key])
+        stored = store_rows.load(workspace.tx, self.table, row.key)
+        values = stored.values if stored else {}
+        edited = Yielding(workspace, self._starters).edited(self.table, values, self._starters.of_row(row))
+        return row, {**{name: each for name, each in values.items() if name not in edited}, **key_of(row.key)}
+
     def add(self, workspace: Workspace, values: Values, row: RowId) -> None:
         """Record the key that a row has got in the mesh."""
         table, file_key = self.table, self.table.app.key_of(values)
