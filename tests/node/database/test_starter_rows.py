@@ -138,6 +138,18 @@ def test_two_renames_conflict(devices):
     assert "Job" in repr(devices.desk.node.conflicts())
 
 
+@pytest.mark.parametrize("devices", ["apart"], indirect=True)
+def test_a_delete_right_after_a_fold_has_seen_the_twin(devices):
+    desk = devices.desk.migrate(folders())
+    lap = devices.install(folders())
+    signed(lap.db)
+    devices.meet({NAMES: ["Inbox", "Old", "Samples", "Work"]})
+    before = desk.node.conflicts(everything=True)
+    lap.run("DELETE FROM folder WHERE name = 'Work'")
+    devices.meet({NAMES: ["Inbox", "Old", "Samples"]})
+    assert desk.node.conflicts(everything=True) == before
+
+
 def test_rows_seeded_with_their_table_need_no_block(devices):
     desk = devices.desk.migrate(folders(), declared=False)
     desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")

@@ -96,6 +96,9 @@ def has_just_taken_id(workspace: Workspace, table: BoundTable, base: BaseRow) ->
     # Tokens grow with time, and renumbering deletes the old key on the device that inserted the row.
     for other, state in token_keys.rows_with_id(workspace.tx, table.no, column, base.values[column]):
         if other > base.values[token] and state.tombstone and state.tombstone[SITE_OF_RANK] == workspace.context.site:
+            younger = table.encode_key({**base.values, token: other})
+            if starter_lists.successor(workspace, table, younger) == table.encode_key(base.values):
+                continue  # a starter row that was folded into this one, so both mean the same
             return workspace.now_ms - hlc_of_rank(state.tombstone).physical < _REMEMBERED_MS
     return False
 
