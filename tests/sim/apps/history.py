@@ -206,8 +206,8 @@ class History:
                 for side in (each.ours, each.theirs):
                     self.identities.see(row_of(each.table, {**each.key, "tag": side.value}))
         for each in conflicts:
-            # A hidden row may get another key, and its children follow it.
-            for side in (each.ours, each.theirs) if each.kind in HIDING else ():
+            # A hidden row may get another key, and its children follow it. It may merge there before a file shows it.
+            for side in (each.ours, each.theirs) if each.kind in (*HIDING, "duplicate") else ():
                 if isinstance(side.value, dict):
                     self.identities.see(row_of(each.table, {**each.key, **side.value}))
             if each.kind == "duplicate":
