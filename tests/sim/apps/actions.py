@@ -324,6 +324,7 @@ async def fill_quota(mesh: Mesh, device: Device, _chance: Chance) -> None:
 async def compact(mesh: Mesh, device: Device, _chance: Chance) -> None:
     await device.start()
     await device.node.compact()
+    mesh.compacted_s = mesh.sandbox.loop.now_s
     mesh.did(device, "compacts")
 
 

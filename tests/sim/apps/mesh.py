@@ -74,6 +74,7 @@ class Mesh:
         self.horizon_ms = 0  # the latest that a device has set
         self.newest_version = 0  # rows that were written at it wait, even if every file is older again
         self.only_rows: list[tuple[Row, float]] = []  # of a table in an undeclared migration, with its time
+        self.compacted_s = 0.0  # when a device last compacted on request
         self.resumed_s: list[float] = []  # when the devices woke from a sleep of over a day
         self.step_times_ms: list[int] = []
         self._commits: list[tuple[Device, float, list[Write]]] = []  # the application's, with their times

@@ -114,6 +114,9 @@ class Observer:
         for transaction, lacking in mesh.tasks.torn(shown):
             if self._awaits_upgrade(device, transaction, lacking) or self._has_given_up(device, transaction):
                 continue
+            if all(self._was_compacted(device, transaction, key) for key in lacking):
+                mesh.happened[EXCUSE + "the rest of the transaction was compacted, and its row awaits an upgrade"] += 1
+                continue
             text = f"{device.name} shows the transaction in which {transaction}, except in {lacking}"
             self._report("transactions_are_whole", text)
 
@@ -127,6 +130,13 @@ class Observer:
             mesh.happened[EXCUSE + "a newer version has rewritten the rest of the transaction"] += 1
             return True
         return False
+
+    def _was_compacted(self, device: Device, transaction: Transaction, key: str) -> bool:
+        """Return whether compaction may have dropped a write, in a row that may wait (docs/reference/sync.md)."""
+        mesh, writing = self._mesh, self._mesh.tasks.writing(key)
+        later = writing[writing.index(transaction) + 1 :]
+        was_replaced = any(each.device == transaction.device and each.at_s <= mesh.compacted_s for each in later)
+        return was_replaced and mesh.has("accepts") and any(each.version < mesh.version(device) for each in writing)
 
     def _has_given_up(self, device: Device, transaction: Transaction) -> bool:
         """Return whether a device has waited its 24 hours for an author that is away (docs/reference/sync.md)."""

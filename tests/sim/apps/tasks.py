@@ -162,8 +162,10 @@ class Tasks:
     def newest_version(self, key: str) -> int:
         """Return the newest version of the application that has written a row, or that a write may count as."""
         windows = {each.name: each.migration_windows for each in self._mesh.devices}
-        writing = (each for each in self._transactions if key in (*each.inserted, *each.edited, *each.deleted))
-        return max(max(each.version, windows[each.device].version_of(each.at_s)) for each in writing)
+        return max(max(each.version, windows[each.device].version_of(each.at_s)) for each in self.writing(key))
+
+    def writing(self, key: str) -> list[Transaction]:
+        return [each for each in self._transactions if key in (*each.inserted, *each.edited, *each.deleted)]
 
     def _incomplete(self, numbers: Iterable[int], shown: list[Task]) -> Iterator[tuple[Transaction, list[str]]]:
         by_key = {task.id: task for task in shown}

@@ -33,6 +33,7 @@ EVERYDAY_EXCUSES = {
     "two edits of a table's only row look like a migration whose version came late",
     "the rest of the transaction has not arrived in 24 hours",
     "a newer version has rewritten the rest of the transaction",
+    "the rest of the transaction was compacted, and its row awaits an upgrade",
 }
 
 

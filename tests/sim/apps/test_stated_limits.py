@@ -11,7 +11,9 @@ from meshnode.features.adoption.migrations import late_versions, migration
 from meshnode.features.adoption.state.provenance import Provenance
 from meshnode.features.replication.network import Network
 from meshnode.merge.heads import RowHeads
+from meshnode.store.tables import pending_rows
 from sim.apps import faults
+from sim.apps.actions import send_bundle
 from sim.apps.commands import choose
 from sim.apps.profiles import Profile
 from sim.apps.scenarios import act, play
@@ -61,6 +63,42 @@ def edit_before_a_migration(seconds):
         await act(mesh, a, "migrate", "sync")
 
     return play(script, "observer", "tasks", "migrations", schema=DERIVE)
+
+
+def replaced_write_in_a_waiting_row(*, compacts):
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, a, "sync", "cut")
+        await mesh.connect([b, c])
+        keys = []
+        for _ in range(2):
+            keys += await mesh.tasks.write(b, inserts=1)
+            await asyncio.sleep(5)
+        await mesh.migrate(c)
+        for device, edited in ((c, keys), (c, keys[:1]), (b, keys[:1])):
+            await mesh.tasks.write(device, edited=edited)
+            await asyncio.sleep(5)
+        await send_bundle(mesh, c, a)
+        await act(mesh, a, "sync", *(["compact"] if compacts else []))
+        await mesh.migrate(a)
+        await act(mesh, a, "sync")
+
+    return play(
+        script, "migrations", "database", "declared_versions", "accepts", "pages", "tasks", "observer", devices=3
+    )
+
+
+def test_only_compaction_may_part_a_transaction_from_a_row_that_awaits_an_upgrade():
+    outcome = replaced_write_in_a_waiting_row(compacts=True)
+    assert outcome.findings == []
+    assert excuses(outcome) == {"the rest of the transaction was compacted, and its row awaits an upgrade"}
+    outcome = replaced_write_in_a_waiting_row(compacts=False)
+    assert (outcome.findings, excuses(outcome)) == ([], set())
+    with (
+        patch.object(pending_rows, "overlapping", return_value=[]),
+        patch.object(pending_rows, "rows_of", return_value=[]),
+    ):
+        assert replaced_write_in_a_waiting_row(compacts=False).failed == {"transactions_are_whole"}
 
 
 def test_only_an_edit_in_the_two_seconds_before_a_migration_may_split_a_transaction():
