@@ -77,9 +77,11 @@ async def revert(mesh: Mesh, device: Device, **selection: Any) -> bool:
             report = await device.node.revert(**selection)
             for each in (each for each in report.rows if each.action != "skip"):
                 mesh.note(f"{each.action} {each.table}{each.key}: {[(c.column, c.old, c.new) for c in each.changes]}")
-                # A link row's key has its references, which go with the row.
-                key = each.key.items() if each.action == "delete" else ()
-                changes = [*each.changes, *(CellChange(column=name, old=value, new=None) for name, value in key)]
+                # A link row's key has its references, which go and come back with the row.
+                changes = list(each.changes)
+                for name, value in each.key.items() if each.action != "update" else ():
+                    old, new = (value, None) if each.action == "delete" else (None, value)
+                    changes.append(CellChange(column=name, old=old, new=new))
                 _record_changes(mesh, device, row_of(each.table, each.key), changes, each.action)
             return bool(report.changed)
     return False
