@@ -53,7 +53,7 @@ from meshnode.features.conflicts.causes import Causes
 from meshnode.model.ancestry import Ranges
 from meshnode.model.conflict import Kind, Side, Status, same_value
 from meshnode.model.event import Event
-from meshnode.model.hlc import Rank
+from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.pending_rows import RowId
@@ -92,6 +92,11 @@ def needs_file(context: Context, tx: Tx, entry: Conflict, *, own_value: bool) ->
     # The user's value must pass the file's constraints, and a row that comes back may need its relatives.
     if own_value or entry.column is None or (state is not None and state.tombstone is not None):
         return True
+    # A later write than both sides may not be in the file yet. The decision must not then replace it unseen.
+    if (winner := state and state.columns.get(entry.column)) and all(winner != each.rank for each in entry.sides):
+        base = base_of(tx, entry.row)
+        if base is None or base.hidden or base.clocks.get(entry.column) != winner[:CLOCK_BYTES]:
+            return True
     # If a migration has converted or renamed the column, what to write depends on the file's version.
     table = context.tables.numbered(tx, entry.row.table_no)
     is_converted = entry.column in mesh_schema(context, tx).table(table.schema, table.name).rewritten_by

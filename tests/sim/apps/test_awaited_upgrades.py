@@ -88,3 +88,24 @@ def test_a_transaction_that_waited_for_the_upgrade_still_waits_whole_for_an_olde
 
     features = "migrations", "database", "declared_versions", "accepts", "pages", "tasks", "observer"
     assert play(script, *features, devices=3).findings == []
+
+
+def test_a_decision_does_not_replace_a_later_value_that_waits_for_the_upgrade():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(b, "UPDATE t0 SET b = 'v2'")
+        await asyncio.sleep(5)
+        await mesh.execute(a, "UPDATE t0 SET b = 'v3'")
+        await act(mesh, b, "sync", "migrate")
+        await asyncio.sleep(5)
+        await mesh.execute(b, "UPDATE t0 SET b = 'v4'")
+        await act(mesh, b, "sync")
+        assert mesh.rows(c)["t0"][0]["b"] == "v3"
+        (conflict,) = await mesh.conflicts(c)
+        await commands.choose(mesh, c, conflict, "b")
+        await act(mesh, b, "sync")
+        assert [{each.ours.value, each.theirs.value} for each in await mesh.conflicts(a)] == [{"v2", "v4"}]
+
+    assert play(script, "migrations", schema=RENAME, devices=3).findings == []
