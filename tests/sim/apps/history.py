@@ -133,7 +133,7 @@ class History:
                         self._record_row(device, table, was, None, old_file, new_file, kind)
                         was = None
                 self._record_row(device, table, was, now, old_file, new_file, kind)
-            if kind is Kind.EDIT and self._enforces_references and self._schema.is_numbered(table):
+            if kind is Kind.EDIT and self._schema.is_numbered(table):
                 self._record_new_parents(device, [row_of(table, new[key]) for key in added], old_file)
             # Without triggers or a base, using an id again looks like a REPLACE of the row that had it.
             for earlier in self.unwatched.get(device, {}).get(table, ()):
@@ -142,7 +142,8 @@ class History:
 
     def _record_new_parents(self, device: str, rows: list[Row], old_file: Snapshot) -> None:
         """Record that these rows take over the children which a delete earlier in the transaction left at their ids."""
-        by_id = {row._replace(tag=None): row for row in rows}
+        # Without foreign keys, a reference means whichever row has the id.
+        by_id = {row._replace(tag=None): row if self._enforces_references else row._replace(tag=None) for row in rows}
         for cell in (each for each in old_file if isinstance(each.value, Row) and each.value in by_id) if rows else ():
             self.add(device, cell._replace(value=by_id[cell.value]), Kind.IMPLIED, cell.value, old_file)
 
