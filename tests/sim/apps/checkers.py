@@ -113,6 +113,11 @@ async def nothing_returns(state: State) -> Findings:
         # A migration writes the value again, which outlives a delete of the row. The row's other cells are checked.
         if len(edits) < len(writes) and all(each.cell.value is Missing.ROW for each in removals[-1]):
             continue
+        # The row was renumbered without the edit, which is a conflict about its old key.
+        about_rows = (each for each in state.every_conflict if each.status == "open" and each.column is None)
+        missed = state.mesh.history.in_conflicts(each for each in about_rows if key_of(each.key) != cell.row.key)
+        if missed.issuperset(removals[-1]):
+            continue
         if any(each.at_risk for each in edits):
             state.excuse("replaced on a lost disk")
         else:
