@@ -7,6 +7,7 @@ import pytest
 from meshnode.errors import BusyError
 from sim.apps import commands
 from sim.apps.actions import send_bundle
+from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
 
@@ -109,3 +110,34 @@ def test_a_decision_does_not_replace_a_later_value_that_waits_for_the_upgrade():
         assert [{each.ours.value, each.theirs.value} for each in await mesh.conflicts(a)] == [{"v2", "v4"}]
 
     assert play(script, "migrations", schema=RENAME, devices=3).findings == []
+
+
+def test_a_row_that_was_hidden_for_a_while_still_knows_which_write_a_waiting_cell_shows():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, a, "sync")
+        await act(mesh, b, "cut")
+        await mesh.execute(b, "INSERT INTO t0 (tag, u) VALUES ('v1', 'x')")
+        await asyncio.sleep(5)
+        await mesh.execute(a, "INSERT INTO t0 (tag, u, w) VALUES ('v2', 'x', 1)")
+        await mesh.connect([a, c])
+        await asyncio.sleep(5)
+        await act(mesh, a, "migrate")
+        await asyncio.sleep(5)
+        await mesh.execute(a, "UPDATE t0 SET w = 2")
+        await act(mesh, a, "sync")
+        assert [row["tag"] for row in mesh.rows(c)["t0"]] == ["v1"]
+        await act(mesh, c, "cut")
+        await mesh.execute(b, "UPDATE t0 SET u = 'y'")
+        await mesh.connect([a, b])
+        await asyncio.sleep(5)
+        await mesh.execute(a, "UPDATE t0 SET b = 'v3' WHERE u = 'x'")  # it reaches c while the row is hidden
+        await act(mesh, a, "sync")
+        for device, value in ((a, 1), (c, 3)):  # c still shows the first 1
+            await mesh.execute(device, f"UPDATE t0 SET w = {value} WHERE u = 'x'")
+            await act(mesh, a, "sync")
+        assert [{each.ours.value, each.theirs.value} for each in await mesh.conflicts(a)] == [{1, 3}]
+
+    profile = Profile({"t0": Rule(("u",), "hide")})
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("rename", "t0")], profile=profile)
+    assert play(script, "migrations", schema=schema, devices=3).findings == []
