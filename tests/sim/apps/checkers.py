@@ -80,6 +80,11 @@ async def nothing_lost(state: State) -> Findings:
     history = state.mesh.history
     kept = set[Write]().union(*state.shown.values())  # first, so that the oracle knows the ids of renumbered rows
     kept |= history.in_conflicts(each for each in state.every_conflict if each.status == "open")
+    # A link that has lost its key to one with other parents is listed once, under just one of its two references.
+    for each in state.every_conflict:
+        if (each.table, each.kind, each.status) == ("j", "value", "open") and each.column in each.key:
+            writes = (write for name in each.key for write in history.to_cell(row_of("j", each.key), name))
+            kept.update(write for write in writes if write.device == each.ours.name)
     for write in history.writes:
         if write.kind is not Kind.EDIT or write.rejected or write in kept or state.replaced.possible[write]:
             continue
