@@ -38,16 +38,19 @@ def test_each_side_keeps_its_author_after_a_choice(tmp_path):
     assert {(side.value["method"], side.site) for side in sides} == {(x.number, x.bench.key.site) for x in members}
 
 
-def test_an_edit_that_the_choice_missed_opens_the_conflict_again(tmp_path):
+@pytest.mark.parametrize("edits", [["edited"], ["edited", 2]], ids=["changed", "changed back"])
+def test_an_edit_that_the_choice_missed_opens_the_conflict_again(tmp_path, edits):
     a, b, _ = members = clashing(tmp_path)
     b.settle()
     a.settle()
     a.receive(b)
     a.settle()
     a.resolve(a.conflicts()[0], first=False)
-    b.do("UPDATE recipe SET method = 'edited'")
+    for method in edits:
+        b.do(f"UPDATE recipe SET method = {method!r}")
+        b.settle()
     sync(*members)
-    assert [[each.detail.first.value["method"] for each in x.conflicts()] for x in members] == [["edited"]] * 3
+    assert [[each.detail.first.value["method"] for each in x.conflicts()] for x in members] == [edits[-1:]] * 3
 
 
 def test_an_unseen_edit_from_before_the_choice_opens_the_conflict_again(tmp_path):
