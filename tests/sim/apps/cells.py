@@ -125,6 +125,11 @@ class Identities:
         has_text_key = one.table == other.table and self._schema.has_text_key(one.table)
         return has_text_key and not self._tags_under(one).isdisjoint(self._tags_under(other))
 
+    def join_moved(self, row: Row) -> None:
+        """Record that the edits under a text key have followed its row to the keys that it has moved to."""
+        keys = {each._replace(tag=None) for each in self._rows if self.share_a_moved_row(row, each)}
+        self.join(row._replace(tag=None), *keys)
+
     def _tags_under(self, row: Row) -> set[str]:
         """Return the tags seen under a row's key, and under the keys that a row without a tag has moved between."""
         key = self._key(row)
