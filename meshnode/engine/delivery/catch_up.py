@@ -177,7 +177,12 @@ class CatchUp:
         return min(self._cursors)
 
     def _has_partial_state(self) -> bool:
-        """Return whether a third member's current rows are still arriving, so that ours are incomplete."""
+        """Return whether a third member's current rows, or an edit's row, have yet to arrive here.
+
+        The peer would take what this node has for complete, and show it at once.
+        """
+        if changesets.exist(self._tx, changesets.MISSING_WRITE):
+            return True
         others = self._context.membership.by_site.keys() - {self._stream.peer}
         return bool(changesets.incomplete(self._tx, (state_mark(site).changeset for site in others)))
 

@@ -16,10 +16,10 @@ from meshnode.errors import ProtocolError
 from meshnode.features.retention import eviction
 from meshnode.limits import SKEW_MS
 from meshnode.model.conflict import Status
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import Hlc, clock_bytes
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import catch_ups, offers
-from meshnode.store.log import history_gaps
+from meshnode.store.log import changesets, history_gaps
 from meshnode.store.log.watermarks import all_watermarks
 from meshnode.store.sqlite.stored_events import unpack
 from meshnode.sync.effects import Commit
@@ -125,6 +125,17 @@ def test_the_log_goes_in_order_without_history_or_without_the_feature(nodes, ver
     assert received(wire.right) == [
         unpack(event) for (event,) in a.query("SELECT event FROM meshnode_log ORDER BY position")
     ]
+
+
+def test_the_log_goes_in_order_while_an_edit_waits_for_its_row(nodes):
+    a, b, author = nodes
+    write_versions(a)
+    now_ms = a.time.now_ms
+    awaited = changesets.Tally(0, None, clock_bytes(Hlc(now_ms, 0), author.site), now_ms)
+    a.context.transact(lambda tx: changesets.add(tx, changesets.MISSING_WRITE + b"row", awaited))
+    finish(wire := Wire(a, b))
+    in_order = a.query("SELECT event FROM meshnode_log ORDER BY position")
+    assert received(wire.right) == [unpack(event) for (event,) in in_order]
 
 
 def test_an_interrupted_catch_up_resumes_and_includes_later_writes(nodes):
