@@ -177,9 +177,9 @@ class CatchUp:
         return min(self._cursors)
 
     def _has_partial_state(self) -> bool:
-        """Return whether a third member's current rows, or an edit's row, have yet to arrive here.
+        """Return whether this node awaits a third member's current rows, or the insert of a row that has an edit.
 
-        The peer would take what this node has for complete, and show it at once.
+        A peer treats the state that it is sent as complete, so it would show those rows in part.
         """
         if changesets.exist(self._tx, changesets.MISSING_WRITE):
             return True

@@ -305,7 +305,7 @@ class Matcher:
         """Capture the delete of the key `values`, unless it is signed already or the row has been inserted again."""
         table = self._table
         if self.starters and table.token and (former := self.starters.former_row(workspace, tuple(values))):
-            _queue_delete(workspace, *former, at_ms)  # its twins yield to this, as to a delete before the join
+            _queue_delete(workspace, *former, at_ms)  # other devices then delete their untouched twins
             return
         key = dict(zip(self._table.app.key_names, values, strict=True))
         # The note has only the id. That identifies a row only in a copy of the mesh's data.

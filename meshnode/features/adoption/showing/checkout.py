@@ -165,8 +165,8 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, repairs: Repair
             if detail is not None and row not in awaiting:
                 end_wait(tx, row)
             status = Status.UNLISTED if result.is_behind or row in awaiting else Status.OPEN
-            # After opposite choices, or one that has missed a write, every device must ask again.
-            if unique_choices.is_disputed(workspace, row, base) or unique_choices.is_outdated(workspace, row, base):
+            # Ask again if users made opposite choices, or if the row has a write that they had not seen.
+            if unique_choices.is_disputed(workspace, row, base) or unique_choices.has_new_write(workspace, row, base):
                 file_conflicts.reopen(tx, row)
             elif base is not None and _is_decided(workspace, row, base):
                 status = Status.RESOLVED

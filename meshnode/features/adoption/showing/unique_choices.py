@@ -59,8 +59,8 @@ def is_disputed(workspace: Workspace, row: RowId, base: BaseRow | None) -> bool:
     return in_favor > 0 and in_favor >= _last_number(workspace, row, base.rival)
 
 
-def is_outdated(workspace: Workspace, row: RowId, base: BaseRow | None) -> bool:
-    """Return whether a hidden row was written after each choice of its rival, even if only with the same values."""
+def has_new_write(workspace: Workspace, row: RowId, base: BaseRow | None) -> bool:
+    """Return whether users chose a hidden row's rival, but none had seen its latest writes, even of equal values."""
     if base is None or base.hidden is not Hidden.UNIQUE or base.rival is None:
         return False
     return bool(_choices(workspace, row, base.rival)) and not is_left_hidden(workspace, row, base.rival)

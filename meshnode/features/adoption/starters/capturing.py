@@ -218,7 +218,7 @@ class NewRows:
         return twin.row, base
 
     def former_row(self, workspace: Workspace, file_key: Key) -> tuple[RowId, Values] | None:
-        """Return the starter row that had this key before a join, with the store's cells that are as it began."""
+        """Return the starter row that had this key before a join, with its key and untouched stored cells."""
         if file_key not in self._former:
             return None
         row = RowId(self.table.no, self._former[file_key])
