@@ -80,11 +80,6 @@ async def nothing_lost(state: State) -> Findings:
     history = state.mesh.history
     kept = set[Write]().union(*state.shown.values())  # first, so that the oracle knows the ids of renumbered rows
     kept |= history.in_conflicts(each for each in state.every_conflict if each.status == "open")
-    # A link that has lost its key to one with other parents is listed once, under just one of its two references.
-    for each in state.every_conflict:
-        if (each.table, each.kind, each.status) == ("j", "value", "open") and each.column in each.key:
-            writes = (write for name in each.key for write in history.to_cell(row_of("j", each.key), name))
-            kept.update(write for write in writes if write.device == each.ours.name)
     for write in history.writes:
         if write.kind is not Kind.EDIT or write.rejected or write in kept or state.replaced.possible[write]:
             continue
@@ -92,8 +87,21 @@ async def nothing_lost(state: State) -> Findings:
             continue  # the delete has cleared the cell too
         if write.at_risk:
             state.excuse("only on a lost disk")
+        elif _is_in_listed_link(state, write):
+            state.excuse("a link that is not shown is listed under only one of its references")
         else:
             yield Finding(f"{write}, is neither shown nor in an open conflict")
+
+
+def _is_in_listed_link(state: State, write: Write) -> bool:
+    """Return whether a write is a reference of a link that has lost its key to one with other parents."""
+    return any(
+        write in state.mesh.history.to_cell(row_of("j", each.key), name)
+        for each in state.every_conflict
+        if (each.table, each.kind, each.status, each.ours.name) == ("j", "value", "open", write.device)
+        and each.column in each.key
+        for name in each.key
+    )
 
 
 def _is_deleted(state: State, row: Row) -> bool:
@@ -118,12 +126,11 @@ async def nothing_returns(state: State) -> Findings:
         # A migration writes the value again, which outlives a delete of the row. The row's other cells are checked.
         if len(edits) < len(writes) and all(each.cell.value is Missing.ROW for each in removals[-1]):
             continue
-        # The row was renumbered without the edit, which is a conflict about its old key.
         about_rows = (each for each in state.every_conflict if each.status == "open" and each.column is None)
         missed = state.mesh.history.in_conflicts(each for each in about_rows if key_of(each.key) != cell.row.key)
         if missed.issuperset(removals[-1]):
-            continue
-        if any(each.at_risk for each in edits):
+            state.excuse("the row was renumbered without the edit, which is in a conflict about its old key")
+        elif any(each.at_risk for each in edits):
             state.excuse("replaced on a lost disk")
         else:
             yield Finding(f"{edits[-1]}, is shown in {cell.row} although {removals[-1][0]}, replaced it")

@@ -34,6 +34,8 @@ EVERYDAY_EXCUSES = {
     "the rest of the transaction has not arrived in 24 hours",
     "a newer version has rewritten the rest of the transaction",
     "the rest of the transaction was compacted, and its row awaits an upgrade",
+    "a link that is not shown is listed under only one of its references",
+    "the row was renumbered without the edit, which is in a conflict about its old key",
 }
 
 
