@@ -31,6 +31,7 @@ from meshnode.store.tables import adopted_files, file_rows
 from meshnode.wire.stream_state import PATH
 from support.engines import Bench
 from support.mesh_context import TestTime
+from support.records import FOUNDER, role, site_key, vouch
 
 
 class Killed(Exception):
@@ -317,3 +318,12 @@ def migrate(device, sql, version=1, *, record="PRAGMA user_version = {}", stoppe
     if stopped:
         device.restart()
     device.settle()
+
+
+def set_role(device, name, *, ahead_ms=0):
+    device.time.now_ms += 1000
+    records = [vouch(FOUNDER, site_key(number), 1) for number in (1, 2, 3)]
+    records.append(role(FOUNDER, device.bench.key, device.time.now_ms + ahead_ms, name))
+    device.transact(lambda context, tx: add_records(context, tx, records, peer=None))
+    device.bench.membership = device.bench.engine.context.membership
+    device.time.now_ms += 1000

@@ -4,10 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 from msgspec.structs import replace
-from support.records import FOUNDER, role, site_key, vouch
-from support.working_copies import agreed, sync, with_profile
-
-from meshnode.engine.members.membership import add_records
+from support.working_copies import agreed, set_role, sync, with_profile
 
 
 @contextmanager
@@ -16,15 +13,6 @@ def paused(device):
     context.env = replace(context.env, writes_paused=lambda: is_paused)
     yield
     is_paused = False
-
-
-def set_role(device, name, *, ahead_ms=0):
-    device.time.now_ms += 1000
-    records = [vouch(FOUNDER, site_key(number), 1) for number in (1, 2, 3)]
-    records.append(role(FOUNDER, device.bench.key, device.time.now_ms + ahead_ms, name))
-    device.transact(lambda context, tx: add_records(context, tx, records, peer=None))
-    device.bench.membership = device.bench.engine.context.membership
-    device.time.now_ms += 1000
 
 
 @contextmanager

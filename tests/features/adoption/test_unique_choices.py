@@ -3,7 +3,7 @@
 from unittest.mock import patch
 
 import pytest
-from support.working_copies import adopted, agreed, migrate, open_conflicts, sync
+from support.working_copies import adopted, agreed, migrate, open_conflicts, set_role, sync
 
 from meshnode.features.adoption.showing import checkout
 
@@ -51,6 +51,22 @@ def test_an_edit_that_the_choice_missed_opens_the_conflict_again(tmp_path, edits
         b.settle()
     sync(*members)
     assert [[each.detail.first.value["method"] for each in x.conflicts()] for x in members] == [edits[-1:]] * 3
+
+
+def test_a_reader_can_end_a_conflict_that_an_edit_has_opened_again(tmp_path):
+    a, b, reader = members = clashing(tmp_path)
+    set_role(reader, "reader")
+    b.settle()
+    a.settle()
+    a.receive(b)
+    a.settle()
+    a.resolve(a.conflicts()[0], first=False)
+    b.do("UPDATE recipe SET method = 'edited'")
+    sync(*members)
+    reader.resolve(reader.conflicts()[0], first=False)
+    a.do("UPDATE recipe SET method = 'shown'")  # the hidden row is judged again
+    sync(*members)
+    assert (len(a.conflicts()), reader.conflicts()) == (1, [])
 
 
 def test_an_unseen_edit_from_before_the_choice_opens_the_conflict_again(tmp_path):

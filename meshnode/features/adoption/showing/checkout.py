@@ -165,8 +165,7 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, repairs: Repair
             if detail is not None and row not in awaiting:
                 end_wait(tx, row)
             status = Status.UNLISTED if result.is_behind or row in awaiting else Status.OPEN
-            # Ask again if users made opposite choices, or if the row has a write that they had not seen.
-            if unique_choices.is_disputed(workspace, row, base) or unique_choices.has_new_write(workspace, row, base):
+            if unique_choices.is_disputed(workspace, row, base):  # users made opposite choices, so ask again
                 file_conflicts.reopen(tx, row)
             elif base is not None and _is_decided(workspace, row, base):
                 status = Status.RESOLVED
@@ -250,6 +249,7 @@ def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Refe
         text=_MERGED if base.merged else _TEXTS[base.hidden],
         rival=base.rival,
         clashing=unique_choices.clashing_columns(workspace, table, base),
+        version=unique_choices.version_of(workspace, row) if base.hidden is Hidden.UNIQUE else None,
     )
 
 

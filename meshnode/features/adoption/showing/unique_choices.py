@@ -36,7 +36,7 @@ _CHOICES_KEPT: Final = 4096  # a definition's size is limited; a device remember
 
 def leave_hidden(workspace: Workspace, row: RowId, rival: bytes) -> None:
     """Publish that the user wants a row's rival to be shown instead. A reader's choice stays on its device."""
-    table, version = workspace.tables[row.table_no], _version(workspace, row)
+    table, version = workspace.tables[row.table_no], version_of(workspace, row)
     own = workspace.mesh.table(table.schema, table.name).by_site.get(workspace.context.site)
     if own is not None and own.file is not None and version is not None and may_write(workspace.context):
         last = max(_last_number(workspace, row, rival), _last_number(workspace, RowId(row.table_no, rival), row.key))
@@ -47,7 +47,7 @@ def leave_hidden(workspace: Workspace, row: RowId, rival: bytes) -> None:
 
 def is_left_hidden(workspace: Workspace, row: RowId, rival: bytes) -> bool:
     """Return whether a user has chosen the rival, having seen every value of the hidden row."""
-    return any(each.version == _version(workspace, row) for each in _choices(workspace, row, rival))
+    return any(each.version == version_of(workspace, row) for each in _choices(workspace, row, rival))
 
 
 def is_disputed(workspace: Workspace, row: RowId, base: BaseRow | None) -> bool:
@@ -57,13 +57,6 @@ def is_disputed(workspace: Workspace, row: RowId, base: BaseRow | None) -> bool:
     # Opposite choices with equal numbers were made without knowing of each other, so neither overrules the other.
     in_favor = _last_number(workspace, RowId(row.table_no, base.rival), row.key)
     return in_favor > 0 and in_favor >= _last_number(workspace, row, base.rival)
-
-
-def has_new_write(workspace: Workspace, row: RowId, base: BaseRow | None) -> bool:
-    """Return whether users chose a hidden row's rival, but none had seen its latest writes, even of equal values."""
-    if base is None or base.hidden is not Hidden.UNIQUE or base.rival is None:
-        return False
-    return bool(_choices(workspace, row, base.rival)) and not is_left_hidden(workspace, row, base.rival)
 
 
 def rows_with_new_choice(workspace: Workspace) -> Iterator[RowId]:
@@ -91,8 +84,8 @@ def _last_number(workspace: Workspace, row: RowId, rival: bytes) -> int:
     return max((each.number for each in _choices(workspace, row, rival)), default=0)
 
 
-def _version(workspace: Workspace, row: RowId) -> bytes | None:
-    """Identify a hidden row's version, so that a further edit reopens the conflict."""
+def version_of(workspace: Workspace, row: RowId) -> bytes | None:
+    """Identify a hidden row's version, so that a further write reopens the conflict, even one of equal values."""
     table = workspace.tables[row.table_no]
     if (stored := store_rows.load(workspace.tx, table, row.key)) is None:
         return None

@@ -101,22 +101,26 @@ def set_problem(
 def _update_problem(tx: Tx, before: RowConflict | None, new: RowConflict) -> None:
     """Store the conflict of a hidden row. `before` is the one that it had for the same reason."""
     was_resolved = before is not None and before.status is Status.RESOLVED
-    # A row that is edited after the user's decision is asked about again.
-    if before is None or (was_resolved and _subject(before) != _subject(new)):
+    if before is None or (was_resolved and _has_new_write(before, new)):  # the decision did not cover it
         conflict_store.put(tx, new)
     elif new.status is Status.RESOLVED and not was_resolved:  # for example, a user has decided it on another device
         conflict_store.put(tx, replace(new, recorded_ms=before.recorded_ms))
-    elif encode_detail(msgspec.structs.replace(before.detail, clashing=new.detail.clashing)) != encode_detail(
-        new.detail
-    ):
+    elif _news(before) != _news(new):
         conflict_store.put(tx, replace(new, status=before.status, recorded_ms=before.recorded_ms))
-    elif (before.effect, before.detail.clashing) != (new.effect, new.detail.clashing):  # no news for subscribers
+    elif (before.effect, encode_detail(before.detail)) != (new.effect, encode_detail(new.detail)):
         sql = "UPDATE meshnode_conflicts SET active = ?, detail = ? WHERE id = ?"
         tx.execute(sql, (new.effect.value, encode_detail(new.detail), new.id))
 
 
-def _subject(conflict: RowConflict) -> bytes:
-    return encode_detail([conflict.column, conflict.ours.value])
+def _has_new_write(before: RowConflict, new: RowConflict) -> bool:
+    if before.detail.version not in (None, new.detail.version):
+        return True
+    return encode_detail([before.column, before.ours.value]) != encode_detail([new.column, new.ours.value])
+
+
+def _news(conflict: RowConflict) -> bytes:
+    """Return the part of a conflict's detail whose changes subscribers are told of."""
+    return encode_detail(msgspec.structs.replace(conflict.detail, clashing=(), version=None))
 
 
 def reopen(tx: Tx, row: RowId) -> None:
