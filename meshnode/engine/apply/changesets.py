@@ -28,6 +28,7 @@ from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Final, TypeAlias
 
+from meshnode.engine.apply import early_edits
 from meshnode.engine.core.context import Context
 from meshnode.limits import WAITING_EVENTS
 from meshnode.merge.rows import merge_events
@@ -175,9 +176,16 @@ def _unreplaced_until_ms(context: Context, tx: Tx, drained_peers: Callable[[byte
 
     gaps = (gap for entry in _full_tables(context, tx) for gap in history_gaps.of_table(tx, entry))
     not_sent = [gap for gap in gaps if gap.reason == history_gaps.NOT_SENT]
-    if not_sent and not waiting_rows.expect_content(tx):
+    if not_sent and not _may_await_content(tx):
         not_sent = [gap for gap in not_sent if any(map(is_outstanding, gap.expected or ()))]
     return max((gap.until_ms for gap in not_sent), default=-1)
+
+
+def _may_await_content(tx: Tx) -> bool:
+    """Return whether a row waits for a large value. An adopted row that the gate has yet to look at may do so."""
+    adopted = [RowId(table_no, key) for table_no, key in waiting_rows.in_transit(tx) if table_no in tx.adopted]
+    # An early edit does not count, because its own wait ends only when this is false.
+    return waiting_rows.expect_content(tx) or len(early_edits.waiting_among(tx, adopted)) < len(adopted)
 
 
 def _full_tables(context: Context, tx: Tx) -> list[TableEntry]:

@@ -109,12 +109,9 @@ def changesets_in_transit(tx: Tx) -> list[bytes]:
 
 
 def expect_content(tx: Tx) -> bool:
-    """Return whether a row waits for a blob that is expected soon. An adopted row counts until it is merged."""
-    sql = (
-        "SELECT DISTINCT table_no, missing FROM meshnode_waiting JOIN meshnode_blobs ON no = blob_no"
-        " WHERE coalesce(problem, '') = ''"
-    )
-    return any(is_missing or table_no in tx.adopted for table_no, is_missing in tx.execute(sql).fetchall())
+    """Return whether a row is known to wait for a blob that is expected soon."""
+    sql = "SELECT 1 FROM meshnode_waiting JOIN meshnode_blobs ON no = blob_no WHERE missing AND problem = '' LIMIT 1"
+    return tx.execute(sql).fetchone() is not None
 
 
 def count_events(tx: Tx) -> int:

@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from meshnode.engine.apply import deferred_merges
+from meshnode.store.blobs import waiting_rows
 from sim.apps import faults
 from sim.apps.scenarios import SCHEMA, act, play
 from sim.apps.schema import TypedSchema
@@ -127,6 +129,17 @@ async def compacted_transaction_and_a_large_value(mesh):
 
 
 def test_a_compacted_transaction_waits_while_its_replacement_waits_for_a_large_value():
+    assert observe(compacted_transaction_and_a_large_value, ("tasks", "blobs"), devices=3).findings == []
+
+
+def test_it_also_waits_before_the_replacement_is_known_to_need_the_value(monkeypatch):
+    step = deferred_merges.step
+
+    def step_after_a_schema_change(context, tx):
+        waiting_rows.make_due(tx)
+        return step(context, tx)
+
+    monkeypatch.setattr(deferred_merges, "step", step_after_a_schema_change)
     assert observe(compacted_transaction_and_a_large_value, ("tasks", "blobs"), devices=3).findings == []
 
 
