@@ -136,7 +136,11 @@ class Observer:
         mesh, writing = self._mesh, self._mesh.tasks.writing(key)
         later = writing[writing.index(transaction) + 1 :]
         was_replaced = any(each.device == transaction.device and each.at_s <= mesh.compacted_s for each in later)
-        return was_replaced and mesh.has("accepts") and any(each.version < mesh.version(device) for each in writing)
+        version = mesh.version(device)
+        # Without `accepts`, a task waits only together with a rewritten column's row, as when a catch-up brings both.
+        has_rewritten = any(kind in ("convert", "derive") for kind, _ in mesh.schema.migrations[:version])
+        may_wait = mesh.has("accepts") or has_rewritten
+        return was_replaced and may_wait and any(each.version < version for each in writing)
 
     def _has_given_up(self, device: Device, transaction: Transaction) -> bool:
         """Return whether a device has waited its 24 hours for an author that is away (docs/reference/sync.md)."""
