@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from sim.apps.actions import send_bundle
 from sim.apps.commands import revert
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
@@ -163,3 +164,24 @@ def test_a_side_does_not_count_as_shown_if_a_delete_has_cleared_one_of_its_value
         assert shown == ["neither"]
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("arrives_first", [False, True])
+def test_restoring_a_parent_does_not_undo_a_null_under_a_former_column_name(arrives_first):
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, ROWS)
+        await act(mesh, a, "sync", "cut")
+        await act(mesh, b, "cut")
+        for device, statement in ((a, DELETE), (b, "UPDATE t0 SET r0 = 'k' WHERE id = 'other'")):
+            await mesh.execute(device, statement)
+            await asyncio.sleep(3)
+        await act(mesh, b, "migrate")
+        await mesh.execute(c, "UPDATE t0 SET a = NULL WHERE id = 'k'")
+        await asyncio.sleep(3)
+        for device in (c, a) if arrives_first else (a, c):  # b restores the row once it has a's delete
+            await send_bundle(mesh, device, b)
+            await asyncio.sleep(5)
+        assert ("v1" not in shown(mesh, b)) is arrives_first
+
+    assert play(script, "migrations", schema=RENAMING, devices=3).findings == []

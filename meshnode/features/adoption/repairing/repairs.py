@@ -22,7 +22,7 @@ that the constraint reads in one changeset, so whichever of two concurrent repai
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import pairwise
 
@@ -50,10 +50,11 @@ from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.views import FileView
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits
-from meshnode.features.app_files.tables import Reference, Rule, Values, differing
+from meshnode.features.app_files.tables import Reference, Rule, Values, differing, same_value
 from meshnode.features.definitions.versions import Order
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK, Status
+from meshnode.model.event import Event
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import plain_column, without_internal
 from meshnode.store.log import event_log, history_gaps, watermarks
@@ -538,6 +539,19 @@ def missing_cells(workspace: Workspace, table: BoundTable, key: bytes) -> Values
     return cells
 
 
+def _missed_by_renames(workspace: Workspace, table: BoundTable, events: Sequence[Event]) -> Values:
+    """Return a row's last edits under former names, where a migration has copied an earlier value to the new name."""
+    missed = Values()
+    for name, former in workspace.known_renames(table).items():
+        copies = [(each.rank, each.columns[name]) for each in events if each.columns and name in each.columns]
+        originals = [each.columns[former] for each in events if each.columns and former in each.columns]
+        if copies and former not in table.app.columns:
+            rank, copy = copies[-1]
+            if workspace.provenance(table).came_with_migration(rank) and any(same_value(copy, x) for x in originals):
+                missed[name] = originals[-1]
+    return missed
+
+
 def _not_arrived(table: BoundTable) -> MissingValuesError:
     return MissingValuesError(
         f"a large value of this row of table {table.app.name!r} has not arrived: try again after syncing"
@@ -559,7 +573,7 @@ def restore_row(
     logged = {**whole_rows.undeleted(events), **stored.values}
     require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
     renamed = workspace.known_renames(table)
-    carried = store_rows.carry_over(tx, table, stored, renamed)
+    carried = store_rows.carry_over(tx, table, stored, renamed) | _missed_by_renames(workspace, table, events)
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}
     for name, former in renamed.items():
         if former in values and former not in table.app.columns:  # the row was deleted before the column was renamed
@@ -580,4 +594,15 @@ def restore_row(
     if LargeValue in map(type, values.values()):
         raise _not_arrived(table)
     cells = moves.cells_of(table, values) | missing_cells(workspace, table, key)
-    return create_row(workspace, table, stored, stored.values, cells)
+    return create_row(workspace, table, stored, stored.values, cells | _under_former_names(workspace, table, cells))
+
+
+def _under_former_names(workspace: Workspace, table: BoundTable, cells: Values) -> Values:
+    """Repeat cells under the former names that other files still have.
+
+    A user may have cleared such a cell there. That conflicts with a value, but not with a new row that has none.
+    """
+    files = workspace.mesh.table(table.schema, table.name).in_files()
+    in_use = {each.name for _, definition, _ in files for each in definition.columns} - table.app.columns.keys()
+    renames = workspace.known_renames(table).items()
+    return {former: cells[name] for name, former in renames if former in in_use and cells.get(name) is not None}
