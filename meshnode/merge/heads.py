@@ -275,6 +275,8 @@ class RowHeads:
         """Return the heads whose values are not shown. Of several with the same value, return only the earliest."""
         losers: list[Write] = []
         for head in reversed(self.heads(column)):
+            if column == KEY_ONLY and head.kind is Kind.UPSERT and head.payload:
+                continue  # it has only internal cells, so no value is lost, and compaction may drop it
             # A loser needs ancestry and a value, so a delete is never one.
             is_candidate = head is not winner and head.claims is not None and column in head.cells
             if is_candidate and not any(head.adds_nothing_to(each, column) for each in (winner, *losers)):

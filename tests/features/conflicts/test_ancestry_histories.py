@@ -19,6 +19,7 @@ from meshnode.limits import PAYLOAD_COLUMNS
 from meshnode.model import ancestry
 from meshnode.model.event import ANCESTRY_CELL
 from meshnode.model.hlc import Hlc
+from meshnode.model.tokens import parent_name
 
 
 @pytest.fixture
@@ -165,3 +166,17 @@ def test_a_delete_includes_an_evicted_write_that_set_no_column(devices):
     b.write(None)
     a.take(b.log())
     assert (a.get(KEY), a.conflicts()) == (None, [])
+
+
+@pytest.mark.parametrize(("cells", "conflicts"), [({parent_name(["a"]): b"1"}, 0), ({}, 1)])
+def test_a_write_of_only_internal_cells_does_not_conflict_with_a_later_delete(devices, cells, conflicts):
+    writer, deleter, *_ = devices
+    for device in (writer, deleter):
+        device.sql(f'ALTER TABLE t ADD "{parent_name(["a"])}"')
+    writer.write({"a": 1})
+    deleter.take(writer.log())
+    writer.write(cells)
+    deleter.write(None, CURRENT)
+    writer.take(deleter.log())
+    deleter.take(writer.log())
+    assert [len(each.conflicts()) for each in (writer, deleter)] == [conflicts] * 2
