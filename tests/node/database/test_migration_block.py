@@ -217,6 +217,12 @@ def test_starter_rows_that_are_edited_after_a_failure_exist_once(mesh, desk, her
     assert desk.conflicts() == []
 
 
+def test_a_failed_block_pauses_the_file_if_it_has_set_user_version_to_the_declared_one(desk, here):
+    with failing(here, 2):
+        sql(here, "PRAGMA user_version = 1")
+    assert state(desk) == "paused"
+
+
 def test_a_rebuild_that_copies_the_triggers_is_noticed(desk, here):
     triggers = sql(here, "SELECT sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = 'entries'")
     same_columns = ENTRIES.replace("entries", "copy")

@@ -96,7 +96,7 @@ def end(
             if has_changed or record.phase is Phase.UNFINISHED:
                 record.phase = Phase.FINISHED
                 dangling = _update_dangling(db, record)
-            _declare_version(record, block.version, has_new_ledger=after.ledger != block.before.ledger)
+            _declare_version(record, block.version, has_new_ledger=_has_new_ledger(block.before, after))
             if block.version == record.version:
                 record.accepts = accepts
         elif has_changed:
@@ -135,7 +135,12 @@ def _shape(db: sqlite3.Connection, options: FileOptions) -> Shape:
         schema=setup.schema_checksum(app_file.read_catalog(db), ()),
         ledger=AppVersion.of(ledgers.read_version(db, ledgers.find_queries(db, options))).id,
         tables={name: (row, page) for name, row, page in places if name in names},
+        user_version=db.execute("PRAGMA main.user_version").fetchone()[0],
     )
+
+
+def _has_new_ledger(before: Shape, after: Shape) -> bool:
+    return (after.ledger, after.user_version) != (before.ledger, before.user_version)
 
 
 def _last_note(db: sqlite3.Connection) -> int:
@@ -144,7 +149,7 @@ def _last_note(db: sqlite3.Connection) -> int:
 
 
 def _record_changes(record: MigrationRecord, before: Shape, after: Shape, unwatched: set[str]) -> None:
-    record.converts |= (after.schema, after.ledger) != (before.schema, before.ledger)
+    record.converts |= after.schema != before.schema or _has_new_ledger(before, after)
     record.created = sorted({*record.created, *(after.tables.keys() - before.tables.keys())})
     # Missing triggers usually reveal a rebuild, but some tools copy them to the new table.
     moved = (name for name, place in after.tables.items() if before.tables.get(name, place) != place)
