@@ -197,3 +197,25 @@ def test_a_child_of_a_merged_parent_stays_when_that_parents_id_is_used_again():
 
     schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [], profile=Profile({"t0": Rule(("u",), "merge")}))
     assert play(script, "profile", schema=schema).findings == []
+
+
+def test_a_child_that_outlives_its_parent_and_gets_another_is_one_row():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')", "INSERT INTO t1 (id) VALUES ('k')")
+        await write(mesh, a, "INSERT INTO j (x, y, tag) VALUES (1, 'k', 'v2')")
+        await act(mesh, a, "sync", "cut")
+        await write(mesh, b, "UPDATE t0 SET b = 'v3'")
+        await write(mesh, a, "DELETE FROM t0")
+        await write(mesh, a, "INSERT INTO t0 (id, tag) VALUES (1, 'v4')")
+        await act(mesh, a, "sync")
+        (conflict,) = await b.node.conflicts()
+        await choose(mesh, b, conflict, "b")
+        await act(mesh, a, "sync", "cut")
+        for device, tag in ((a, "v5"), (b, "v6")):  # only concurrent writes make a node look for contenders
+            await write(mesh, device, f"UPDATE j SET tag = '{tag}'")
+        await act(mesh, a, "sync")
+        assert [each.column for each in await a.node.conflicts("j")] == ["tag"]
+
+    schema = Schema([Table("rowid", ("t0", "t0")), Table("text", ("t0", "t0"))], [])
+    assert play(script, "dangling", schema=schema).findings == []

@@ -17,6 +17,7 @@ from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Reference, Values, differing
 from meshnode.merge.heads import Kind, Write
 from meshnode.model.hlc import Rank
+from meshnode.model.tokens import without_internal
 from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
@@ -47,7 +48,7 @@ def contenders(workspace: Workspace, row: RowId) -> list[Contender]:
     if stored is None or not stored.whole or (heads := workspace.heads(row, stored.state)) is None:
         return []
     parent_cells = [each.cell for each in in_key]
-    logged = _replay(key_of(row.key), heads.writes[::-1], parent_cells)
+    logged = _replay(key_of(row.key), heads.writes[::-1], in_key)
     if len(logged) < 2:
         return []
     if all(_has_starter_parents(workspace, in_key, each.values) for each in logged):
@@ -65,8 +66,9 @@ def contenders(workspace: Workspace, row: RowId) -> list[Contender]:
     return remaining if len(remaining) > 1 else []
 
 
-def _replay(key: Values, writes: list[Write], parent_cells: list[str]) -> list[Contender]:
+def _replay(key: Values, writes: list[Write], in_key: list[Reference]) -> list[Contender]:
     """Apply a key's writes, earliest first, each to the row that it was meant for."""
+    parent_cells = [each.cell for each in in_key]
     live: dict[str, Contender] = {}  # by their parents
     inserts: dict[Write, str] = {}  # the writes that name parents, with those
     for write in writes:
@@ -78,12 +80,19 @@ def _replay(key: Values, writes: list[Write], parent_cells: list[str]) -> list[C
             continue
         if all(name in write.payload for name in parent_cells):
             shown = live.get(parents)  # a write that only changes the parent keeps this row's values
+            if _loses_parent(key, write, in_key):  # the row stayed when its parent was deleted, so this is no other
+                live.pop(parents, None)
             parents = inserts[write] = repr([write.payload[name] for name in parent_cells])
             live.setdefault(parents, Contender(write, dict(shown.values if shown else key)))
         if parents in live:
             live[parents].values.update(write.payload)
             live[parents].ranks.update(dict.fromkeys(write.payload, write.rank))
     return list(live.values())
+
+
+def _loses_parent(key: Values, write: Write, in_key: list[Reference]) -> bool:
+    is_dangling = any(references.decode(each, {**key, **write.payload}) == references.DANGLING for each in in_key)
+    return is_dangling and not without_internal(write.payload)
 
 
 def _has_seen(write: Write, earlier: Write) -> bool:
