@@ -166,8 +166,9 @@ def test_a_side_does_not_count_as_shown_if_a_delete_has_cleared_one_of_its_value
     assert play(script, schema=TEXT_KEYS).findings == []
 
 
+@pytest.mark.parametrize("value", [None, "v3"])
 @pytest.mark.parametrize("arrives_first", [False, True])
-def test_restoring_a_parent_does_not_undo_a_null_under_a_former_column_name(arrives_first):
+def test_restoring_a_parent_conflicts_with_an_edit_under_a_former_column_name(arrives_first, value):
     async def script(mesh):
         a, b, c = mesh.members
         await mesh.execute(a, ROWS)
@@ -177,11 +178,11 @@ def test_restoring_a_parent_does_not_undo_a_null_under_a_former_column_name(arri
             await mesh.execute(device, statement)
             await asyncio.sleep(3)
         await act(mesh, b, "migrate")
-        await mesh.execute(c, "UPDATE t0 SET a = NULL WHERE id = 'k'")
+        await mesh.execute(c, f"UPDATE t0 SET a = {repr(value) if value else 'NULL'} WHERE id = 'k'")
         await asyncio.sleep(3)
         for device in (c, a) if arrives_first else (a, c):  # b restores the row once it has a's delete
             await send_bundle(mesh, device, b)
             await asyncio.sleep(5)
-        assert ("v1" not in shown(mesh, b)) is arrives_first
+        assert {"v1", value} in [{x.ours.value, x.theirs.value} for x in await b.node.conflicts() if x.column]
 
     assert play(script, "migrations", schema=RENAMING, devices=3).findings == []

@@ -22,7 +22,7 @@ that the constraint reads in one changeset, so whichever of two concurrent repai
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from functools import cached_property
 from itertools import pairwise
 
@@ -50,11 +50,10 @@ from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.views import FileView
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits
-from meshnode.features.app_files.tables import Reference, Rule, Values, differing, same_value
+from meshnode.features.app_files.tables import Reference, Rule, Values, differing
 from meshnode.features.definitions.versions import Order
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK, Status
-from meshnode.model.event import Event
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import plain_column, without_internal
 from meshnode.store.log import event_log, history_gaps, watermarks
@@ -128,12 +127,15 @@ class Repairs:
 
     def _restore_if_known(self, row: RowId) -> list[LocalChange]:
         """Return the changes that bring a row back, or none if this device may lack some of its values."""
+        table = self._workspace.tables[row.table_no]
         try:
-            changes = restore_row(self._workspace, self._workspace.tables[row.table_no], row.key, self._before.get(row))
+            changes = restore_row(self._workspace, table, row.key, self._before.get(row))
         except MissingValuesError:
             return []
-        state = row_states.get(self._workspace.tx, *row)  # the row keeps the values that have outlived its delete
-        return [each.marked(read=state.columns if state else ()) for each in changes]
+        # The row keeps the values that have outlived its delete, but of a renamed column only that under the new name.
+        state, new_names = row_states.get(self._workspace.tx, *row), self._workspace.new_names(table)
+        read = [name for name in state.columns if new_names.get(name) not in state.columns] if state else []
+        return [each.marked(read=read) for each in changes]
 
     def _repair_in_place(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
         for row, verdict in verdicts.items():
@@ -539,19 +541,6 @@ def missing_cells(workspace: Workspace, table: BoundTable, key: bytes) -> Values
     return cells
 
 
-def _missed_by_renames(workspace: Workspace, table: BoundTable, events: Sequence[Event]) -> Values:
-    """Return a row's last edits under former names, where a migration has copied an earlier value to the new name."""
-    missed = Values()
-    for name, former in workspace.known_renames(table).items():
-        copies = [(each.rank, each.columns[name]) for each in events if each.columns and name in each.columns]
-        originals = [each.columns[former] for each in events if each.columns and former in each.columns]
-        if copies and former not in table.app.columns:
-            rank, copy = copies[-1]
-            if workspace.provenance(table).came_with_migration(rank) and any(same_value(copy, x) for x in originals):
-                missed[name] = originals[-1]
-    return missed
-
-
 def _not_arrived(table: BoundTable) -> MissingValuesError:
     return MissingValuesError(
         f"a large value of this row of table {table.app.name!r} has not arrived: try again after syncing"
@@ -573,7 +562,7 @@ def restore_row(
     logged = {**whole_rows.undeleted(events), **stored.values}
     require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
     renamed = workspace.known_renames(table)
-    carried = store_rows.carry_over(tx, table, stored, renamed) | _missed_by_renames(workspace, table, events)
+    carried = store_rows.carry_over(tx, table, stored, renamed)
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}
     for name, former in renamed.items():
         if former in values and former not in table.app.columns:  # the row was deleted before the column was renamed
@@ -602,7 +591,12 @@ def _under_former_names(workspace: Workspace, table: BoundTable, cells: Values) 
 
     A user may have cleared such a cell there. That conflicts with a value, but not with a new row that has none.
     """
-    files = workspace.mesh.table(table.schema, table.name).in_files()
-    in_use = {each.name for _, definition, _ in files for each in definition.columns} - table.app.columns.keys()
-    renames = workspace.known_renames(table).items()
-    return {former: cells[name] for name, former in renames if former in in_use and cells.get(name) is not None}
+    definitions = workspace.mesh.table(table.schema, table.name).in_files()
+    files = [{*table.app.columns}, *({each.name for each in x.columns} for _, x, _ in definitions)]
+    repeated = Values()
+    for name, former in workspace.known_renames(table).items():
+        with_former = [columns for columns in files if former in columns]
+        # A file that has both names uses the former one for another column.
+        if cells.get(name) is not None and with_former and not any(name in columns for columns in with_former):
+            repeated[former] = cells[name]
+    return repeated
