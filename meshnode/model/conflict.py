@@ -121,7 +121,7 @@ class Detail(msgspec.Struct, frozen=True):
     undo: list[dict[str, Any]] = []  # in a cycle, the cells that undo each side's move, or none if they are unknown
     deleted_row: dict[str, Any] | None = None  # as the file last had it, if it was deleted while the conflict was open
     clashing: tuple[str, ...] = ()  # the unique columns in which the rival has the same values
-    version: bytes | None = None  # of a row that clashes; earlier releases did not record it
+    version: bytes | None = None  # a hash of the hidden row's writes in a UNIQUE clash; earlier releases omit it
     refusal: str = ""  # why the database refuses an invalid row
     is_left_out: bool = False  # the row was hidden when a migration changed the primary key, and was not copied
 

@@ -182,10 +182,12 @@ def _unreplaced_until_ms(context: Context, tx: Tx, drained_peers: Callable[[byte
 
 
 def _may_await_content(tx: Tx) -> bool:
-    """Return whether a row waits for a large value. An adopted row that the gate has yet to look at may do so."""
+    """Return whether a row waits for a large value, or is an adopted row that the gate has yet to check for one."""
+    if waiting_rows.expect_content(tx):
+        return True
     adopted = [RowId(table_no, key) for table_no, key in waiting_rows.in_transit(tx) if table_no in tx.adopted]
-    # An early edit does not count, because its own wait ends only when this is false.
-    return waiting_rows.expect_content(tx) or len(early_edits.waiting_among(tx, adopted)) < len(adopted)
+    # A row that waits for its insert does not count, or the two waits would keep each other from ending.
+    return len(early_edits.waiting_among(tx, adopted)) < len(adopted)
 
 
 def _full_tables(context: Context, tx: Tx) -> list[TableEntry]:

@@ -31,7 +31,7 @@ class Shape(msgspec.Struct, frozen=True):
     schema: int  # a checksum
     ledger: bytes  # a hash of the ledgers and `user_version`
     tables: dict[str, tuple[int, int]]  # each table's row in `sqlite_master` and root page, which a rebuild changes
-    user_version: int = 0  # `ledger` has the declared version in the place of 0, so it can miss a change
+    user_version: int = 0  # `ledger` cannot tell 0 from the declared version, which it substitutes for 0
 
 
 class OpenBlock(msgspec.Struct, frozen=True):

@@ -132,7 +132,7 @@ def test_a_compacted_transaction_waits_while_its_replacement_waits_for_a_large_v
     assert observe(compacted_transaction_and_a_large_value, ("tasks", "blobs"), devices=3).findings == []
 
 
-def test_it_also_waits_before_the_replacement_is_known_to_need_the_value(monkeypatch):
+def test_a_compacted_transaction_waits_until_its_replacement_is_checked_for_large_values(monkeypatch):
     step = deferred_merges.step
 
     def step_after_a_schema_change(context, tx):

@@ -132,7 +132,8 @@ class Repairs:
             changes = restore_row(self._workspace, table, row.key, self._before.get(row))
         except MissingValuesError:
             return []
-        # The row keeps the values that have outlived its delete, but of a renamed column only that under the new name.
+        # The row keeps the values that have outlived its delete. If a renamed column has one under each name, only
+        # the new name's is kept, so the other is left unread and becomes a conflict.
         state, new_names = row_states.get(self._workspace.tx, *row), self._workspace.new_names(table)
         read = [name for name in state.columns if new_names.get(name) not in state.columns] if state else []
         return [each.marked(read=read) for each in changes]
@@ -589,7 +590,8 @@ def restore_row(
 def _under_former_names(workspace: Workspace, table: BoundTable, cells: Values) -> Values:
     """Repeat cells under the former names that other files still have.
 
-    A user may have cleared such a cell there. That conflicts with a value, but not with a new row that has none.
+    A user of such a file may have set the cell to null meanwhile. That edit is listed as a conflict only if the
+    restored row has a value under the same name.
     """
     definitions = workspace.mesh.table(table.schema, table.name).in_files()
     files = [{*table.app.columns}, *({each.name for each in x.columns} for _, x, _ in definitions)]

@@ -80,7 +80,7 @@ def _replay(key: Values, writes: list[Write], in_key: list[Reference]) -> list[C
             continue
         if all(name in write.payload for name in parent_cells):
             shown = live.get(parents)  # a write that only changes the parent keeps this row's values
-            if _loses_parent(key, write, in_key):  # the row stayed when its parent was deleted, so this is no other
+            if _loses_parent(key, write, in_key):  # it is the same row, so it is no rival of its earlier version
                 live.pop(parents, None)
             parents = inserts[write] = repr([write.payload[name] for name in parent_cells])
             live.setdefault(parents, Contender(write, dict(shown.values if shown else key)))
@@ -91,6 +91,7 @@ def _replay(key: Values, writes: list[Write], in_key: list[Reference]) -> list[C
 
 
 def _loses_parent(key: Values, write: Write, in_key: list[Reference]) -> bool:
+    """Return whether a write only records that the row's parent is gone."""
     is_dangling = any(references.decode(each, {**key, **write.payload}) == references.DANGLING for each in in_key)
     return is_dangling and not without_internal(write.payload)
 

@@ -105,7 +105,7 @@ def _update_problem(tx: Tx, before: RowConflict | None, new: RowConflict) -> Non
         conflict_store.put(tx, new)
     elif new.status is Status.RESOLVED and not was_resolved:  # for example, a user has decided it on another device
         conflict_store.put(tx, replace(new, recorded_ms=before.recorded_ms))
-    elif _news(before) != _news(new):
+    elif _notified_detail(before) != _notified_detail(new):
         conflict_store.put(tx, replace(new, status=before.status, recorded_ms=before.recorded_ms))
     elif (before.effect, encode_detail(before.detail)) != (new.effect, encode_detail(new.detail)):
         sql = "UPDATE meshnode_conflicts SET active = ?, detail = ? WHERE id = ?"
@@ -118,8 +118,8 @@ def _has_new_write(before: RowConflict, new: RowConflict) -> bool:
     return encode_detail([before.column, before.ours.value]) != encode_detail([new.column, new.ours.value])
 
 
-def _news(conflict: RowConflict) -> bytes:
-    """Return the part of a conflict's detail whose changes subscribers are told of."""
+def _notified_detail(conflict: RowConflict) -> bytes:
+    """Return a conflict's encoded detail, without the fields that can change without notifying subscribers."""
     return encode_detail(msgspec.structs.replace(conflict.detail, clashing=(), version=None))
 
 
