@@ -1,7 +1,8 @@
 """Record the periods in which a row of an adopted file had versions that no event holds.
 
 Capture reads a row as it is now. If the application wrote it several times since the last capture, only the times of
-the earlier writes are known, and the row's history must not present an older version for that period.
+the earlier writes are known, and the row's history must not present an older version for that period. If one of them
+may be a migration's, a later one may have undone it.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ from meshnode.store.tables.pending_rows import RowId
 SHORTEST_MS: Final = 100  # closer writes count as one, or an insert followed by an update would always cost a record
 PERIODS_PER_ROW: Final = 16  # beyond this, the oldest two are joined
 _PREFIX: Final = "skipped_versions_"  # in `meshnode_meta`; the table number and a hash of the key follow
+_MIGRATION_PREFIX: Final = "skipped_in_migration_"  # likewise, but a whole table has no hash
 _PERIOD: Final = struct.Struct(">qq")
 
 
-def record(tx: Tx, row: RowId, first_ms: int, last_ms: int) -> None:
+def record(tx: Tx, row: RowId, first_ms: int, last_ms: int, *, in_migration: bool = False) -> None:
     """Record that a row was written at `first_ms`, but captured only as it was after a write at `last_ms`.
 
     A period shorter than SHORTEST_MS is ignored.
@@ -32,6 +34,13 @@ def record(tx: Tx, row: RowId, first_ms: int, last_ms: int) -> None:
         (start, end), (_, next_end) = periods[:2]
         periods[:2] = [(start, max(end, next_end))]  # join the oldest two
     meta.write(tx, _name(row), b"".join(_PERIOD.pack(*each) for each in periods))
+    if in_migration:
+        meta.write(tx, _name(row, _MIGRATION_PREFIX), last_ms)
+
+
+def record_rebuild(tx: Tx, table_no: int, at_ms: int) -> None:
+    """Record that a migration has left a table without triggers until `at_ms`, so that its writes have no times."""
+    meta.write(tx, f"{_MIGRATION_PREFIX}{table_no}_", at_ms)
 
 
 def includes(tx: Tx, row: RowId, at_ms: int) -> bool:
@@ -39,19 +48,29 @@ def includes(tx: Tx, row: RowId, at_ms: int) -> bool:
     return any(first_ms <= at_ms < last_ms for first_ms, last_ms in _periods(tx, row))
 
 
-def exist_after(tx: Tx, row: RowId, at_ms: int) -> bool:
-    """Return whether a row had a version after this time that was never captured."""
-    return any(first_ms > at_ms for first_ms, _ in _periods(tx, row))
+def last_in_migration_ms(tx: Tx, row: RowId) -> int:
+    """Return when a row last had a skipped version that may be a migration's, or 0 if it never had."""
+    return _time(tx, _name(row, _MIGRATION_PREFIX))
 
 
-def exist(tx: Tx, table_no: int) -> bool:
-    sql = "SELECT 1 FROM meshnode_meta WHERE name GLOB ? LIMIT 1"
-    return tx.execute(sql, (f"{_PREFIX}{table_no}_*",)).fetchone() is not None
+def last_rebuild_ms(tx: Tx, table_no: int) -> int:
+    return _time(tx, f"{_MIGRATION_PREFIX}{table_no}_")
+
+
+def exist(tx: Tx, table_no: int, *, in_migration: bool = False) -> bool:
+    pattern = f"{_MIGRATION_PREFIX if in_migration else _PREFIX}{table_no}_*"
+    return tx.execute("SELECT 1 FROM meshnode_meta WHERE name GLOB ? LIMIT 1", (pattern,)).fetchone() is not None
 
 
 def remove(tx: Tx, row: RowId) -> None:
-    if meta.read(tx, _name(row)) is not None:
-        meta.remove(tx, _name(row))
+    for name in (_name(row), _name(row, _MIGRATION_PREFIX)):
+        if meta.read(tx, name) is not None:
+            meta.remove(tx, name)
+
+
+def _time(tx: Tx, name: str) -> int:
+    stored = meta.read(tx, name)
+    return stored if isinstance(stored, int) else 0
 
 
 def _periods(tx: Tx, row: RowId) -> list[tuple[int, int]]:
@@ -60,5 +79,5 @@ def _periods(tx: Tx, row: RowId) -> list[tuple[int, int]]:
     return list(_PERIOD.iter_unpack(stored)) if isinstance(stored, bytes) and not len(stored) % _PERIOD.size else []
 
 
-def _name(row: RowId) -> str:
-    return f"{_PREFIX}{row.table_no}_{blake3_256(row.key)[:8].hex()}"
+def _name(row: RowId, prefix: str = _PREFIX) -> str:
+    return f"{prefix}{row.table_no}_{blake3_256(row.key)[:8].hex()}"

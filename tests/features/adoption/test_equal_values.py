@@ -203,6 +203,39 @@ def test_a_set_back_value_is_kept_in_a_table_too_small_to_show_the_rewrite(rows,
     assert contested(devices) == {1, 100}
 
 
+@pytest.mark.parametrize(("edit", "expected"), [("price = 1", {1, 100}), ("price = 100", set())])
+def test_a_set_back_value_is_kept_if_the_migration_has_changed_only_its_row(edit, expected, tmp_path):
+    devices = a, b = shop(tmp_path)
+    migrate(a, f"{CENTS} WHERE id = 1")
+    migrate_and_edit_while_stopped(b, edit, f"{CENTS} WHERE id = 1")
+    assert contested(devices) == expected
+
+
+def rebuild(price):
+    copy = f"{SCHEMA.replace(' t ', ' new ')}; INSERT INTO new SELECT id, {price}, data FROM t"
+    return f"{copy}; DROP TABLE t; ALTER TABLE new RENAME TO t"
+
+
+@pytest.mark.parametrize(("edit", "expected"), [("price = 1", {1, 100}), ("data = 'y'", set())])
+def test_a_set_back_value_is_kept_if_the_migration_has_rebuilt_the_table(edit, expected, tmp_path):
+    devices = a, b = shop(tmp_path)
+    migrate(a, rebuild("price * 100"))
+    migrate_and_edit_while_stopped(b, edit, rebuild("price * 100"))
+    assert contested(devices) == expected
+
+
+@pytest.mark.parametrize("migration", [ADD_NOTE, rebuild("price")])
+def test_an_edit_around_a_migration_is_no_conflict_for_a_device_that_has_only_migrated(migration, tmp_path):
+    devices = a, b = shop(tmp_path)
+    write(b, "UPDATE t SET data = 'y'", captured=False)  # these skipped versions are no part of a migration
+    write(b, "UPDATE t SET data = 'z'")
+    sync(*devices)
+    migrate_and_edit_while_stopped(a, "price = 7", migration)
+    migrate_and_edit_while_stopped(b, "price = 1", migration)
+    assert contested(devices) == set()
+    assert agreed(devices, PRICES)[0] == (7,)
+
+
 def test_a_value_that_is_set_back_to_null_is_kept(tmp_path):
     devices = a, b = shop(tmp_path, ROWS.replace("(1, 1,", "(1, NULL,"))
     fill = "UPDATE t SET price = coalesce(price, 5) * 100"

@@ -34,13 +34,14 @@ from meshnode.features.definitions.versions import AppVersion
 from meshnode.limits import NAME_BYTES
 from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import VersionChange
-from meshnode.store.tables import file_rows
+from meshnode.store.tables import file_rows, skipped_versions
 from meshnode.store.tables.adopted_files import FileState, Queue
 from meshnode.store.tables.definition import quote
 
 RECENT_MS: Final = 2000  # a migration may commit its writes this long before it records the version
 _DUE_QUIET_S: Final = 0.75  # another member has a later version, so a migration is likely
 _OPEN_END_MS: Final = 2**63 - 1  # a declared migration lasts until the next version change ends it
+_REWRITTEN_ROWS: Final = 2  # outside a block, one changed row among several is more likely an edit than a rewrite
 _VERSIONS_KEPT: Final = 16
 _PAGE_ROWS: Final = 256
 _BLANK: Final = ("", 0, b"")
@@ -106,6 +107,8 @@ class Migration:
         if version is not None and self.changes_version:
             for table in session.tables:
                 _record_rewrites(workspace, table, AppVersion.of(version), is_declared=is_declared)
+                if session.bindings[table.no].scan is Scan.REBUILT and not self.is_watched:
+                    skipped_versions.record_rebuild(workspace.tx, table.no, workspace.now_ms)
         if self.changes_version and session.record is None:
             # Changesets that were signed just before the version changed may be the migration's too.
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
@@ -210,7 +213,7 @@ def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersio
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             changed.update(base.unsigned.migrated.difference(binding.added))
-    least = 1 if is_declared else file_rows.count_shown(workspace.tx, table.no, unconverted.REWRITTEN_ROWS)
+    least = 1 if is_declared else file_rows.count_shown(workspace.tx, table.no, _REWRITTEN_ROWS)
     rewritten_by = dict(binding.rewritten_by)
     for name in sorted(name for name, rows in changed.items() if rows >= least):
         rewritten_by[name] = [*rewritten_by.get(name, []), version.id][-_VERSIONS_KEPT:]

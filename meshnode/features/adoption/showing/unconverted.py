@@ -26,11 +26,10 @@ from meshnode.features.definitions.versions import AppVersion
 from meshnode.model.conflict import Version
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import Unconverted
-from meshnode.store.tables import file_rows, skipped_versions, whole_rows
+from meshnode.store.tables import skipped_versions, whole_rows
 from meshnode.store.tables.pending_rows import RowId, by_table
 
 MAX_WRITES: Final = 8192  # per table; they take under a third of a schema record
-REWRITTEN_ROWS: Final = 2  # outside a block, one changed row among several is more likely an edit than a rewrite
 
 
 def record_hidden(workspace: Workspace, table: BoundTable, version: AppVersion) -> None:
@@ -74,30 +73,29 @@ def record_set_back(
     With the node stopped, the migration turns 2 into 120, and a user types 2 again. Capture sees no change, but knows
     that it has skipped a version of the row. `lap`'s 120 then replaces the 2, which is kept as a conflict.
     """
+    tx = workspace.tx
     for table_no, keys in by_table(after).items() if workspace.mesh.versions.has_migrations else ():
-        names = _rewritten_here(workspace, workspace.tables[table_no])
-        for key in keys if names and skipped_versions.exist(workspace.tx, table_no) else ():
-            row = RowId(table_no, key)
+        if not skipped_versions.exist(tx, table_no, in_migration=True):
+            continue
+        # A rebuilt table has no notes, so all its rows are in doubt, in the columns that the migration has rewritten.
+        rebuilt_ms = skipped_versions.last_rebuild_ms(tx, table_no)
+        rewritten = workspace.bindings[table_no].rewritten_by
+        for row in (RowId(table_no, key) for key in keys):
             if (new := after[row]) and (old := before[row]) and not old.hidden:
-                for name in differing(old.mesh_row, new.mesh_row, names):
-                    _record_if_set_back(workspace, row, old, name)
+                skipped_ms = skipped_versions.last_in_migration_ms(tx, row)
+                for name in differing(old.mesh_row, new.mesh_row, workspace.tables[table_no].app.columns):
+                    until_ms = max(skipped_ms, rebuilt_ms if name in rewritten else 0)
+                    _record_if_set_back(workspace, row, old, name, until_ms)
 
 
-def _rewritten_here(workspace: Workspace, table: BoundTable) -> list[str]:
-    """Return the columns that this file's migrations have rewritten. In a tiny table, only other devices can tell."""
-    known = workspace.provenance(table).rewritten
-    is_tiny = known and file_rows.count_shown(workspace.tx, table.no, REWRITTEN_ROWS + 1) <= REWRITTEN_ROWS
-    return sorted({*workspace.bindings[table.no].rewritten_by, *(known if is_tiny else ())} & table.app.columns.keys())
-
-
-def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: str) -> None:
+def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: str, until_ms: int) -> None:
+    """Keep a cell's value if a peer's migration replaces it. The cell may have had unseen values up to `until_ms`."""
     tx, table = workspace.tx, workspace.tables[row.table_no]
     provenance, value = workspace.provenance(table), old.mesh_row.get(name)
     shown = old.clocks.get(name) or min(old.clocks.values(), default=None)  # an insert omits its nulls
-    if shown is None or not provenance.predates_rewrite(name, shown):
+    if shown is None or (shown_ms := store_rows.written_ms(shown)) >= until_ms:
         return
-    shown_ms = store_rows.written_ms(shown)
-    if not skipped_versions.exist_after(tx, row, shown_ms) or not (stored := store_rows.load(tx, table, row.key)):
+    if not (stored := store_rows.load(tx, table, row.key)):
         return
     writes = {x.rank: x.columns[name] for x in whole_rows.history(tx, *row) if x.columns and name in x.columns}
     if any(rank.startswith(shown) and not same_value(each, value) for rank, each in writes.items()):
