@@ -171,6 +171,8 @@ async def conflicts_are_concurrent(state: State) -> Findings:
                 state.excuse("the write may be meant for the row that had this id on its device")
             elif _may_pass_for_a_migration(state, conflict):
                 state.excuse(_LATE_VERSION)
+            elif _may_be_set_back(state, conflict):
+                state.excuse("a value that a user may have set back is replaced by an edit around a migration")
             else:
                 yield Finding(f"no two concurrent writes explain the {describe(conflict)}")
 
@@ -193,6 +195,16 @@ def _was_restored(state: State, conflict: ConflictView) -> bool:
         and kept.name in authors
         for each in state.every_conflict
         for kept, delete in permutations((each.ours, each.theirs))
+    )
+
+
+def _may_be_set_back(state: State, conflict: ConflictView) -> bool:
+    """Return whether a side was written around a migration, and the other's device edited the table around its own."""
+    around = {each for each in state.mesh.writes_around_migrations() if each.cell.row.table == conflict.table}
+    return conflict.kind == "value" and any(
+        write.device == new.name and write in around and old.name in {each.device for each in around}
+        for old, new in permutations((conflict.ours, conflict.theirs))
+        for write in state.mesh.history.on_side(conflict, new)
     )
 
 

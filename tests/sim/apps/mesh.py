@@ -331,10 +331,14 @@ class Mesh:
             self.only_rows += [(row, self.sandbox.loop.time()) for row in only_rows]
         self.did(device, "migrates", script[:80])
 
+    def writes_around_migrations(self) -> list[Write]:
+        """Return the users' writes that may count as part of an undeclared migration."""
+        mixed = (writes for device, at_s, writes in self._commits if device.migration_windows.version_of(at_s))
+        return [each for writes in mixed for each in writes]
+
     def may_seem_converted(self, table: str, column: str) -> bool:
         """Return whether an edit of a column may count as part of an undeclared migration."""
-        mixed = (writes for device, at_s, writes in self._commits if device.migration_windows.version_of(at_s))
-        edited = (each.cell for writes in mixed for each in writes if each.seen is not Missing.ROW)
+        edited = (each.cell for each in self.writes_around_migrations() if each.seen is not Missing.ROW)
         cells = (each for each in edited if each.value is not Missing.ROW)
         return any((each.row.table, each.column) == (table, self.schema.columns[column]) for each in cells)
 

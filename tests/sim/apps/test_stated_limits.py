@@ -11,7 +11,7 @@ from meshnode.features.adoption.migrations import late_versions, migration
 from meshnode.features.adoption.state.provenance import Provenance
 from meshnode.features.replication.network import Network
 from meshnode.merge.heads import RowHeads
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, skipped_versions
 from sim.apps import faults
 from sim.apps.actions import send_bundle
 from sim.apps.commands import choose
@@ -289,3 +289,30 @@ def test_a_converted_value_may_be_listed_as_unconverted_only_if_a_device_has_ski
     assert excuses(outcome) == {"a device that skips a version cannot say which step has converted a column"}
     with patch.object(Provenance, "predates_rewrite", return_value=True):
         assert row_of_a_middle_version_is_restored(skips=False).failed == {"conflicts_are_concurrent"}
+
+
+def edits_while_stopped(*, by_both):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, a, price) VALUES (1, 'v1', 'v2', 1000), (2, 'v3', 'v4', 2000)")
+        await act(mesh, a, "sync")
+        for device in mesh.members:
+            await device.stop()
+        await mesh.execute(a, "UPDATE t0 SET a = 'v5' WHERE id = 1")
+        for device in mesh.members:
+            await act(mesh, device, "migrate")
+        if by_both:
+            await mesh.execute(b, "UPDATE t0 SET b = 'v6' WHERE id = 1")
+        for device in mesh.members:
+            await device.start()
+
+    return play(script, "migrations", schema=Schema([Table("rowid", ("t0", "t0"))] * 2, [("convert", "t0")]))
+
+
+def test_a_replaced_value_may_be_listed_only_if_both_devices_were_edited_around_their_migrations():
+    outcome = edits_while_stopped(by_both=True)
+    assert outcome.findings == []
+    assert excuses(outcome) == {"a value that a user may have set back is replaced by an edit around a migration"}
+    assert edits_while_stopped(by_both=False).findings == []
+    with patch.object(skipped_versions, "SHORTEST_MS", 0):  # a single write then seems to have skipped a version
+        assert edits_while_stopped(by_both=False).failed == {"conflicts_are_concurrent"}
