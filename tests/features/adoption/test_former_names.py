@@ -59,3 +59,15 @@ def test_a_new_device_syncs_although_members_report_former_names_that_differ_onl
     c.do(f"{SCHEMA}; {RENAME}; PRAGMA user_version = 2")
     c.adopt()
     assert agreed([a, b, c], "SELECT title FROM t") == [("v2",)]
+
+
+def test_a_restored_row_does_not_fill_a_new_column_that_has_a_former_name(tmp_path):
+    schema = f"{SCHEMA}; CREATE TABLE child (id TEXT PRIMARY KEY, parent REFERENCES t)"
+    devices = a, b = with_profile(tmp_path, schema, None, ROW)
+    for version, migration in enumerate([RENAME, "ALTER TABLE t ADD a"], 1):
+        for device in devices:
+            migrate(device, migration, version)
+        sync(*devices)
+    do(a, "DELETE FROM t")
+    do(b, "INSERT INTO child VALUES (1, '1')")
+    assert agreed(devices, "SELECT title, a FROM t") == [("v2", None)]
