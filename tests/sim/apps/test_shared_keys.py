@@ -199,11 +199,14 @@ def test_a_child_of_a_merged_parent_stays_when_that_parents_id_is_used_again():
     assert play(script, "profile", schema=schema).findings == []
 
 
-def test_a_child_that_outlives_its_parent_and_gets_another_is_one_row():
+@pytest.mark.parametrize("by_deleter", [True, False])
+def test_a_child_that_outlives_its_parent_and_gets_another_is_one_row(by_deleter):
     async def script(mesh):
         a, b = mesh.members
+        author, other = (a, b) if by_deleter else (b, a)
         await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')", "INSERT INTO t1 (id) VALUES ('k')")
-        await write(mesh, a, "INSERT INTO j (x, y, tag) VALUES (1, 'k', 'v2')")
+        await act(mesh, a, "sync")
+        await write(mesh, author, "INSERT INTO j (x, y, tag) VALUES (1, 'k', 'v2')")
         await act(mesh, a, "sync", "cut")
         await write(mesh, b, "UPDATE t0 SET b = 'v3'")
         await write(mesh, a, "DELETE FROM t0")
@@ -212,10 +215,10 @@ def test_a_child_that_outlives_its_parent_and_gets_another_is_one_row():
         (conflict,) = await b.node.conflicts()
         await choose(mesh, b, conflict, "b")
         await act(mesh, a, "sync", "cut")
-        for device, tag in ((a, "v5"), (b, "v6")):  # only concurrent writes make a node look for contenders
+        for device, tag in ((author, "v5"), (other, "v6")):  # a node looks for contenders after concurrent writes
             await write(mesh, device, f"UPDATE j SET tag = '{tag}'")
         await act(mesh, a, "sync")
-        assert [each.column for each in await a.node.conflicts("j")] == ["tag"]
+        assert [each.column for each in await author.node.conflicts("j")] == ["tag"]
 
     schema = Schema([Table("rowid", ("t0", "t0")), Table("text", ("t0", "t0"))], [])
     assert play(script, "dangling", schema=schema).findings == []

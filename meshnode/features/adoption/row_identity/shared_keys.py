@@ -16,11 +16,13 @@ from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Reference, Values, differing
 from meshnode.merge.heads import Kind, Write
-from meshnode.model.hlc import Rank
+from meshnode.model import ancestry
+from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.tokens import without_internal
 from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
+from meshnode.store.tables.value_lookup import lookup_event
 
 
 @dataclass
@@ -48,7 +50,7 @@ def contenders(workspace: Workspace, row: RowId) -> list[Contender]:
     if stored is None or not stored.whole or (heads := workspace.heads(row, stored.state)) is None:
         return []
     parent_cells = [each.cell for each in in_key]
-    logged = _replay(key_of(row.key), heads.writes[::-1], in_key)
+    logged = _replay(workspace, row, heads.writes[::-1], in_key)
     if len(logged) < 2:
         return []
     if all(_has_starter_parents(workspace, in_key, each.values) for each in logged):
@@ -66,21 +68,25 @@ def contenders(workspace: Workspace, row: RowId) -> list[Contender]:
     return remaining if len(remaining) > 1 else []
 
 
-def _replay(key: Values, writes: list[Write], in_key: list[Reference]) -> list[Contender]:
+def _replay(workspace: Workspace, row: RowId, writes: list[Write], in_key: list[Reference]) -> list[Contender]:
     """Apply a key's writes, earliest first, each to the row that it was meant for."""
-    parent_cells = [each.cell for each in in_key]
+    key, parent_cells = key_of(row.key), [each.cell for each in in_key]
     live: dict[str, Contender] = {}  # by their parents
     inserts: dict[Write, str] = {}  # the writes that name parents, with those
     for write in writes:
         # Of the inserts that a device had, its file showed the latest.
         parents = next((inserts[each] for each in reversed(inserts) if _has_seen(write, each)), "")
+        loses_parent = _loses_parent(key, write, in_key)
+        if loses_parent and not parents:  # it replaces no value, so its ancestry only names the insert
+            named = _named_by(workspace, write)
+            parents = next((inserts[each] for each in inserts if each.rank[:CLOCK_BYTES] in named), "")
         if write.kind is Kind.DELETE:
             live.pop(parents, None)
         if write.kind is not Kind.UPSERT:
             continue
         if all(name in write.payload for name in parent_cells):
             shown = live.get(parents)  # a write that only changes the parent keeps this row's values
-            if _loses_parent(key, write, in_key):  # it is the same row, so it is no rival of its earlier version
+            if loses_parent:  # it is the same row, so it is no rival of its earlier version
                 live.pop(parents, None)
             parents = inserts[write] = repr([write.payload[name] for name in parent_cells])
             live.setdefault(parents, Contender(write, dict(shown.values if shown else key)))
@@ -94,6 +100,13 @@ def _loses_parent(key: Values, write: Write, in_key: list[Reference]) -> bool:
     """Return whether a write only records that the row's parent is gone."""
     is_dangling = any(references.decode(each, {**key, **write.payload}) == references.DANGLING for each in in_key)
     return is_dangling and not without_internal(write.payload)
+
+
+def _named_by(workspace: Workspace, write: Write) -> list[bytes]:
+    """Return the clocks of the writes that an edit follows (protocol §27.9)."""
+    event = lookup_event(workspace.tx, workspace.context.sites, write.rank)
+    cell = event and event.ancestry
+    return ancestry.named_untrusted(cell, workspace.context.membership.by_site) if cell else []
 
 
 def _has_seen(write: Write, earlier: Write) -> bool:
