@@ -38,7 +38,7 @@ from meshnode.merge.rows import RowState
 from meshnode.model.changeset import mark_of, mark_of_rank, state_mark
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
-from meshnode.model.hlc import Hlc, Rank
+from meshnode.model.hlc import ZERO, Hlc, Rank
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.delivery import catch_ups, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.backlog import count_undelivered
@@ -224,7 +224,8 @@ class CatchUp:
             if plan.scan.is_complete:
                 plan.left = plan.scan.positions.count
                 # Record the log position and clock as of which the scanned state is current.
-                self._update(last=self._context.next_position - 1, until=self._context.clock)
+                last, clock = self._context.next_position - 1, self._context.clock
+                self._update(last=last, until=clock, is_partial=self._has_partial_state())
         return plan.scan.is_complete
 
     def take_state(self, allowed: TableFilter, most: int) -> offers.FrameContent:
@@ -331,12 +332,14 @@ class CatchUp:
             return None
         omits = self.omits_to > 0
         progress = _progress_after(before, items)
+        # After the state, the peer stops waiting for the changesets up to this clock, so a partial state gives none.
+        complete_to = ZERO if before.is_partial else before.until
         if progress is None:
-            return Phase(Stage.DONE, 0, 0, before.until, omits)
+            return Phase(Stage.DONE, 0, 0, complete_to, omits)
         if not progress.state_sent:
             return Phase(Stage.STATE, progress.sent, progress.sent + self._plan.left, progress.until, omits)
         total = max(progress.last - progress.start, 0)
-        return Phase(Stage.HISTORY, min(max(cursor - progress.start, 0), total), total, progress.until, omits)
+        return Phase(Stage.HISTORY, min(max(cursor - progress.start, 0), total), total, complete_to, omits)
 
 
 class PositionSet:

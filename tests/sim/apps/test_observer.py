@@ -75,6 +75,35 @@ def test_a_catch_up_shows_whole_transactions(features):
     )
 
 
+async def relay_that_resumes_with_part_of_a_state(mesh):
+    """b continues to send its current rows to c when it has only the first of a's."""
+    a, b, c = mesh.members
+    keys = await mesh.tasks.write(a, inserts=12)
+    await act(mesh, a, "sync", "cut")
+    await c.stop()
+    await asyncio.sleep(60)  # until a has given up its connections
+    for key in keys[1:]:  # each transaction replaces a part of the one before
+        for device in (a, b):
+            await mesh.tasks.write(device, edited=[keys[0], key])
+            await asyncio.sleep(1)
+    await c.start()
+    await until_more_events(c, (await c.node.status()).events)
+    mesh.cut(c)
+    await c.stop()
+    events = (await b.node.status()).events
+    await mesh.connect([a, b])
+    await until_more_events(b, events)
+    mesh.cut(a)
+    await mesh.connect([b, c])
+    await asyncio.sleep(10)
+
+
+@both_ways
+def test_a_relay_with_part_of_a_state_does_not_end_the_wait_for_a_transaction(features):
+    options = {"devices": 3, "catch_up_backlog": 10, "batch_events": 1, "latency_s": 0.04}
+    assert observe(relay_that_resumes_with_part_of_a_state, features, **options).findings == []
+
+
 def test_a_relay_that_is_behind_does_not_end_the_wait_for_a_transaction():
     assert observe(relay_that_is_behind, TYPED, devices=3, batch_events=1).findings == []
 
