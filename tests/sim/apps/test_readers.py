@@ -106,7 +106,8 @@ def test_a_migrated_row_gets_updates_although_its_dangling_reference_has_got_a_p
     assert play(script, "reader", "database", "migrations", "dangling", schema=schema).findings == []
 
 
-def test_a_readers_result_gives_way_if_the_writer_was_hiding_the_row():
+@pytest.mark.parametrize("features", [("database",), ()], ids=["declared", "undeclared"])
+def test_a_readers_result_gives_way_if_the_writer_was_hiding_the_row(features):
     async def script(mesh):
         a, b, reader = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('j', 'v1'), ('k', 'v2')")
@@ -126,4 +127,22 @@ def test_a_readers_result_gives_way_if_the_writer_was_hiding_the_row():
         assert [(row["id"], row["label"]) for row in mesh.rows(reader)["t0"]] == [("j", "of v1"), ("k", None)]
 
     schema = Schema([Table("text", ("t0", "t0"), uniques=("(u)",))] * 2, [("derive", "t0")])
-    assert play(script, "reader", "database", "migrations", schema=schema, devices=3).findings == []
+    assert play(script, "reader", "migrations", *features, schema=schema, devices=3).findings == []
+
+
+def test_a_reader_keeps_its_results_in_a_column_that_the_writers_lack():
+    async def script(mesh):
+        a, reader = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('j', 'v1'), ('k', 'v2')")
+        await act(mesh, a, "sync")
+        with reader.connect() as db:
+            db.executescript("BEGIN; ALTER TABLE t0 ADD plugin; UPDATE t0 SET plugin = id; COMMIT")
+        await act(mesh, reader, "migrate")
+        await act(mesh, a, "migrate")
+        await asyncio.sleep(10)
+        assert [row["plugin"] for row in mesh.rows(reader)["t0"]] == ["j", "k"]
+        with reader.connect() as db:
+            db.execute("ALTER TABLE t0 DROP plugin")  # so that the files end equal
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")])
+    assert play(script, "reader", "migrations", schema=schema).findings == []

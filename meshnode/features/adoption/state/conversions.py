@@ -16,7 +16,7 @@ A reader cannot sign the values that its migration computes, so they stay in its
 table is *final* once every writer has migrated it and those events have arrived. The reader then clears the values that
 no writer has sent, as in a row that was hidden in the writers' files when they migrated.
 
-Only a file that declares its migrations uses this. Nothing here discards a write.
+Apart from that, only a file that declares its migrations uses this. Nothing here discards a write.
 """
 
 from __future__ import annotations
@@ -64,7 +64,9 @@ class Conversions:
         self._compare = self._mesh.versions.compare
         membership = workspace.context.membership
         self._retired = {site for site in membership.by_site if membership.retired(site)}
-        tables = workspace.tables.values() if state.declares_migrations and self._own else ()
+        self._writers = {site for site in membership.by_site if membership.judge(site, _LATEST) is None}
+        self._is_declared, is_reader = state.declares_migrations, self._site not in self._writers
+        tables = workspace.tables.values() if (self._is_declared or is_reader) and self._own else ()
         self._tables = {table.no: self._mesh.table(table.schema, table.name) for table in tables}
         files = sorted({file for each in self._tables.values() for file in each.files})
         self._upgrades = [each for file in files for each in self._mesh.versions.upgrades(*file)]
@@ -74,11 +76,10 @@ class Conversions:
         ]
         self._arriving = [each for each in signed if not self._has_arrived(workspace, each)]
         self._arrived = [each for each in signed if each not in self._arriving]
-        self._rewrites = {no: self._rewrites_in(each) for no, each in self._tables.items()}
+        self._rewrites = {no: self._rewrites_in(each) if self._is_declared else {} for no, each in self._tables.items()}
         self.unsettled = {no for no in self._tables if self._has_unconverted_period(no)}
         """The tables that may have a write which is awaited or missed."""
-        self._writers = {site for site in membership.by_site if membership.judge(site, _LATEST) is None}
-        has_results = self._site not in self._writers and any(each.site == self._site for each in self._upgrades)
+        has_results = is_reader and any(each.site == self._site for each in self._upgrades)
         self.final = {no for no in self._tables if has_results and self._has_all_results(no)}
 
     def is_current(self, workspace: Workspace, state: FileState) -> bool:
@@ -116,7 +117,7 @@ class Conversions:
 
     def may_show(self, table: BoundTable, rank: Rank, column: str) -> bool:
         """Return whether an older version's edit may replace a converted value: it is accepted, or converted too."""
-        if table.no not in self._tables:
+        if not self._is_declared or table.no not in self._tables:
             return False
         write = self._write(table.no, rank)
         # Another device's result for an earlier version is no edit, and this file has its own.
@@ -137,6 +138,9 @@ class Conversions:
         """
         if table.no not in self.final:
             return False
+        definitions = (each for site, each, _ in self._tables[table.no].in_files() if site in self._writers)
+        if not all(any(x.name == column for x in each.columns) for each in definitions):
+            return False  # it was added without a new version, for example by a plugin
         fillers = self._tables[table.no].fillers.get(column, {})
         return not any(site in self._writers and same_value(value, each.filler) for site, each in fillers.items())
 
