@@ -39,7 +39,7 @@ def record(tx: Tx, row: RowId, first_ms: int, last_ms: int, *, in_migration: boo
 
 
 def record_rebuild(tx: Tx, table_no: int, at_ms: int) -> None:
-    """Record that a migration has left a table without triggers until `at_ms`, so that its writes have no times."""
+    """Record that a migration has left a table without triggers until `at_ms`, so that its writes left no notes."""
     meta.write(tx, f"{_MIGRATION_PREFIX}{table_no}_", at_ms)
 
 

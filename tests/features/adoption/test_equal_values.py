@@ -236,6 +236,14 @@ def test_an_edit_around_a_migration_is_no_conflict_for_a_device_that_has_only_mi
     assert agreed(devices, PRICES)[0] == (7,)
 
 
+def test_a_new_columns_first_value_does_not_pass_for_one_that_was_set_back(tmp_path):
+    devices = a, b = shop(tmp_path)
+    migration = f"{CENTS}; {ADD_NOTE} DEFAULT 'grey'"
+    migrate_and_edit_while_stopped(a, "note = 'red'", migration)
+    migrate_and_edit_while_stopped(b, "price = 150", migration)
+    assert "grey" not in contested(devices)
+
+
 def test_a_value_that_is_set_back_to_null_is_kept(tmp_path):
     devices = a, b = shop(tmp_path, ROWS.replace("(1, 1,", "(1, NULL,"))
     fill = "UPDATE t SET price = coalesce(price, 5) * 100"

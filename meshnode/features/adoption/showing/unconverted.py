@@ -95,6 +95,8 @@ def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: st
     shown = old.clocks.get(name) or min(old.clocks.values(), default=None)  # an insert omits its nulls
     if shown is None or (shown_ms := store_rows.written_ms(shown)) >= until_ms:
         return
+    if value is not None and name not in old.clocks and name not in provenance.rewritten:
+        return  # no event has written it, so it is what this file's migration gave a new column
     if not (stored := store_rows.load(tx, table, row.key)):
         return
     writes = {x.rank: x.columns[name] for x in whole_rows.history(tx, *row) if x.columns and name in x.columns}
