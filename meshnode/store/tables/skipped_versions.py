@@ -18,14 +18,14 @@ from meshnode.store.tables.pending_rows import RowId
 SHORTEST_MS: Final = 100  # closer writes count as one, or an insert followed by an update would always cost a record
 PERIODS_PER_ROW: Final = 16  # beyond this, the oldest two are joined
 _PREFIX: Final = "skipped_versions_"  # in `meshnode_meta`; the table number and a hash of the key follow
-_MIGRATION_PREFIX: Final = "skipped_in_migration_"  # likewise, but a whole table has no hash
+_MIGRATION_PREFIX: Final = "skipped_in_migration_"  # likewise, or with a column instead of the hash
 _PERIOD: Final = struct.Struct(">qq")
 
 
-def record(tx: Tx, row: RowId, first_ms: int, last_ms: int, *, in_migration: bool = False) -> None:
+def record(tx: Tx, row: RowId, first_ms: int, last_ms: int, *, migrated_at: int = 0) -> None:
     """Record that a row was written at `first_ms`, but captured only as it was after a write at `last_ms`.
 
-    A period shorter than SHORTEST_MS is ignored.
+    A period shorter than SHORTEST_MS is ignored. If it may hold a migration, `migrated_at` is the next log position.
     """
     if last_ms - first_ms < SHORTEST_MS:
         return
@@ -34,13 +34,13 @@ def record(tx: Tx, row: RowId, first_ms: int, last_ms: int, *, in_migration: boo
         (start, end), (_, next_end) = periods[:2]
         periods[:2] = [(start, max(end, next_end))]  # join the oldest two
     meta.write(tx, _name(row), b"".join(_PERIOD.pack(*each) for each in periods))
-    if in_migration:
-        meta.write(tx, _name(row, _MIGRATION_PREFIX), last_ms)
+    if migrated_at:
+        meta.write(tx, _name(row, _MIGRATION_PREFIX), migrated_at)
 
 
-def record_rebuild(tx: Tx, table_no: int, at_ms: int) -> None:
-    """Record that a migration has left a table without triggers until `at_ms`, so that its writes left no notes."""
-    meta.write(tx, f"{_MIGRATION_PREFIX}{table_no}_", at_ms)
+def record_rebuild(tx: Tx, table_no: int, column: str, migrated_at: int) -> None:
+    """Record that a migration has rewritten a column and dropped its table's triggers, so that no row has notes."""
+    meta.write(tx, f"{_MIGRATION_PREFIX}{table_no}_column {column}", migrated_at)
 
 
 def includes(tx: Tx, row: RowId, at_ms: int) -> bool:
@@ -48,13 +48,13 @@ def includes(tx: Tx, row: RowId, at_ms: int) -> bool:
     return any(first_ms <= at_ms < last_ms for first_ms, last_ms in _periods(tx, row))
 
 
-def last_in_migration_ms(tx: Tx, row: RowId) -> int:
-    """Return when a row last had a skipped version that may be a migration's, or 0 if it never had."""
-    return _time(tx, _name(row, _MIGRATION_PREFIX))
+def migration_position(tx: Tx, row: RowId) -> int:
+    """Return the log position at the last migration in which a row had a skipped version, or 0 if there was none."""
+    return _position(tx, _name(row, _MIGRATION_PREFIX))
 
 
-def last_rebuild_ms(tx: Tx, table_no: int) -> int:
-    return _time(tx, f"{_MIGRATION_PREFIX}{table_no}_")
+def rebuild_position(tx: Tx, table_no: int, column: str) -> int:
+    return _position(tx, f"{_MIGRATION_PREFIX}{table_no}_column {column}")
 
 
 def exist(tx: Tx, table_no: int, *, in_migration: bool = False) -> bool:
@@ -68,7 +68,7 @@ def remove(tx: Tx, row: RowId) -> None:
             meta.remove(tx, name)
 
 
-def _time(tx: Tx, name: str) -> int:
+def _position(tx: Tx, name: str) -> int:
     stored = meta.read(tx, name)
     return stored if isinstance(stored, int) else 0
 

@@ -236,6 +236,16 @@ def test_an_edit_around_a_migration_is_no_conflict_for_a_device_that_has_only_mi
     assert agreed(devices, PRICES)[0] == (7,)
 
 
+def test_a_row_that_arrives_after_a_rebuild_is_converted_without_a_conflict(tmp_path):
+    devices = a, b = shop(tmp_path)
+    write(a, "INSERT INTO t VALUES (5, 5, 'x')")
+    migrate_and_edit_while_stopped(b, "data = 'y'", rebuild("price * 100"))
+    sync(*devices, strict=False)
+    migrate(a, rebuild("price * 100"))
+    assert contested(devices) == set()
+    assert agreed(devices, PRICES)[-1] == (500,)
+
+
 def test_a_new_columns_first_value_does_not_pass_for_one_that_was_set_back(tmp_path):
     devices = a, b = shop(tmp_path)
     migration = f"{CENTS}; {ADD_NOTE} DEFAULT 'grey'"

@@ -106,9 +106,10 @@ class Migration:
         is_declared = self._record is not None and (self.converts or workspace.has_queued(Queue.WRITTEN))
         if version is not None and self.changes_version:
             for table in session.tables:
-                _record_rewrites(workspace, table, AppVersion.of(version), is_declared=is_declared)
-                if session.bindings[table.no].scan is Scan.REBUILT and not self.is_watched:
-                    skipped_versions.record_rebuild(workspace.tx, table.no, workspace.now_ms)
+                rewritten = _record_rewrites(workspace, table, AppVersion.of(version), is_declared=is_declared)
+                lacks_notes = session.bindings[table.no].scan is Scan.REBUILT and not self.is_watched
+                for name in rewritten if lacks_notes else ():
+                    skipped_versions.record_rebuild(workspace.tx, table.no, name, workspace.context.next_position)
         if self.changes_version and session.record is None:
             # Changesets that were signed just before the version changed may be the migration's too.
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
@@ -208,16 +209,19 @@ def _date_early(workspace: Workspace, table: BoundTable, *, is_declared: bool) -
 # --- Fillers and rewrites
 
 
-def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersion, *, is_declared: bool) -> None:
+def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersion, *, is_declared: bool) -> list[str]:
+    """Record and return the columns that the migration to `version` has rewritten."""
     binding, changed = bindings.read_binding(workspace.tx, table.no), Counter[str]()
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             changed.update(base.unsigned.migrated.difference(binding.added))
     least = 1 if is_declared else file_rows.count_shown(workspace.tx, table.no, _REWRITTEN_ROWS)
     rewritten_by = dict(binding.rewritten_by)
-    for name in sorted(name for name, rows in changed.items() if rows >= least):
+    names = sorted(name for name, rows in changed.items() if rows >= least)
+    for name in names:
         rewritten_by[name] = [*rewritten_by.get(name, []), version.id][-_VERSIONS_KEPT:]
     bindings.save(workspace.tx, table.no, workspace.file_no, replace(binding, rewritten_by=rewritten_by))
+    return names
 
 
 def _find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Sequence[Any], *, is_fresh: bool) -> Any:

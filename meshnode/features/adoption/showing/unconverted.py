@@ -26,6 +26,7 @@ from meshnode.features.definitions.versions import AppVersion
 from meshnode.model.conflict import Version
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import Unconverted
+from meshnode.store.log import event_log
 from meshnode.store.tables import skipped_versions, whole_rows
 from meshnode.store.tables.pending_rows import RowId, by_table
 
@@ -78,23 +79,25 @@ def record_set_back(
         if not skipped_versions.exist(tx, table_no, in_migration=True):
             continue
         # A rebuilt table has no notes, so all its rows are in doubt, in the columns that the migration has rewritten.
-        rebuilt_ms = skipped_versions.last_rebuild_ms(tx, table_no)
-        rewritten = workspace.bindings[table_no].rewritten_by
+        columns = workspace.tables[table_no].app.columns
+        rebuilt_at = {name: skipped_versions.rebuild_position(tx, table_no, name) for name in columns}
         for row in (RowId(table_no, key) for key in keys):
             if (new := after[row]) and (old := before[row]) and not old.hidden:
-                skipped_ms = skipped_versions.last_in_migration_ms(tx, row)
-                for name in differing(old.mesh_row, new.mesh_row, workspace.tables[table_no].app.columns):
-                    until_ms = max(skipped_ms, rebuilt_ms if name in rewritten else 0)
-                    _record_if_set_back(workspace, row, old, name, until_ms)
+                skipped_at = skipped_versions.migration_position(tx, row)
+                for name in differing(old.mesh_row, new.mesh_row, columns):
+                    if migrated_at := max(skipped_at, rebuilt_at[name]):
+                        _record_if_set_back(workspace, row, old, name, migrated_at)
 
 
-def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: str, until_ms: int) -> None:
-    """Keep a cell's value if a peer's migration replaces it. The cell may have had unseen values up to `until_ms`."""
+def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: str, migrated_at: int) -> None:
+    """Keep a cell's value if a peer's migration replaces it. `migrated_at` is the log position at this file's own."""
     tx, table = workspace.tx, workspace.tables[row.table_no]
     provenance, value = workspace.provenance(table), old.mesh_row.get(name)
     shown = old.clocks.get(name) or min(old.clocks.values(), default=None)  # an insert omits its nulls
-    if shown is None or (shown_ms := store_rows.written_ms(shown)) >= until_ms:
+    if shown is None:
         return
+    if any(at >= migrated_at and event.rank.startswith(shown) for at, event in event_log.of_row(tx, *row)):
+        return  # the file did not have the value yet
     if value is not None and name not in old.clocks and name not in provenance.rewritten:
         return  # no event has written it, so it is what this file's migration gave a new column
     if not (stored := store_rows.load(tx, table, row.key)):
@@ -103,7 +106,7 @@ def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: st
     if any(rank.startswith(shown) and not same_value(each, value) for rank, each in writes.items()):
         return  # the file has its own result, which signing has compared already
     if any(provenance.may_convert(rank, shown) for rank in writes):
-        ours = Version.local(workspace.context.site, shown_ms, value)
+        ours = Version.local(workspace.context.site, store_rows.written_ms(shown), value)
         theirs = Version(stored.newest([name]), stored.values.get(name))
         file_conflicts.keep_value(tx, row, name, ours, theirs, workspace.now_ms)
 
