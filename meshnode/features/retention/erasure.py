@@ -45,6 +45,7 @@ from meshnode.store.tables import (
     adopted_files,
     file_rows,
     merge_queue,
+    migration_marks,
     row_heads,
     row_states,
     search_index,
@@ -219,6 +220,7 @@ def _forget_row(
     row_heads.remove(tx, destination.no, key_bytes)
     waiting_rows.remove(tx, destination.no, key_bytes)
     skipped_versions.remove(tx, RowId(destination.no, key_bytes))
+    migration_marks.remove(tx, RowId(destination.no, key_bytes))
     while garbage.collect(tx, context.env.wall_ms()):
         pass
     if was_visible:

@@ -62,6 +62,11 @@ def read_records(tx: Tx, kind: type[T], prefix: str) -> dict[str, T]:
     return records
 
 
+def has_prefix(tx: Tx, prefix: str) -> bool:
+    """Return whether any name has a prefix, which must not contain a wildcard."""
+    return tx.execute("SELECT 1 FROM meshnode_meta WHERE name GLOB ? LIMIT 1", (f"{prefix}*",)).fetchone() is not None
+
+
 def write(tx: Tx, name: str, value: int | str | bytes) -> None:
     write_all(tx, {name: value})
 

@@ -224,6 +224,15 @@ def test_a_set_back_value_is_kept_if_the_migration_has_rebuilt_the_table(edit, e
     assert contested(devices) == expected
 
 
+@pytest.mark.parametrize(("rows", "converted"), [(ONE_ROW, 1), (ROWS, 1), (ROWS, 2)])
+def test_a_set_back_value_is_kept_however_few_rows_a_rebuild_has_converted(rows, converted, tmp_path):
+    devices = a, b = shop(tmp_path, rows)
+    migration = rebuild(f"iif(id <= {converted}, price * 100, price)")
+    migrate(a, migration)
+    migrate_and_edit_while_stopped(b, "price = 1", migration)
+    assert contested(devices) == {1, 100}
+
+
 @pytest.mark.parametrize("migration", [ADD_NOTE, rebuild("price")])
 def test_an_edit_around_a_migration_is_no_conflict_for_a_device_that_has_only_migrated(migration, tmp_path):
     devices = a, b = shop(tmp_path)
@@ -234,6 +243,17 @@ def test_an_edit_around_a_migration_is_no_conflict_for_a_device_that_has_only_mi
     migrate_and_edit_while_stopped(b, "price = 1", migration)
     assert contested(devices) == set()
     assert agreed(devices, PRICES)[0] == (7,)
+
+
+def test_a_rebuild_casts_no_doubt_on_the_next_migration(tmp_path):
+    devices = a, b = shop(tmp_path)
+    migrate(a, rebuild("price"))
+    migrate_and_edit_while_stopped(b, "price = 1", rebuild("price"))
+    sync(*devices)
+    write(a, f"BEGIN; {ADD_NOTE}; UPDATE t SET price = 7 WHERE id = 2; PRAGMA user_version = 2; COMMIT")
+    write(b, f"BEGIN; {ADD_NOTE}; PRAGMA user_version = 2; COMMIT")
+    assert contested(devices) == set()
+    assert agreed(devices, PRICES)[1] == (7,)
 
 
 def test_a_row_that_arrives_after_a_rebuild_is_converted_without_a_conflict(tmp_path):

@@ -34,7 +34,7 @@ from meshnode.features.definitions.versions import AppVersion
 from meshnode.limits import NAME_BYTES
 from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import VersionChange
-from meshnode.store.tables import file_rows, skipped_versions
+from meshnode.store.tables import file_rows, migration_marks
 from meshnode.store.tables.adopted_files import FileState, Queue
 from meshnode.store.tables.definition import quote
 
@@ -72,6 +72,7 @@ class Migration:
         self.users_data = UsersData()
         self.computed: set[tuple[int, str]] = set()  # rebuilt tables' new columns that have more than their default
         known, version = session.state.version, session.file_version
+        self.version_id = b"" if version is None else AppVersion.of(version).id
         self.changes_version = (
             known is not None and version is not None and AppVersion.of(known) != AppVersion.of(version)
         )
@@ -106,10 +107,10 @@ class Migration:
         is_declared = self._record is not None and (self.converts or workspace.has_queued(Queue.WRITTEN))
         if version is not None and self.changes_version:
             for table in session.tables:
-                rewritten = _record_rewrites(workspace, table, AppVersion.of(version), is_declared=is_declared)
-                lacks_notes = session.bindings[table.no].scan is Scan.REBUILT and not self.is_watched
-                for name in rewritten if lacks_notes else ():
-                    skipped_versions.record_rebuild(workspace.tx, table.no, name, workspace.context.next_position)
+                _record_rewrites(workspace, table, AppVersion.of(version), is_declared=is_declared)
+                if session.bindings[table.no].scan is Scan.REBUILT and not self.is_watched:  # no row has notes
+                    mark = migration_marks.Mark(workspace.context.next_position, self.version_id)
+                    migration_marks.mark_table(workspace.tx, table.no, mark)
         if self.changes_version and session.record is None:
             # Changesets that were signed just before the version changed may be the migration's too.
             after = min([clock, *(before for before, at_ms in session.signed if workspace.now_ms - at_ms < RECENT_MS)])
@@ -209,19 +210,17 @@ def _date_early(workspace: Workspace, table: BoundTable, *, is_declared: bool) -
 # --- Fillers and rewrites
 
 
-def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersion, *, is_declared: bool) -> list[str]:
-    """Record and return the columns that the migration to `version` has rewritten."""
+def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersion, *, is_declared: bool) -> None:
+    """Record the columns that the migration to `version` has rewritten."""
     binding, changed = bindings.read_binding(workspace.tx, table.no), Counter[str]()
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             changed.update(base.unsigned.migrated.difference(binding.added))
     least = 1 if is_declared else file_rows.count_shown(workspace.tx, table.no, _REWRITTEN_ROWS)
     rewritten_by = dict(binding.rewritten_by)
-    names = sorted(name for name, rows in changed.items() if rows >= least)
-    for name in names:
+    for name in sorted(name for name, rows in changed.items() if rows >= least):
         rewritten_by[name] = [*rewritten_by.get(name, []), version.id][-_VERSIONS_KEPT:]
     bindings.save(workspace.tx, table.no, workspace.file_no, replace(binding, rewritten_by=rewritten_by))
-    return names
 
 
 def _find_filler(db: sqlite3.Connection, table: AppTable, name: str, known: Sequence[Any], *, is_fresh: bool) -> Any:

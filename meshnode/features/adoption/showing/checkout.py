@@ -20,7 +20,7 @@ from meshnode.features.adoption.first_contact import former_keys, missed_deletes
 from meshnode.features.adoption.repairing.repairs import Repairs
 from meshnode.features.adoption.row_identity import id_clashes
 from meshnode.features.adoption.row_identity.parents import parent_key
-from meshnode.features.adoption.showing import unconverted, unique_choices, visibility
+from meshnode.features.adoption.showing import set_back, unconverted, unique_choices, visibility
 from meshnode.features.adoption.showing.affected_rows import AffectedRows
 from meshnode.features.adoption.showing.arrivals import Arrivals, awaiting_rows, end_wait
 from meshnode.features.adoption.showing.batches import next_batch, pages
@@ -136,7 +136,7 @@ def _plan_page(
     _record_hidden(workspace, affected, repairs, result)
     _report_visibility(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
     cycles.record(workspace, affected.before, affected.after)
-    unconverted.record_set_back(workspace, affected.before, affected.after)
+    set_back.record(workspace, affected.before, affected.after)
     if gap is not None:
         # A row that now enters the file may be one that the application deleted during the gap.
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)

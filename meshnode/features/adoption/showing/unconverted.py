@@ -17,18 +17,15 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import is_writer, write_captured
 from meshnode.engine.schema.publishing import publish
 from meshnode.features.adoption.state import base_rows, bindings, file_conflicts, store_rows
-from meshnode.features.adoption.state.base_rows import Action, BaseRow, Hidden
+from meshnode.features.adoption.state.base_rows import Action, Hidden
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
-from meshnode.features.app_files.tables import differing, same_value
+from meshnode.features.app_files.tables import same_value
 from meshnode.features.definitions.versions import AppVersion
-from meshnode.model.conflict import Version
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import Unconverted
-from meshnode.store.log import event_log
-from meshnode.store.tables import skipped_versions, whole_rows
-from meshnode.store.tables.pending_rows import RowId, by_table
+from meshnode.store.tables import whole_rows
 
 MAX_WRITES: Final = 8192  # per table; they take under a third of a schema record
 
@@ -64,51 +61,6 @@ def _converted_columns(workspace: Workspace, table: BoundTable, version: AppVers
             rewritten.add(name)
     has_lost_input = not set(binding.dropped).issubset(binding.renamed.values())
     return rewritten, changed.intersection(binding.added).difference(binding.renamed) if has_lost_input else set()
-
-
-def record_set_back(
-    workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: Mapping[RowId, BaseRow | None]
-) -> None:
-    """Record a conflict where a checkout converts a value that a user may have set back after the file's own migration.
-
-    With the node stopped, the migration turns 2 into 120, and a user types 2 again. Capture sees no change, but knows
-    that it has skipped a version of the row. `lap`'s 120 then replaces the 2, which is kept as a conflict.
-    """
-    tx = workspace.tx
-    for table_no, keys in by_table(after).items() if workspace.mesh.versions.has_migrations else ():
-        if not skipped_versions.exist(tx, table_no, in_migration=True):
-            continue
-        # A rebuilt table has no notes, so all its rows are in doubt, in the columns that the migration has rewritten.
-        columns = workspace.tables[table_no].app.columns
-        rebuilt_at = {name: skipped_versions.rebuild_position(tx, table_no, name) for name in columns}
-        for row in (RowId(table_no, key) for key in keys):
-            if (new := after[row]) and (old := before[row]) and not old.hidden:
-                skipped_at = skipped_versions.migration_position(tx, row)
-                for name in differing(old.mesh_row, new.mesh_row, columns):
-                    if migrated_at := max(skipped_at, rebuilt_at[name]):
-                        _record_if_set_back(workspace, row, old, name, migrated_at)
-
-
-def _record_if_set_back(workspace: Workspace, row: RowId, old: BaseRow, name: str, migrated_at: int) -> None:
-    """Keep a cell's value if a peer's migration replaces it. `migrated_at` is the log position at this file's own."""
-    tx, table = workspace.tx, workspace.tables[row.table_no]
-    provenance, value = workspace.provenance(table), old.mesh_row.get(name)
-    shown = old.clocks.get(name) or min(old.clocks.values(), default=None)  # an insert omits its nulls
-    if shown is None:
-        return
-    if any(at >= migrated_at and event.rank.startswith(shown) for at, event in event_log.of_row(tx, *row)):
-        return  # the file did not have the value yet
-    if value is not None and name not in old.clocks and name not in provenance.rewritten:
-        return  # no event has written it, so it is what this file's migration gave a new column
-    if not (stored := store_rows.load(tx, table, row.key)):
-        return
-    writes = {x.rank: x.columns[name] for x in whole_rows.history(tx, *row) if x.columns and name in x.columns}
-    if any(rank.startswith(shown) and not same_value(each, value) for rank, each in writes.items()):
-        return  # the file has its own result, which signing has compared already
-    if any(provenance.may_convert(rank, shown) for rank in writes):
-        ours = Version.local(workspace.context.site, store_rows.written_ms(shown), value)
-        theirs = Version(stored.newest([name]), stored.values.get(name))
-        file_conflicts.keep_value(tx, row, name, ours, theirs, workspace.now_ms)
 
 
 def write_keeping_track(workspace: Workspace, changes: Sequence[LocalChange]) -> None:

@@ -16,7 +16,7 @@ A reader cannot sign the values that its migration computes, so they stay in its
 table is *final* once every writer has migrated it and those events have arrived. The reader then clears the values that
 no writer has sent, as in a row that was hidden in the writers' files when they migrated.
 
-Apart from that, only a file that declares its migrations uses this. Nothing here discards a write.
+That holds in any file. Writes are judged only in one that declares its migrations. Nothing here discards a write.
 """
 
 from __future__ import annotations
