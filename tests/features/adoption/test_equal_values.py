@@ -233,15 +233,15 @@ def test_a_set_back_value_is_kept_however_few_rows_a_rebuild_has_converted(rows,
     assert contested(devices) == {1, 100}
 
 
-@pytest.mark.parametrize("migration", [ADD_NOTE, rebuild("price")])
-def test_an_edit_around_a_migration_is_no_conflict_for_a_device_that_has_only_migrated(migration, tmp_path):
+@pytest.mark.parametrize(("migration", "expected"), [(ADD_NOTE, set()), (rebuild("price"), {1, 7})])
+def test_an_edit_around_a_migration_conflicts_with_an_untouched_row_only_after_a_rebuild(migration, expected, tmp_path):
     devices = a, b = shop(tmp_path)
     write(b, "UPDATE t SET data = 'y'", captured=False)  # these skipped versions are no part of a migration
     write(b, "UPDATE t SET data = 'z'")
     sync(*devices)
     migrate_and_edit_while_stopped(a, "price = 7", migration)
     migrate_and_edit_while_stopped(b, "price = 1", migration)
-    assert contested(devices) == set()
+    assert contested(devices) == expected
     assert agreed(devices, PRICES)[0] == (7,)
 
 

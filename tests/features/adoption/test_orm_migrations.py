@@ -120,7 +120,10 @@ async def test_devices_that_upgrade_at_different_times_keep_every_edit(tmp_path,
         assert a.sql(REVIEWS) == [("gum", "by a"), ("ink", "by b"), ("jam", "by c")]
         makers = [name for (name,) in a.sql("SELECT name FROM {makers} ORDER BY name")]
         assert makers == ["Acme", "Apex", "Best", "Bolt Ltd", "Core"]
-        assert {frozenset(each[2:]) for each in await open_conflicts(*shops)} == {frozenset((400, 4400))}
+        assert {frozenset(each[2:]) for each in await open_conflicts(a, c)} == {frozenset((400, 4400))}
+        # b's table was rebuilt while its node was stopped, so its user may have set back what c's upgrade has changed.
+        on_b = {frozenset(each[2:]) for each in await open_conflicts(b)}
+        assert on_b == {frozenset((400, 4400)), frozenset((8, 800)), frozenset(("Cup", "Cup, by c"))}
         if tool == "django":
             models = a.sql(
                 "SELECT model, count(*) FROM django_content_type t JOIN auth_permission ON t.id = content_type_id"
