@@ -199,10 +199,15 @@ def _was_restored(state: State, conflict: ConflictView) -> bool:
 
 
 def _may_be_set_back(state: State, conflict: ConflictView) -> bool:
-    """Return whether a side was written around a migration, and the other's device edited the table around its own."""
-    around = {each for each in state.mesh.writes_around_migrations() if each.cell.row.table == conflict.table}
+    """Return whether a side was written around a migration, and the other's device may have undone its own."""
+    mesh = state.mesh
+    around = {each for each in mesh.writes_around_migrations() if each.cell.row.table == conflict.table}
+    in_doubt = {each.device for each in around} | mesh.rebuilt_unwatched(conflict.table)
+    skipping = {each.name for each in mesh.devices if each.migration_windows.skipped}
     return conflict.kind == "value" and any(
-        write.device == new.name and write in around and old.name in {each.device for each in around}
+        write.device == new.name
+        and old.name in in_doubt
+        and (write in around or (write.kind is Kind.MIGRATION and write.device in skipping))
         for old, new in permutations((conflict.ours, conflict.theirs))
         for write in state.mesh.history.on_side(conflict, new)
     )

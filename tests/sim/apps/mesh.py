@@ -347,6 +347,11 @@ class Mesh:
         skipped = (version for device in self.devices for version in device.migration_windows.skipped)
         return any(self.schema.migrations[version - 1] == ("convert", table) for version in skipped)
 
+    def rebuilt_unwatched(self, table: str) -> set[str]:
+        """Return the devices on which an undeclared migration has rebuilt a table while the node was stopped."""
+        versions = {version for version, each in enumerate(self.schema.migrations, 1) if each == ("rebuild", table)}
+        return {each.name for each in self.devices if versions & each.migration_windows.unwatched}
+
     def version(self, device: Device) -> int:
         with device.connect() as db:
             return version_of(db) if self.schema.migrations else 0

@@ -23,6 +23,7 @@ class _Window:
 class MigrationWindows:
     def __init__(self, now_s: Callable[[], float]) -> None:
         self.skipped: set[int] = set()  # the versions that the file has had without the node seeing them
+        self.unwatched: set[int] = set()  # the versions that it reached while the node was stopped
         self._now_s = now_s
         self._windows: list[_Window] = []
         self._started_s = math.inf  # of the node, while it runs
@@ -38,6 +39,8 @@ class MigrationWindows:
 
     def migrates(self, version: int) -> None:
         self.skipped.update(each.version for each in self._windows if each.end_s == math.inf)
+        if self._started_s == math.inf:
+            self.unwatched.add(version)
         self._windows.append(_Window(self._start_s(), max(self._now_s(), self._started_s), version))
 
     def version_of(self, edited_s: float) -> int:

@@ -291,7 +291,7 @@ def test_a_converted_value_may_be_listed_as_unconverted_only_if_a_device_has_ski
         assert row_of_a_middle_version_is_restored(skips=False).failed == {"conflicts_are_concurrent"}
 
 
-def edits_while_stopped(*, by_both):
+def edits_while_stopped(*, by_both, migration="convert"):
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, tag, a, price) VALUES (1, 'v1', 'v2', 1000), (2, 'v3', 'v4', 2000)")
@@ -306,10 +306,16 @@ def edits_while_stopped(*, by_both):
         for device in mesh.members:
             await device.start()
 
-    return play(script, "migrations", schema=Schema([Table("rowid", ("t0", "t0"))] * 2, [("convert", "t0")]))
+    return play(script, "migrations", schema=Schema([Table("rowid", ("t0", "t0"))] * 2, [(migration, "t0")]))
 
 
-def test_a_replaced_value_may_be_listed_only_if_both_devices_were_edited_around_their_migrations():
+def test_a_replaced_value_may_be_listed_after_a_rebuild_that_the_node_has_not_watched():
+    outcome = edits_while_stopped(by_both=False, migration="rebuild")
+    assert outcome.findings == []
+    assert excuses(outcome) == {"a value that a user may have set back is replaced by an edit around a migration"}
+
+
+def test_without_a_rebuild_a_replaced_value_may_be_listed_only_if_both_devices_were_edited():
     outcome = edits_while_stopped(by_both=True)
     assert outcome.findings == []
     assert excuses(outcome) == {"a value that a user may have set back is replaced by an edit around a migration"}
