@@ -289,3 +289,33 @@ def test_a_set_back_value_is_kept_after_a_further_migration(tmp_path):
     for device in devices:
         migrate(device, ADD_NOTE, 2)
     assert contested(devices) == {1, 100}
+
+
+def rebuild_with_cents(value):
+    copy = f"CREATE TABLE new (id TEXT PRIMARY KEY, cents, data); INSERT INTO new SELECT id, {value}, data FROM t"
+    return f"{copy}; DROP TABLE t; ALTER TABLE new RENAME TO t"
+
+
+@pytest.mark.parametrize("order", ["first", "apart", "last"])
+@pytest.mark.parametrize(
+    ("migration", "cleared"),
+    [
+        pytest.param(rebuild_with_cents("price * 100"), None, id="replaced"),
+        pytest.param(rebuild_with_cents("price"), None, id="copied"),
+        pytest.param("ALTER TABLE t RENAME price TO cents", None, id="renamed"),
+        pytest.param("ALTER TABLE t ADD cents; UPDATE t SET cents = price * 100", None, id="derived"),
+        pytest.param("ALTER TABLE t ADD cents DEFAULT 0; UPDATE t SET cents = price * 100", 0, id="default"),
+    ],
+)
+def test_a_new_column_that_is_cleared_after_an_unwatched_migration_is_kept(migration, cleared, order, tmp_path):
+    devices = a, b = shop(tmp_path, "INSERT INTO t VALUES (1, 1001, 'x'), (2, 2002, 'x'), (3, 3003, 'x')")
+    if order != "first":
+        migrate(a, migration)
+    if order == "last":
+        sync(*devices, strict=False)
+    migrate_and_edit_while_stopped(b, f"cents = {'NULL' if cleared is None else cleared}", migration)
+    if order == "first":
+        sync(*devices, strict=False)
+        migrate(a, migration)
+    ((shown,),) = agreed(devices, "SELECT cents FROM t WHERE id = 1")
+    assert cleared in {shown, *contested(devices)}

@@ -36,8 +36,10 @@ def changed_cells(
     change: CapturedChange, unsigned: Unsigned, stored: StoreRow, own: Values, syncable: list[str]
 ) -> tuple[Values, list[str]]:
     """Return the cells of an edit to sign, and all columns that are now decided, whichever side has won."""
-    # Other files may show a default in a cell that has no event, so even a null is a change there.
-    without_event = {*unsigned.written, *change.table.checks.defaults} - stored.values.keys()
+    # In a cell without an event, files may show a default or its former name's value, so even a null is a change.
+    renamed = change.workspace.bindings[change.table.no].renamed
+    carried = (name for name, former in renamed.items() if change.base.values.get(former) is not None)
+    without_event = {*unsigned.written, *change.table.checks.defaults, *carried} - stored.values.keys()
     to_merge = _edits_to_merge(change, unsigned, stored)
     changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
     changed.update(unsigned.written if unsigned.may_be_other_row else ())

@@ -50,13 +50,20 @@ def _cells_in_doubt(workspace: Workspace, row: RowId, old: BaseRow, new: BaseRow
         converting = [rank for rank in writes if shown and provenance.may_convert(rank, shown)]
         if shown is None or all(_is_of_later_migration(workspace, table, rank, marks) for rank in converting):
             continue
-        if value is not None and name not in clocks and name not in provenance.rewritten:
-            continue  # no event has written it, so it is what this file's migration gave a new column
+        if value is not None and name not in clocks and not _may_be_computed(workspace, table, name):
+            continue  # no event has written it, and it is what this file's migration gave every row of a new column
         if any(rank.startswith(shown) and not same_value(each, value) for rank, each in writes.items()):
             continue  # the file has its own result, which signing has compared already
         if any(at >= position and event.rank.startswith(shown) for at, event in event_log.of_row(tx, *row)):
             continue  # the value arrived after this file's migration
         yield name, shown
+
+
+def _may_be_computed(workspace: Workspace, table: BoundTable, name: str) -> bool:
+    """Return whether a migration has rewritten a column, or has added it with different values in its rows."""
+    binding = workspace.bindings[table.no]
+    has_varied = name in binding.filled and not binding.filled_every_row(name)
+    return has_varied or name in workspace.provenance(table).rewritten
 
 
 def _is_of_later_migration(workspace: Workspace, table: BoundTable, rank: Rank, marks: list[Mark]) -> bool:
