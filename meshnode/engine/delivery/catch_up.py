@@ -332,7 +332,7 @@ class CatchUp:
             return None
         omits = self.omits_to > 0
         progress = _progress_after(before, items)
-        # After the state, the peer stops waiting for the changesets up to this clock, so a partial state gives none.
+        # The peer stops waiting for the changesets up to this clock. After a partial state, it must go on waiting.
         complete_to = ZERO if before.is_partial else before.until
         if progress is None:
             return Phase(Stage.DONE, 0, 0, complete_to, omits)
