@@ -100,7 +100,10 @@ class Creation(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Unconverted(msgspec.Struct, frozen=True, array_like=True):
-    """The writes to a column that the migration to `version` has missed."""
+    """The writes to a column that the migration to `version` has missed.
+
+    Without `events`, it says that the migration has added the column and may have computed it from a dropped one.
+    """
 
     version: bytes
     column: str

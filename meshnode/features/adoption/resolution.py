@@ -26,6 +26,7 @@ from meshnode.features.adoption.row_identity.key_changes import trace as trace_k
 from meshnode.features.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
 from meshnode.features.adoption.showing import unconverted, unique_choices
 from meshnode.features.adoption.showing.affected_rows import missing_parents
+from meshnode.features.adoption.showing.unconverted import dropped_values
 from meshnode.features.adoption.showing.unique_choices import free_values
 from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.features.adoption.state.base_rows import BaseRow, Hidden, Role
@@ -47,6 +48,7 @@ __all__ = [
     "MissingValuesError",
     "changes_for",
     "close",
+    "dropped_values",
     "fails_checks",
     "free_values",
     "keep_former_values",

@@ -208,11 +208,18 @@ class Card:
         if not lead.certain:
             return "It is unknown whether the later author had seen the earlier change."
         if lead.is_unconverted:
-            return "Its value may still be in the old format."
+            return self._dropped_values() or "Its value may still be in the old format."
         if lead.kind is Kind.CELL and lead.active:  # the file does not show an older version's edit, the first side
             editor = self._causes.device(lead.sides[0])
             return f"{editor}'s edit is in the old format. Upgrade the application there to convert it and show it."
         return f"The row is {lead.detail.text}." if lead.is_suspected_delete else ""  # "shown again: it was missing…"
+
+    def _dropped_values(self) -> str:
+        """Return a sentence with the values from which a migration would have computed the cell, if there are any."""
+        lead, workspace = self._lead, self._scope.workspace
+        values = file_resolution.dropped_values(workspace, lead.row, lead.column) if workspace and lead.column else {}
+        parts = [f"{name} was {brief(value) or 'set'}" for name, value in values.items()]
+        return f"Before the migration, {' and '.join(parts)}." if parts else ""
 
     # --- Plans
 

@@ -40,6 +40,7 @@ class MeshTable:
         self.by_site: dict[bytes, TableDefinition] = {}
         self.fillers: dict[str, dict[bytes, ColumnDefinition]] = {}  # by column and site, if a migration filled it
         self.rewritten_by: dict[str, set[AppVersion]] = {}  # the versions that changed each column's values
+        self.computed_by: dict[str, set[AppVersion]] = {}  # and those that may have computed it from a dropped column
         self.answers: dict[str, str] = {}  # the table that each undeclared reference leads to, or ""
         self.choices: dict[bytes, list[Choice]] = {}  # about UNIQUE clashes, by the hash of the two rows' keys
         self.unconverted: dict[str, dict[bytes, bytes]] = {}  # the version that missed each write, by column
@@ -55,7 +56,10 @@ class MeshTable:
                 pair, number, version = CHOICE.unpack(choice)
                 self.choices.setdefault(pair, []).append(Choice(site, number, version))
         for missed in definition.file.unconverted if definition.file else ():
-            self.unconverted.setdefault(missed.column, {}).update(dict.fromkeys(missed.events, missed.version))
+            if missed.events:
+                self.unconverted.setdefault(missed.column, {}).update(dict.fromkeys(missed.events, missed.version))
+            elif computing := self._versions.by_id.get(missed.version):
+                self.computed_by.setdefault(missed.column, set()).add(computing)
         for column in definition.columns:
             if column.filler is not None:
                 self.fillers.setdefault(column.name, {})[site] = column

@@ -204,7 +204,9 @@ class RevertPlan:
         if not past.state.exists:
             return _Write("delete") if state.exists else None
         if not state.exists or self.history.whole_rows.is_incomplete(past.key_bytes, state):
-            return _Write("restore", self._past_values(past))
+            values = self._past_values(past)
+            is_missed = state.tombstone is not None and self._converted.lacks_computed(values, state.tombstone)
+            return _Write("restore", values, _MIGRATED if is_missed else "")
         cells = self._changed_cells(past, state, current)
         cells = {name: cells[name] for name in cells if name not in merged.values} | _inverted_cells(merged, current)
         if not cells:
@@ -387,6 +389,12 @@ class ConvertedColumns:
     def may_differ_in_format(self, column: str, rank: Rank | None) -> bool:
         """Return whether a migration makes it unsafe to write a cell's value again. `rank` is None if it had none."""
         return any(rank is None or self._separates(each, rank) for each in self._table.rewritten_by.get(column, ()))
+
+    def lacks_computed(self, values: Values, delete: Rank) -> bool:
+        """Return whether a row was deleted before this file's migration computed a new column from a dropped one."""
+        migrations = (each for name, found in self._table.computed_by.items() if name not in values for each in found)
+        had = (each for each in migrations if not self._versions.compare(each, self._own).is_ahead)
+        return any(self._separates(each, delete) for each in had)
 
     def _separates(self, migration: AppVersion, rank: Rank) -> bool:
         """Return whether an event predates a migration, or only one of its file and this device's had been migrated."""

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 SHOP = "CREATE TABLE product (id TEXT PRIMARY KEY, code UNIQUE, price, cost)"
 ROWS = "INSERT INTO product VALUES ('milk', 1, 2, 1), ('rice', 2, 3, 1)"
 TO_CENTS = "UPDATE product SET price = price * 100"
+NEW_CENTS = "ALTER TABLE product ADD cents; UPDATE product SET cents = price * 100; ALTER TABLE product DROP price"
 TEA = "SELECT price FROM product WHERE id = 'tea'"
 SHOW_TEA = "DELETE FROM product WHERE id = 'rival'"
 
@@ -57,17 +58,21 @@ def test_each_column_is_confirmed_by_itself(tmp_path):
     assert (agreed(members, TEA), listed(members)) == ([(5,)], [])
 
 
-def test_the_card_offers_to_keep_or_correct_the_value(tmp_path):
-    members = a, _ = with_hidden_tea(tmp_path)
-    upgrade(members)
-    a.do(SHOW_TEA)
+def card_of(members):
     conflicts = listed(members)
 
     def view(workspace):
         causes = Causes(workspace.tx, workspace.context.membership)
         return Card(Scope(workspace.context, causes, workspace), *causes.groups(conflicts)).view()
 
-    card = a.copy.session.run(view)
+    return members[0].copy.session.run(view)
+
+
+def test_the_card_offers_to_keep_or_correct_the_value(tmp_path):
+    members = a, _ = with_hidden_tea(tmp_path)
+    upgrade(members)
+    a.do(SHOW_TEA)
+    card = card_of(members)
     assert card.title.endswith("price was not converted")
     assert [each.label.split()[0] for each in card.choices if not each.unavailable] == ["Keep", "Write", "Dismiss"]
 
@@ -124,6 +129,20 @@ def test_a_row_that_is_restored_after_the_migration(edit_is_later, tmp_path):
     (conflict,) = listed(members)
     a.resolve(conflict, first=conflict.ours.is_write)
     assert (agreed(members, TEA), missed(members)) == ([(5,)], [("price", 5)])
+
+
+@pytest.mark.parametrize("edit_is_later", [False, True])
+def test_a_row_that_is_restored_after_its_column_was_replaced(edit_is_later, tmp_path):
+    members = a, b = with_profile(tmp_path, SHOP, None, f"{ROWS}, ('tea', 7, 5, 5)")
+    steps = [(a, "DELETE FROM product WHERE id = 'tea'"), (b, "UPDATE product SET cost = 6 WHERE id = 'tea'")]
+    for device, sql in steps if edit_is_later else reversed(steps):
+        device.do(sql)
+    sync(*members)
+    upgrade(members, NEW_CENTS)
+    (conflict,) = listed(members)
+    a.resolve(conflict, first=conflict.ours.is_write)
+    assert missed(members) == [("cents", None)]
+    assert "Before the migration, price was 5." in card_of(members).summary
 
 
 def test_a_row_that_gets_another_id_after_the_migration(tmp_path):

@@ -257,3 +257,18 @@ async def test_a_revert_does_not_clear_a_column_that_a_migration_computed(app, c
     report = await node.revert("items", to_ms=then)
     assert await sql("SELECT label FROM items") == [("MILK",), ("REPORT",)]
     assert ["migration" in row.reason for row in report.rows] == [True, True]
+
+
+@pytest.mark.parametrize("is_deleted_first", [True, False])
+async def test_a_row_is_not_restored_without_a_column_that_has_replaced_another(app, clock, is_deleted_first):
+    node, sql = app
+    label = "ALTER TABLE items ADD label; UPDATE items SET label = hex(title); ALTER TABLE items DROP title"
+    migration = f"BEGIN; {label}; PRAGMA user_version = 2; COMMIT"
+    await sql("" if is_deleted_first else migration)
+    then = await mark(node, clock)
+    await sql("DELETE FROM items WHERE id = 2")
+    await mark(node, clock)
+    await sql(migration if is_deleted_first else "")
+    report = await node.revert("items", to_ms=then)
+    assert await sql("SELECT count(*) FROM items WHERE label IS NULL") == [(0,)]
+    assert (report.changed, report.skipped) == ((0, 2) if is_deleted_first else (1, 0))

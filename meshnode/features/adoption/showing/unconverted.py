@@ -8,7 +8,7 @@ ends when a user or another device's migration writes the cell.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -21,11 +21,13 @@ from meshnode.features.adoption.state.base_rows import Action, Hidden
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
-from meshnode.features.app_files.tables import same_value
+from meshnode.features.app_files.tables import Values, same_value
 from meshnode.features.definitions.versions import AppVersion
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import Unconverted
+from meshnode.model.tokens import without_internal
 from meshnode.store.tables import whole_rows
+from meshnode.store.tables.pending_rows import RowId
 
 MAX_WRITES: Final = 8192  # per table; they take under a third of a schema record
 
@@ -36,7 +38,7 @@ def record_hidden(workspace: Workspace, table: BoundTable, version: AppVersion) 
     bases = base_rows.stream(tx, table.no, sorted(file_conflicts.hidden_keys(tx, table.no)))
     # A duplicate gets the writes of the row that stands for it.
     hidden = [key for key, base in bases if base.hidden not in (Hidden.NO, Hidden.DELETED, Hidden.DUPLICATE)]
-    if not hidden or not is_writer(workspace.context):
+    if not (hidden or workspace.bindings[table.no].dropped) or not is_writer(workspace.context):
         return
     rewritten, computed = _converted_columns(workspace, table, version)
     for stored in filter(None, (store_rows.load(tx, table, key) for key in hidden)):
@@ -44,7 +46,10 @@ def record_hidden(workspace: Workspace, table: BoundTable, version: AppVersion) 
             is_converted = workspace.provenance(table).order(rank).is_ahead
             if not is_converted and (name in computed or (name in rewritten and value is not None)):
                 missed[name].append(rank)
-    _publish(workspace, table, version, missed)
+    # Any deleted row may be restored later, so the computed columns are also published without writes.
+    binding = bindings.read_binding(tx, table.no)
+    varying = [(name, ()) for name in sorted(computed) if not binding.filled_every_row(name)]
+    _publish(workspace, table, version, [*missed.items(), *varying])
 
 
 def _converted_columns(workspace: Workspace, table: BoundTable, version: AppVersion) -> tuple[set[str], set[str]]:
@@ -70,7 +75,8 @@ def write_keeping_track(workspace: Workspace, changes: Sequence[LocalChange]) ->
         provenance = workspace.provenance(table)
         for name, rank, value in _cells(workspace, table, stored) if change.columns is None or not stored.whole else ():
             # No file has a deleted row, so no device has listed its writes.
-            was_deleted = not stored.whole and value is not None and provenance.predates_rewrite(name, rank)
+            predates = provenance.predates_computation if value is None else provenance.predates_rewrite
+            was_deleted = not stored.whole and predates(name, rank)
             if was_deleted or provenance.is_unconverted(name, rank):
                 missed[table.no, name].append(value)
     write_captured(workspace.context, workspace.tx, ((workspace.now_ms, each) for each in changes))
@@ -82,7 +88,18 @@ def write_keeping_track(workspace: Workspace, changes: Sequence[LocalChange]) ->
             if any(same_value(stored.values.get(name), each) for each in missed[table.no, name]):
                 copies[table.no][name].add(stored.newest([name]))
     for table_no, ranks in copies.items():
-        _publish(workspace, workspace.tables[table_no], workspace.version, ranks)
+        _publish(workspace, workspace.tables[table_no], workspace.version, ranks.items())
+
+
+def dropped_values(workspace: Workspace, row: RowId, column: str) -> Values:
+    """Return a row's values in the dropped columns from which a migration may have computed `column`."""
+    table = workspace.tables[row.table_no]
+    if column not in workspace.mesh.table(table.schema, table.name).computed_by:
+        return {}
+    present = {*table.cells, *workspace.new_names(table), *workspace.missing_columns(table)}
+    events = whole_rows.history(workspace.tx, *row)
+    logged = without_internal({name: value for each in events for name, value in (each.columns or {}).items()})
+    return {name: value for name, value in logged.items() if name not in present and value is not None}
 
 
 def _changed_rows(
@@ -104,13 +121,13 @@ def _cells(workspace: Workspace, table: BoundTable, stored: StoreRow) -> Iterato
 
 
 def _publish(
-    workspace: Workspace, table: BoundTable, version: AppVersion, missed: Mapping[str, Collection[Rank]]
+    workspace: Workspace, table: BoundTable, version: AppVersion, missed: Collection[tuple[str, Collection[Rank]]]
 ) -> None:
     own = workspace.mesh.table(table.schema, table.name).by_site.get(workspace.context.site)
     if not missed or own is None or own.file is None:
         return
     entries = list(own.file.unconverted)
-    for name, ranks in missed.items():
+    for name, ranks in missed:
         if len(ranks) + sum(len(each.events) for each in entries) <= MAX_WRITES:
             entries.append(Unconverted(version.id, name, tuple(sorted(map(Unconverted.short_id, ranks)))))
         else:

@@ -65,8 +65,15 @@ class Provenance:
 
     def predates_rewrite(self, column: str, rank: Rank) -> bool:
         """Return whether a write is older than one of this file's migrations that have rewritten the column."""
+        return self._predates(rank, self._table.rewritten_by.get(column, ()))
+
+    def predates_computation(self, column: str, rank: Rank) -> bool:
+        """Return whether a write is older than a migration that may have computed the column from a dropped one."""
+        return self._predates(rank, self._table.computed_by.get(column, ()))
+
+    def _predates(self, rank: Rank, migrations: Iterable[AppVersion]) -> bool:
         compare = self._versions.compare
-        had = (each for each in self._table.rewritten_by.get(column, ()) if not compare(each, self._own).is_ahead)
+        had = (each for each in migrations if not compare(each, self._own).is_ahead)
         return any(compare(self._version(rank), each) is Order.OLDER for each in had)
 
     def may_convert(self, rank: Rank, earlier: Rank) -> bool:
