@@ -1,7 +1,7 @@
-"""A row that takes a deleted row's id is another row, even if the node reads it together with a migration."""
+"""An edit of a deleted row is a conflict, even if a new row takes its id around a migration."""
 
 import pytest
-from support.working_copies import agreed, listed, migrate, sync, with_profile
+from support.working_copies import agreed, contested, listed, migrate, sync, with_profile
 
 pytestmark = pytest.mark.slow
 
@@ -22,31 +22,64 @@ def refill(values):
     return f"{copy}; DELETE FROM item; INSERT INTO item SELECT * FROM old; DROP TABLE old"
 
 
-@pytest.mark.parametrize("deletes_first", [True, False])
+@pytest.mark.parametrize("migration", [rebuild(), rebuild(name="title")], ids=["rebuild", "rename"])
+def test_a_row_that_was_deleted_before_a_rebuild_is_not_the_one_that_has_its_id(migration, tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
+    b.do("UPDATE item SET note = 'whisk is broken' WHERE id = 4")
+    a.do(DELETE)
+    migrate(a, migration, stopped=True, then=INSERT)
+    sync(*devices, strict=False)
+    migrate(b, migration)
+    assert [row[1:] for row in agreed(devices, ITEMS) if "Radio" in row] == [("Radio", 45, None)]
+    assert "whisk is broken" in [each.write.value.get("note") for each in listed(devices)]
+
+
+@pytest.mark.parametrize("edits_first", [True, False])
+@pytest.mark.parametrize("column", ["note", "price"])
 @pytest.mark.parametrize(
     ("migration", "version"),
     [(rebuild(), 1), (rebuild(), 0), (rebuild(name="title"), 1), (refill("*"), 1), ("SELECT 1", 1)],
     ids=["rebuild", "same version", "rename", "refill", "only the version"],
 )
-def test_an_edit_of_the_deleted_row_does_not_land_on_the_new_one(migration, version, deletes_first, tmp_path):
+def test_an_edit_conflicts_with_a_row_that_may_have_taken_the_id(migration, version, column, edits_first, tmp_path):
     devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
-    b.do("UPDATE item SET note = 'whisk is broken' WHERE id = 4")
-    b.settle()
-    if deletes_first:
-        a.do(DELETE)
-    migrate(a, migration, version, stopped=True, then=f"{DELETE}; {INSERT}")
+    migrate(a, migration, version, stopped=True, then=f"{DELETE}; INSERT INTO item VALUES (4, 'Radio', 60, NULL)")
+    if not edits_first:
+        b.receive(a)
+    b.do(f"UPDATE item SET {column} = 77 WHERE name = 'Mixer'")
     sync(*devices, strict=False)
     migrate(b, migration, version)
-    assert [row[1:] for row in agreed(devices, ITEMS) if "Radio" in row] == [("Radio", 45, None)]
-    assert "whisk is broken" in [each.write.value.get("note") for each in listed(devices)]
+    assert 77 in contested(devices)
+
+
+@pytest.mark.parametrize("stopped", [True, False])
+@pytest.mark.parametrize("rows", [ROWS, ROWS.replace("Drill", "Kettle")], ids=["distinct", "repeated name"])
+def test_an_edit_conflicts_with_a_new_row_of_an_emptied_table(rows, stopped, tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, rows)
+    b.do("UPDATE item SET note = 'leaks' WHERE id = 1")
+    migrate(a, rebuild(), stopped=stopped, then="DELETE FROM item; INSERT INTO item (name) VALUES ('Radio'), ('Tent')")
+    migrate(b, rebuild())
+    assert "leaks" in contested(devices)
 
 
 @pytest.mark.parametrize("copy", [rebuild, refill])
-@pytest.mark.parametrize("values", ["id, hex(name), price, note", "id, name, price * 100, note"])
-def test_rows_that_a_migration_has_converted_stay_the_same_rows(copy, values, tmp_path):
+@pytest.mark.parametrize("name", ["hex(name)", "iif(id > 1, hex(name), name)", "name"])
+def test_rows_that_a_migration_has_converted_stay_the_same_rows(copy, name, tmp_path):
     devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
-    b.do("UPDATE item SET note = 'whisk is broken' WHERE id = 4")
-    migrate(a, copy(values), stopped=True)
-    migrate(b, copy(values))
-    assert [row[::3] for row in agreed(devices, ITEMS)] == [(1, None), (2, None), (3, None), (4, "whisk is broken")]
+    migration = copy(f"id, {name}, price * 100, note")
+    migrate(a, migration, stopped=True)
+    migrate(b, migration)
+    assert agreed(devices, "SELECT id, price FROM item") == [(1, 2500), (2, 8000), (3, 1200), (4, 6000)]
     assert listed(devices) == []
+
+
+@pytest.mark.parametrize("copy", [rebuild, refill])
+def test_a_converted_row_shows_a_concurrent_edit_and_lists_a_concurrent_delete(copy, tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
+    b.do(f"{DELETE}; UPDATE item SET price = 13 WHERE id = 3")
+    b.settle()
+    for device in devices:
+        migrate(device, copy("id, hex(name), price, note"), stopped=device is a)
+        sync(*devices, strict=False)
+    assert agreed(devices, "SELECT price FROM item") == [(25,), (80,), (13,), (60,)]  # row 4 may be a new one
+    assert None in [each.column for each in listed(devices)]

@@ -114,6 +114,17 @@ def test_a_child_that_takes_a_deleted_id_does_not_get_its_edits(tmp_path, old, c
     assert listed(members)
 
 
+def test_a_reused_id_is_found_below_one_whose_row_differs_in_every_cell(tmp_path):
+    rows = "INSERT INTO item (name) VALUES ('Kettle'), ('Lamp'), ('Mixer')"
+    a, b = members = with_profile(tmp_path, "CREATE TABLE item (id INTEGER PRIMARY KEY, name, note)", None, rows)
+    a.release()
+    a.do("DELETE FROM item WHERE id > 1; INSERT INTO item VALUES (2, 'Radio', NULL), (3, 'Tent', 'new')")
+    b.do("UPDATE item SET note = 'flickers' WHERE id = 2")
+    adopt_again(a, b)
+    assert agreed(members, "SELECT note FROM item WHERE name = 'Radio'") == [(None,)]
+    assert listed(members)
+
+
 def test_another_file_at_the_path_is_not_compared_with_the_kept_base(tmp_path):
     a, b = members = tasks(tmp_path)
     backup = a.back_up()

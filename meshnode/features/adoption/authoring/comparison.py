@@ -234,7 +234,8 @@ class Comparison:
             return Source.SHOWN  # it belongs to a dropped column that had this name
         is_migrated = provenance.came_with_migration(rank)
         # If the file shows 5, and a migration or this node's own repair has written 5 again, no user has chosen that.
-        is_repeat = name in shown and same_value(value, shown[name])
+        # But a later version's 5 may have another unit, or belong to a row that has taken this one's id.
+        is_repeat = name in shown and same_value(value, shown[name]) and not provenance.order(rank).is_ahead
         if (is_repeat and (is_migrated or rank[SITE_OF_RANK] == self._site)) or provenance.is_filler(name, rank, value):
             return Source.GENERATED
         former = self._binding.renamed.get(name)

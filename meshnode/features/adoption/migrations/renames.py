@@ -71,15 +71,6 @@ def find_columns(
     return renames
 
 
-def rewritten_columns(session: Session, db: sqlite3.Connection, table: BoundTable) -> set[str]:
-    """Return the columns in which several sampled rows had a value, and none has kept it."""
-    page = session.run(lambda workspace: base_rows.page(workspace.tx, table.no, b"", _SAMPLE_ROWS))
-    # An interrupted capture may have put the new values in `kept` already.
-    rows = _pair(db, table.app, (base.values | base.mapped for _, base in page if not base.hidden))
-    filled = (name for name in table.app.columns if sum(old.get(name) is not None for old, _ in rows) > 1)
-    return {name for name in filled if not _count_equal(rows, name, name)}
-
-
 def has_rows_of(db: sqlite3.Connection, table: AppTable, sample: Sequence[Values]) -> bool:
     """Return whether a table is a copy of the one that had these rows. Equal keys alone do not show that."""
     rows = _pair(db, table, sample)
