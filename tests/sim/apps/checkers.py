@@ -417,8 +417,16 @@ async def listed_once(state: State) -> Findings:
             sharing = [*twins, *(each for each in listed if each.kind == "id")]
             if any((each.table, each.key) == (one.table, one.key) for each in sharing):
                 state.excuse("two rows with one id have the same conflict, on one card")
+            elif any(_is_another_delete(device.name, *pair) for pair in permutations((one, other))):
+                state.excuse("a device lists its delete of a moved row beside another device's delete")
             else:
                 yield Finding(f"{device.name} lists both the {describe(one)} and the {describe(other)}")
+
+
+def _is_another_delete(device: str, own: ConflictView, other: ConflictView) -> bool:
+    """Return whether `own` is a delete that only this device lists, and `other` has another device's delete."""
+    deleters = [{side.name for side in (each.ours, each.theirs) if side.value is None} for each in (own, other)]
+    return own.kind == "value" and own.column is None and deleters[0] == {device} and device not in deleters[1]
 
 
 def _cleared(conflict: ConflictView) -> set[str]:

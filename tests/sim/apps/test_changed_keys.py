@@ -125,3 +125,13 @@ def test_the_oracle_follows_a_parent_that_had_no_tag_when_it_first_moved():
     identities.join(first, Row("t0", ("d",), None))
     assert identities.share_a_moved_row(first, last)
     assert not identities.share_a_moved_row(first, other)
+
+
+def test_deletes_of_a_rows_old_and_new_key_are_two_conflicts():
+    async def script(mesh):
+        a, b, c = mesh.members
+        other_row = (c, "INSERT INTO t0 (id) VALUES (2)"), (c, "DELETE FROM t0 WHERE id = 2")
+        await write_apart(mesh, (a, "DELETE FROM t0"), *other_row, (b, MOVE))
+        assert sorted(each.kind for each in await a.node.conflicts()) == ["incomplete", "value"]
+
+    assert play(script, devices=3, schema=TEXT_KEYS).findings == []

@@ -27,6 +27,7 @@ EVERYDAY_EXCUSES = {
     "another conflict hides the chosen side",
     "the parent's conflict comes first",
     "the user must choose the parent",
+    "a device lists its delete of a moved row beside another device's delete",
     "only the whole history shows that a migration's result was deleted knowingly",
     "an edit around an undeclared migration has made its column seem converted",
     "a value that a user may have set back is replaced by an edit around a migration",
