@@ -83,3 +83,14 @@ def test_a_converted_row_shows_a_concurrent_edit_and_lists_a_concurrent_delete(c
         sync(*devices, strict=False)
     assert agreed(devices, "SELECT price FROM item") == [(25,), (80,), (13,), (60,)]  # row 4 may be a new one
     assert None in [each.column for each in listed(devices)]
+
+
+def test_a_row_is_not_in_doubt_if_another_device_has_converted_it_alike(tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
+    migration = rebuild("id, hex(name), price, note")
+    migrate(a, migration)
+    a.time.now_ms += 60_000
+    a.do(f"{DELETE}; UPDATE item SET price = 13 WHERE id = 3")
+    sync(*devices, strict=False)
+    migrate(b, migration)
+    assert (agreed(devices, "SELECT price FROM item"), listed(devices)) == ([(25,), (80,), (13,)], [])

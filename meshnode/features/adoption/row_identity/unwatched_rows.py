@@ -11,24 +11,36 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from meshnode.features.adoption.row_identity.likeness import Likeness
+from meshnode.features.adoption.row_identity.likeness import Likeness, may_identify
 from meshnode.features.adoption.state import base_rows
 from meshnode.features.adoption.state.base_rows import BaseRow
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.app_file import FileRow, Key
-from meshnode.features.app_files.tables import Values
+from meshnode.features.app_files.tables import Values, differing, same_value
+from meshnode.store.tables import whole_rows
 
 
 def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Iterable[FileRow]) -> set[Key]:
     """Return the keys of the rows that have lost a distinctive value, and have kept none that identifies them."""
-    binding, bases, pairs = workspace.bindings[table.no], dict[bytes, BaseRow](), list[tuple[Key, Values, Values]]()
+    binding, bases, current = workspace.bindings[table.no], dict[bytes, BaseRow](), dict[bytes, Values]()
     renamed = {name: former for name, former in binding.renamed.items() if name in binding.added}
     for key, values, _ in rows:
         if values and (found := base_rows.holder(workspace.tx, table.no, table.app.uniques[0].claim(key))):
             stored_key, base = found
             carried = {name: base.file_row.get(former) for name, former in renamed.items()}
-            bases[stored_key] = replace(base, kept=carried | base.kept)
-            pairs.append((key, bases[stored_key].file_row, values))
-    likeness = Likeness(workspace.tx, table, bases.items())
-    return {key for key, old, new in pairs if not likeness.shared(old, new) and likeness.is_in_doubt(old, new)}
+            bases[stored_key], current[stored_key] = replace(base, kept=carried | base.kept), values
+    likeness, in_doubt = Likeness(workspace.tx, table, bases.items()), set[Key]()
+    for stored_key, new in current.items():
+        old = bases[stored_key].file_row
+        is_unlike = not likeness.shared(old, new) and likeness.is_in_doubt(old, new)
+        if is_unlike and not _is_known_result(workspace, table, stored_key, old, new):
+            in_doubt.add(table.app.key_of(new))
+    return in_doubt
+
+
+def _is_known_result(workspace: Workspace, table: BoundTable, key: bytes, old: Values, new: Values) -> bool:
+    """Return whether the row's log has what replaced its distinctive values, as after a peer's equal migration."""
+    writes = [each.columns or {} for each in whole_rows.history(workspace.tx, table.no, key)]
+    replaced = (name for name in differing(old, new, table.app.columns) if may_identify(table, name, old.get(name)))
+    return all(any(name in each and same_value(each[name], new[name]) for each in writes) for name in replaced)

@@ -41,14 +41,17 @@ def _cells_in_doubt(workspace: Workspace, row: RowId, old: BaseRow, new: BaseRow
     tx, table = workspace.tx, workspace.tables[row.table_no]
     if not (marks := migration_marks.latest(tx, row)):
         return
-    provenance, clocks, history = workspace.provenance(table), old.clocks, whole_rows.history(tx, *row)
+    provenance, clocks = workspace.provenance(table), old.clocks
     position = max(each.position for each in marks)
     for name in differing(old.mesh_row, new.mesh_row, table.app.columns):
         value = old.mesh_row.get(name)
         shown = clocks.get(name) or min(clocks.values(), default=None)  # an insert omits its nulls
+        if shown is None or provenance.order(shown) is Order.SAME:
+            continue  # no migration has run since, so a cell that changes often does not read its log each time
+        history = whole_rows.history(tx, *row)
         writes = {each.rank: each.columns[name] for each in history if each.columns and name in each.columns}
-        converting = [rank for rank in writes if shown and provenance.may_convert(rank, shown)]
-        if shown is None or all(_is_of_later_migration(workspace, table, rank, marks) for rank in converting):
+        converting = [rank for rank in writes if provenance.may_convert(rank, shown)]
+        if all(_is_of_later_migration(workspace, table, rank, marks) for rank in converting):
             continue
         if value is not None and name not in clocks and not _may_be_computed(workspace, table, name):
             continue  # no event has written it, and it is what this file's migration gave every row of a new column
