@@ -49,13 +49,14 @@ def _cells_in_doubt(workspace: Workspace, row: RowId, old: BaseRow, new: BaseRow
         if shown is None or provenance.order(shown) is Order.SAME:
             continue  # no migration has run since, so a cell that changes often does not read its log each time
         history = whole_rows.history(tx, *row)
-        writes = {each.rank: each.columns[name] for each in history if each.columns and name in each.columns}
-        converting = [rank for rank in writes if provenance.may_convert(rank, shown)]
+        writes = ((each.rank, each.columns[name]) for each in history if each.columns and name in each.columns)
+        other_values = [rank for rank, written in writes if not same_value(written, value)]
+        converting = [rank for rank in other_values if provenance.may_convert(rank, shown)]
         if all(_is_of_later_migration(workspace, table, rank, marks) for rank in converting):
             continue
         if value is not None and name not in clocks and not _may_be_computed(workspace, table, name):
             continue  # no event has written it, and it is what this file's migration gave every row of a new column
-        if any(rank.startswith(shown) and not same_value(each, value) for rank, each in writes.items()):
+        if any(rank.startswith(shown) for rank in other_values):
             continue  # the file has its own result, which signing has compared already
         if any(at >= position and event.rank.startswith(shown) for at, event in event_log.of_row(tx, *row)):
             continue  # the value arrived after this file's migration
