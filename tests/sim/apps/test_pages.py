@@ -60,3 +60,26 @@ def test_wait_succeeds_although_only_one_device_doubts_that_a_value_was_converte
         assert (await a.node.wait(timeout_s=30)).complete
 
     assert play(script, *FEATURES, schema=THREE_MIGRATIONS).findings == []
+
+
+@pytest.mark.filterwarnings("ignore:.*this device may not write")  # the picture that its migration has inserted
+@pytest.mark.parametrize("releases", [(2, 3), (1, 2, 3)])
+def test_a_reader_keeps_a_value_that_it_has_converted_in_smaller_steps_than_a_writer(releases):
+    async def upgrade(device, release):
+        await device.stop()
+        device.program.release = release
+        await device.start()
+
+    async def script(mesh):
+        a, b, reader = mesh.members
+        await mesh.pages.write(a)
+        await act(mesh, a, "sync")
+        await upgrade(a, 3)
+        await mesh.pages.write(b)
+        for release in releases:
+            await act(mesh, a, "sync")
+            await upgrade(reader, release)
+        await act(mesh, a, "sync")
+        assert await reader.node.conflicts() == []
+
+    assert play(script, *FEATURES, "reader", schema=THREE_MIGRATIONS, devices=3).findings == []
