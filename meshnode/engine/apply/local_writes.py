@@ -225,13 +225,15 @@ def _draft_changeset(
 
 
 def _check_ids(tx: Tx, changes: Sequence[LocalChange], tables: Sequence[ReplicatedTable]) -> None:
-    """Raise BusyError if an id means one row in a file that awaits a migration, and another or none in the store."""
-    waiting = {no for file in adopted_files.read_all(tx) for no in file.state.waiting}
+    """Raise BusyError if, until a device upgrades, an id means one row in a file and another or none in the store."""
+    states = [file.state for file in adopted_files.read_all(tx)]
+    too_new, has_too_old = {no for each in states for no in each.waiting}, any(each.awaits_upgrade for each in states)
     for change, table in zip(changes, tables, strict=True):
-        if table.no in waiting and shows_deleted_row(tx, table, change.key):
+        if (table.no in too_new or has_too_old) and shows_deleted_row(tx, table, change.key):
+            version, device = ("a newer", "this") if table.no in too_new else ("an older", "the other")
             raise BusyError(
-                f"a newer version of the application has deleted row {key_text(change.key)} of table {table.text!r}, "
-                "which the file still shows: change it in the application, or upgrade that first"
+                f"{version} version of the application has deleted row {key_text(change.key)} of table {table.text!r}, "
+                f"which the file still shows: change it in the application, or first upgrade that on {device} device"
             )
 
 

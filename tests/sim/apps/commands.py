@@ -16,7 +16,7 @@ from sim.apps.mesh import Mesh
 
 
 async def put(mesh: Mesh, device: Device, table: str, key: Any, column: str, value: Any) -> bool:
-    """Write one cell. Return False if the row has just left the file, or a newer version has deleted it."""
+    """Write one cell. Return False if the row has just left the file, or another version has deleted it."""
     async with mesh.deciding(device), mesh.overruling(device):
         for row in (each for each in mesh.rows(device)[table] if each["id"] == key and column in each):
             # `put` replaces what `get` returns, which is ahead of a file that awaits a migration.
@@ -24,7 +24,9 @@ async def put(mesh: Mesh, device: Device, table: str, key: Any, column: str, val
             try:
                 await device.node.put(table, {"id": key}, {column: value})
             except BusyError as error:
-                if "newer version" not in str(error) or mesh.version(device) == mesh.newest_version:
+                is_behind = "newer version" in str(error) and mesh.version(device) < mesh.newest_version
+                is_ahead = "older version" in str(error) and mesh.version(device) > 0
+                if not (is_behind or is_ahead):
                     raise
                 return False
             for each in [row] if stored is None else [row, {**row, "tag": None, column: None, **stored.columns}]:

@@ -50,6 +50,23 @@ def test_put_refuses_the_id_of_a_shown_row_that_a_newer_version_has_deleted(is_i
     assert play(script, "migrations", schema=RENAME).findings == []
 
 
+def test_put_refuses_the_id_of_a_shown_row_whose_delete_awaits_its_authors_upgrade():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v1')")
+        await act(mesh, a, "sync", "migrate")
+        await mesh.execute(b, "DELETE FROM t0")
+        await act(mesh, a, "sync")
+        assert [row["tag"] for row in mesh.rows(a)["t0"]] == ["v1"]
+        with pytest.raises(BusyError, match="older version"):
+            await a.node.put("t0", {"id": 3}, {"b": "refused"})
+        for _ in range(2):  # this device's own delete does not wait
+            await a.node.put("t0", {"id": 9}, {})
+            await a.node.remove("t0", {"id": 9})
+
+    assert play(script, "migrations", "database", "declared_versions", "accepts", "pages").findings == []
+
+
 def test_setting_a_value_back_under_its_former_name_conflicts_with_an_edit_under_the_new_one():
     async def script(mesh):
         a, b = mesh.members
