@@ -6,7 +6,8 @@ id now. Two devices may also give one id to different rows, or store the same th
 
 The evidence is *identifying* values: text, blobs and large numbers such as times, that no other row is seen to have in
 that column. Each one that is kept speaks for one row, and each that was taken from another row speaks against. A text
-that was only edited counts as kept, or a row with a single text could never change.
+that was only edited counts as kept, or a row with a single text could never change. A kept foreign key does not,
+because the new row may be a sibling.
 """
 
 from __future__ import annotations
@@ -40,6 +41,10 @@ class Likeness:
         views = [base.file_row for base in dict([*sample, *rows]).values() if not base.hidden]
         self._sample = views[:_SAMPLE_ROWS]
         self._counts = Counter((name, view.get(name)) for view in views for name in table.app.columns)
+        uniques = [set(each.columns) for each in table.app.indexes if each.columns]
+        referring = {name for each in table.app.references for name in each.columns}
+        without_siblings = {name for each in uniques if each <= referring for name in each}
+        self._own_columns = table.app.columns.keys() - (referring - without_siblings)
 
     def is_same_row(self, old: Values, new: Values) -> bool:
         """Return whether `new` is a version of `old`, which must be one of the given rows."""
@@ -47,7 +52,8 @@ class Likeness:
         taken = [name for name in changed if self._identifies(name, new.get(name))]  # from other rows
         kept = self.shared(old, new)
         if kept == len(taken):  # comparing texts is slow, so it only breaks a tie
-            kept += sum(self._is_edit(name, old.get(name), new.get(name)) for name in changed if name not in taken)
+            edited = self._own_columns.intersection(changed).difference(taken)
+            kept += sum(self._is_edit(name, old.get(name), new.get(name)) for name in edited)
         return not changed or kept > len(taken) or (kept == len(taken) and not self._has_integer_key(old))
 
     def is_in_doubt(self, old: Values, new: Values) -> bool:
@@ -67,10 +73,12 @@ class Likeness:
 
     def shared(self, known: Values, other: Values) -> int:
         """Count the identifying values of one of the given rows that another has too."""
-        columns = self._table.app.columns
-        return sum(
-            self._identifies(name, known.get(name)) for name in columns.keys() - differing(known, other, columns)
-        )
+        equal = self._own_columns.difference(differing(known, other, self._own_columns))
+        return sum(self._identifies(name, known.get(name)) for name in equal)
+
+    def is_identified(self, row: Values) -> bool:
+        """Return whether one of the given rows has any identifying value."""
+        return any(self._identifies(name, row.get(name)) for name in self._table.app.columns)
 
     def _is_edit(self, column: str, old: Any, new: Any) -> bool:
         """Return whether a text has kept most of itself, and more than it has in common with any other row's."""
