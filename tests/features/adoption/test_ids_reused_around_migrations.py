@@ -94,3 +94,14 @@ def test_a_row_is_not_in_doubt_if_another_device_has_converted_it_alike(tmp_path
     sync(*devices, strict=False)
     migrate(b, migration)
     assert (agreed(devices, "SELECT price FROM item"), listed(devices)) == ([(25,), (80,), (13,)], [])
+
+
+def test_a_new_row_is_in_doubt_although_the_deleted_one_once_had_its_name(tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
+    for name in ("Radio", "Mixer"):
+        b.do(f"UPDATE item SET name = '{name}' WHERE id = 4")
+        sync(*devices)
+    b.do("UPDATE item SET note = 'whisk is broken' WHERE id = 4")
+    migrate(a, rebuild(), stopped=True, then=f"{DELETE}; {INSERT}")
+    migrate(b, rebuild())
+    assert "whisk is broken" in contested(devices)

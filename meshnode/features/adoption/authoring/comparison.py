@@ -272,9 +272,7 @@ class Comparison:
         return former if is_moved and same_value(value, shown.get(former or "")) else None
 
     def _repeats_migration(self, name: str, value: Any) -> bool:
-        """Return whether another device's migration has given a cell this value too."""
-        writes = (each for each in self._writes_of(name, value) if each.site != self._site)
-        return any(self._provenance.came_with_migration(each.rank) for each in writes)
+        return self._provenance.is_peers_result(self._history, name, value, self._site)
 
     def _was_set_back(self, former: str, value: Any) -> bool:
         """Return whether users have replaced a value under a column's former name, and then written it again.

@@ -17,7 +17,7 @@ from meshnode.features.adoption.state.base_rows import BaseRow
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.app_file import FileRow, Key
-from meshnode.features.app_files.tables import Values, differing, same_value
+from meshnode.features.app_files.tables import Values, differing
 from meshnode.store.tables import whole_rows
 
 
@@ -40,7 +40,7 @@ def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Iterable[FileRo
 
 
 def _is_known_result(workspace: Workspace, table: BoundTable, key: bytes, old: Values, new: Values) -> bool:
-    """Return whether the row's log has what replaced its distinctive values, as after a peer's equal migration."""
-    writes = [each.columns or {} for each in whole_rows.history(workspace.tx, table.no, key)]
+    """Return whether another device's migration has replaced the row's distinctive values in the same way."""
+    history, provenance = whole_rows.history(workspace.tx, table.no, key), workspace.provenance(table)
     replaced = (name for name in differing(old, new, table.app.columns) if may_identify(table, name, old.get(name)))
-    return all(any(name in each and same_value(each[name], new[name]) for each in writes) for name in replaced)
+    return all(provenance.is_peers_result(history, name, new[name], workspace.context.site) for name in replaced)

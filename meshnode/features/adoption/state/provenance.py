@@ -13,6 +13,7 @@ from meshnode.features.definitions.mesh_schema import MeshTable
 from meshnode.features.definitions.versions import AppVersion, Order, Versions
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.schema_records import Unconverted
 from meshnode.model.tokens import is_internal
@@ -88,6 +89,11 @@ class Provenance:
 
     def came_with_migration(self, rank: Rank) -> bool:
         return self._table.came_with_migration(rank)
+
+    def is_peers_result(self, history: Iterable[Event], column: str, value: Any, own_site: bytes) -> bool:
+        """Return whether a row's events show that another device's migration has given a cell this value."""
+        writes = (each for each in history if same_value((each.columns or {}).get(column, ...), value))
+        return any(each.site != own_site and self.came_with_migration(each.rank) for each in writes)
 
     def is_filler(self, column: str, rank: Rank, value: Any) -> bool:
         """Return whether an event is known to have only filled a new column."""
