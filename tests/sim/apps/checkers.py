@@ -18,6 +18,7 @@ from sim.apps.cells import EXISTS, Cell, Missing, Row, Rows, Snapshot, key_of, r
 from sim.apps.device import Device
 from sim.apps.history import HIDING, Kind, Replacements, Write
 from sim.apps.mesh import Finding, Mesh, describe
+from sim.apps.migration_windows import SET_BACK
 from sim.apps.profiles import LOCAL
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.schema import CONVERSION, columns_of
@@ -172,7 +173,7 @@ async def conflicts_are_concurrent(state: State) -> Findings:
             elif _may_pass_for_a_migration(state, conflict):
                 state.excuse(_LATE_VERSION)
             elif _may_be_set_back(state, conflict):
-                state.excuse("a value that a user may have set back is replaced by an edit around a migration")
+                state.excuse(SET_BACK)
             else:
                 yield Finding(f"no two concurrent writes explain the {describe(conflict)}")
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 BEFORE_S: Final = 2
+SET_BACK: Final = "a value that a user may have set back is replaced by an edit around a migration"
 
 
 @dataclass

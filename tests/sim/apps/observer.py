@@ -11,12 +11,15 @@ from pathlib import Path
 from typing import Final
 from unittest.mock import patch
 
+import cbor2
+
 from meshnode.errors import MeshError
 from meshnode.store.sqlite.database import Database, Tx
 from sim.apps import pages, starter_rows, tasks
 from sim.apps.cells import Rows
 from sim.apps.device import Device
 from sim.apps.mesh import Finding, Mesh
+from sim.apps.migration_windows import SET_BACK
 from sim.apps.tasks import Task, Transaction
 from sim.watch import EXCUSE
 
@@ -24,7 +27,7 @@ GRACE_S: Final = 300
 
 # The API answers only after further commits, by when a conflict may have ended.
 TASK_CONFLICTS: Final = f"""
-SELECT name, key FROM meshnode_conflicts JOIN meshnode_tables ON meshnode_tables.no = table_no
+SELECT name, key, column_name FROM meshnode_conflicts JOIN meshnode_tables ON meshnode_tables.no = table_no
 WHERE status = 'open' AND name IN {tasks.TABLES}"""
 
 
@@ -34,6 +37,7 @@ class Observer:
         self._reported: set[tuple[str, str]] = set()
         self._excused: set[tuple[Device, Transaction]] = set()
         self._given_up: set[tuple[Device, Transaction]] = set()
+        self._set_back: set[tuple[Device, str, str | None]] = set()
 
     @contextmanager
     def watching(self) -> Iterator[None]:
@@ -63,8 +67,8 @@ class Observer:
                     self._check_rows(device, mesh.history.rows(db))
                 if mesh.tasks.is_typed:
                     self._check_tasks(device, tasks.read(db))
-                for table, key in db.execute(TASK_CONFLICTS).fetchall() if mesh.tasks.exist else ():
-                    self._report("no_conflict_flashes", f"{device.name} lists a conflict on {table}[{key!r}]")
+                for table, key, column in db.execute(TASK_CONFLICTS).fetchall() if mesh.tasks.exist else ():
+                    self._check_conflict(device, table, cbor2.loads(key)["id"], column)
 
     def _read_file(self, path: Path) -> None:
         mesh = self._mesh
@@ -105,6 +109,13 @@ class Observer:
             self._report("reads_succeed", f"the live query on {device.name} ends with {error!r}")
 
     # --- Judging
+
+    def _check_conflict(self, device: Device, table: str, key: str, column: str | None) -> None:
+        if not self._mesh.tasks.may_be_set_back(device, key, column):
+            self._report("no_conflict_flashes", f"{device.name} lists a conflict on {table}[{key!r}]")
+        elif (device, key, column) not in self._set_back:
+            self._set_back.add((device, key, column))
+            self._mesh.happened[EXCUSE + SET_BACK] += 1
 
     def _check_tasks(self, device: Device, shown: list[Task]) -> None:
         mesh = self._mesh

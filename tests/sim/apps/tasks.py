@@ -164,6 +164,12 @@ class Tasks:
         windows = {each.name: each.migration_windows for each in self._mesh.devices}
         return max(max(each.version, windows[each.device].version_of(each.at_s)) for each in self.writing(key))
 
+    def may_be_set_back(self, device: Device, key: str, column: str | None) -> bool:
+        """Return whether a device wrote a row twice around a migration, and another wrote this cell around one."""
+        windows = {each.name: each.migration_windows for each in self._mesh.devices}
+        authors = [each.device for each in self.writing(key) if windows[each.device].version_of(each.at_s)]
+        return authors.count(device.name) > 1 and column != device.name and column in authors
+
     def writing(self, key: str) -> list[Transaction]:
         return [each for each in self._transactions if key in (*each.inserted, *each.edited, *each.deleted)]
 

@@ -322,3 +322,27 @@ def test_without_a_rebuild_a_replaced_value_may_be_listed_only_if_both_devices_w
     assert edits_while_stopped(by_both=False).findings == []
     with patch.object(skipped_versions, "SHORTEST_MS", 0):  # a single write then seems to have skipped a version
         assert edits_while_stopped(by_both=False).failed == {"conflicts_are_concurrent"}
+
+
+def tasks_edited_while_stopped(*, edits):
+    async def script(mesh):
+        a, b = mesh.members
+        keys = await mesh.tasks.write(a, inserts=1)
+        await act(mesh, a, "sync")
+        for device, count in ((a, 1), (b, edits)):
+            await device.stop()
+            await act(mesh, device, "migrate")
+            for _ in range(count):
+                await mesh.tasks.write(device, edited=keys)
+                await asyncio.sleep(5)
+
+    return play(script, "migrations", "tasks", "observer", schema=DERIVE)
+
+
+def test_a_replaced_cell_of_a_task_may_be_listed_only_where_the_task_was_written_twice():
+    outcome = tasks_edited_while_stopped(edits=2)
+    assert outcome.findings == []
+    assert excuses(outcome) == {"a value that a user may have set back is replaced by an edit around a migration"}
+    assert tasks_edited_while_stopped(edits=1).findings == []
+    with patch.object(skipped_versions, "SHORTEST_MS", 0):
+        assert "no_conflict_flashes" in tasks_edited_while_stopped(edits=1).failed
