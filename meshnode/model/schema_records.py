@@ -61,6 +61,7 @@ class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     filled_ms: int = 0  # a later event has the filler because a user chose it
     filled_all: bool = False  # every row had the filler
     renamed_from: str = ""  # the column whose values it took over. Unlike `former_names`, this redirects no event
+    computed_by: bytes = b""  # the id of the version that added it, if that may have computed it from a dropped column
 
 
 class ForeignKey(msgspec.Struct, frozen=True):
@@ -100,10 +101,7 @@ class Creation(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Unconverted(msgspec.Struct, frozen=True, array_like=True):
-    """The writes to a column that the migration to `version` has missed.
-
-    Without `events`, it says that the migration has added the column and may have computed it from a dropped one.
-    """
+    """The writes to a column that the migration to `version` has missed."""
 
     version: bytes
     column: str
@@ -381,6 +379,7 @@ def _check_column(column: ColumnDefinition) -> None:
         scalar = value in _INT64 if type(value) is int else not isinstance(value, list | dict)
         _require(scalar, "a default must be a column value")
     _require(all(0 < len(each) <= DIGEST_BYTES for each in column.rewritten_by), "a version id has 1 to 32 bytes")
+    _require(len(column.computed_by) <= DIGEST_BYTES, "a version id has at most 32 bytes")
 
 
 def _check_file(file: FileTable) -> None:

@@ -56,11 +56,10 @@ class MeshTable:
                 pair, number, version = CHOICE.unpack(choice)
                 self.choices.setdefault(pair, []).append(Choice(site, number, version))
         for missed in definition.file.unconverted if definition.file else ():
-            if missed.events:
-                self.unconverted.setdefault(missed.column, {}).update(dict.fromkeys(missed.events, missed.version))
-            elif computing := self._versions.by_id.get(missed.version):
-                self.computed_by.setdefault(missed.column, set()).add(computing)
+            self.unconverted.setdefault(missed.column, {}).update(dict.fromkeys(missed.events, missed.version))
         for column in definition.columns:
+            if not column.filled_all and (computing := self._versions.by_id.get(column.computed_by)):
+                self.computed_by.setdefault(column.name, set()).add(computing)
             if column.filler is not None:
                 self.fillers.setdefault(column.name, {})[site] = column
             for version in filter(None, map(self._versions.by_id.get, column.rewritten_by)):

@@ -119,7 +119,8 @@ def _definition(
             filler=binding.fillers.get(name),
             rewritten_by=tuple(binding.rewritten_by.get(name, ())),
             filled_ms=binding.filled.get(name, _NOT_FILLED)[0],
-            filled_all=binding.filled.get(name, _NOT_FILLED)[1],
+            filled_all=binding.filled_every_row(name),
+            computed_by=binding.computed_by.get(name, b""),
         )
         for name, column in app.columns.items()
     ]

@@ -38,34 +38,39 @@ def record_hidden(workspace: Workspace, table: BoundTable, version: AppVersion) 
     bases = base_rows.stream(tx, table.no, sorted(file_conflicts.hidden_keys(tx, table.no)))
     # A duplicate gets the writes of the row that stands for it.
     hidden = [key for key, base in bases if base.hidden not in (Hidden.NO, Hidden.DELETED, Hidden.DUPLICATE)]
-    if not (hidden or workspace.bindings[table.no].dropped) or not is_writer(workspace.context):
+    if not hidden or not is_writer(workspace.context):
         return
-    rewritten, computed = _converted_columns(workspace, table, version)
+    rewritten, computed = _rewritten_columns(workspace, table, version), computed_columns(workspace, table)
     for stored in filter(None, (store_rows.load(tx, table, key) for key in hidden)):
         for name, rank, value in _cells(workspace, table, stored):
             is_converted = workspace.provenance(table).order(rank).is_ahead
             if not is_converted and (name in computed or (name in rewritten and value is not None)):
                 missed[name].append(rank)
-    # Any deleted row may be restored later, so the computed columns are also published without writes.
-    binding = bindings.read_binding(tx, table.no)
-    varying = [(name, ()) for name in sorted(computed) if not binding.filled_every_row(name)]
-    _publish(workspace, table, version, [*missed.items(), *varying])
+    _publish(workspace, table, version, missed.items())
 
 
-def _converted_columns(workspace: Workspace, table: BoundTable, version: AppVersion) -> tuple[set[str], set[str]]:
-    """Return the columns that a migration has rewritten, and the new ones that may be computed from dropped ones."""
-    binding, compare = bindings.read_binding(workspace.tx, table.no), workspace.mesh.versions.compare
-    changed, rewritten = set[str](), set[str]()
+def computed_columns(workspace: Workspace, table: BoundTable) -> list[str]:
+    """Return the new columns that the captured migration may have computed from those that it has dropped."""
+    binding, changed = bindings.read_binding(workspace.tx, table.no), set[str]()
+    if set(binding.dropped).issubset(binding.renamed.values()):
+        return []
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             changed.update(base.kept.keys() & base.unsigned.unproven)
+    return [name for name in binding.added if name in changed and name not in binding.renamed]
+
+
+def _rewritten_columns(workspace: Workspace, table: BoundTable, version: AppVersion) -> set[str]:
+    binding, compare = bindings.read_binding(workspace.tx, table.no), workspace.mesh.versions.compare
+    rewritten = set[str]()
+    for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
+        if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
             rewritten.update(base.kept.keys() & base.unsigned.migrated.difference(binding.added))
     # This file may have had no row to show what the migration does.
     for name, versions in workspace.mesh.table(table.schema, table.name).rewritten_by.items():
         if any(compare(each, workspace.version).is_ahead and not compare(each, version).is_ahead for each in versions):
             rewritten.add(name)
-    has_lost_input = not set(binding.dropped).issubset(binding.renamed.values())
-    return rewritten, changed.intersection(binding.added).difference(binding.renamed) if has_lost_input else set()
+    return rewritten
 
 
 def write_keeping_track(workspace: Workspace, changes: Sequence[LocalChange]) -> None:
