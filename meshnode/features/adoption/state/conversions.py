@@ -16,7 +16,8 @@ A reader cannot sign the values that its migration computes, so they stay in its
 table is *final* once every writer has migrated it and those events have arrived. The reader then clears the values that
 no writer has sent, as in a row that was hidden in the writers' files when they migrated.
 
-That holds in any file. Writes are judged only in one that declares its migrations. Nothing here discards a write.
+A table can be final in any file, but a write is awaited or missed only in one that declares its migrations. Nothing
+here discards a write.
 """
 
 from __future__ import annotations
