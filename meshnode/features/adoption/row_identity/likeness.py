@@ -6,8 +6,8 @@ id now. Two devices may also give one id to different rows, or store the same th
 
 The evidence is *identifying* values: text, blobs and large numbers such as times, that no other row is seen to have in
 that column. Each one that is kept speaks for one row, and each that was taken from another row speaks against. A text
-that was only edited counts as kept, or a row with a single text could never change. A kept foreign key does not,
-because the new row may be a sibling.
+that was only edited counts as kept, or a row with a single text could never change. An equal foreign key counts only
+if a UNIQUE constraint rules out that the new row is a sibling.
 """
 
 from __future__ import annotations
@@ -41,10 +41,7 @@ class Likeness:
         views = [base.file_row for base in dict([*sample, *rows]).values() if not base.hidden]
         self._sample = views[:_SAMPLE_ROWS]
         self._counts = Counter((name, view.get(name)) for view in views for name in table.app.columns)
-        uniques = [set(each.columns) for each in table.app.indexes if each.columns]
-        referring = {name for each in table.app.references for name in each.columns}
-        without_siblings = {name for each in uniques if each <= referring for name in each}
-        self._own_columns = table.app.columns.keys() - (referring - without_siblings)
+        self._referring = {name for each in table.app.references for name in each.columns}
 
     def is_same_row(self, old: Values, new: Values) -> bool:
         """Return whether `new` is a version of `old`, which must be one of the given rows."""
@@ -52,7 +49,7 @@ class Likeness:
         taken = [name for name in changed if self._identifies(name, new.get(name))]  # from other rows
         kept = self.shared(old, new)
         if kept == len(taken):  # comparing texts is slow, so it only breaks a tie
-            edited = self._own_columns.intersection(changed).difference(taken)
+            edited = set(changed).difference(taken, self._referring)
             kept += sum(self._is_edit(name, old.get(name), new.get(name)) for name in edited)
         return not changed or kept > len(taken) or (kept == len(taken) and not self._has_integer_key(old))
 
@@ -67,14 +64,15 @@ class Likeness:
         return self._has_integer_key(old) and not all(self._is_edit(name, old[name], new[name]) for name in replaced)
 
     def _has_integer_key(self, row: Values) -> bool:
-        table = self._table.app
-        referring = {name for each in table.references for name in each.columns}
-        return any(type(row[name]) is int for name in table.key_names if name not in referring)
+        return any(type(row[name]) is int for name in self._table.app.key_names if name not in self._referring)
 
     def shared(self, known: Values, other: Values) -> int:
         """Count the identifying values of one of the given rows that another has too."""
-        equal = self._own_columns.difference(differing(known, other, self._own_columns))
-        return sum(self._identifies(name, known.get(name)) for name in equal)
+        table = self._table.app
+        equal = {name for name in table.names if known.get(name) is not None} - {*differing(known, other, table.names)}
+        parents = equal & self._referring
+        has_no_sibling = any(each.columns and parents.issuperset(each.columns) for each in table.indexes)
+        return sum(self._identifies(name, known[name]) for name in (equal if has_no_sibling else equal - parents))
 
     def is_identified(self, row: Values) -> bool:
         """Return whether one of the given rows has any identifying value."""
