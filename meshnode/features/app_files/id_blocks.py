@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from meshnode.features.app_files.app_file import read_row, rows_if_present
+from meshnode.features.app_files.app_file import has_table, read_row, rows_if_present
 from meshnode.features.app_files.tables import AppTable
 from meshnode.model.membership import Membership
 from meshnode.store.tables.definition import quote
@@ -100,9 +100,14 @@ def reset_sequence(db: sqlite3.Connection, table: AppTable) -> None:
 
 def raise_sequences(db: sqlite3.Connection, tables: Sequence[tuple[AppTable, int]], blocks: IdBlocks) -> None:
     """Make each table's next id one of this device's, and higher than the largest that the store knows for it."""
+    # A table that has just got AUTOINCREMENT has no sequence, so SQLite would still reuse its last row's id.
+    stored = dict(rows_if_present(db, "SELECT name, seq FROM sqlite_sequence"))
+    if not (tables and (stored or has_table(db, "sqlite_sequence"))):
+        return  # no table has got AUTOINCREMENT, for example because its ids were too large
     for (table, known), current in zip(tables, _largest_ids(db, [table for table, _ in tables]), strict=True):
         largest = max(current, known)
         sequence = largest if blocks.owns(largest + 1) else blocks.next_block(largest) - 1
-        if sequence != current and can_number(largest):  # near the largest integer, there is no next block
+        # Near the largest integer, there is no next block.
+        if sequence != stored.get(table.name, 0) and can_number(largest):
             reset_sequence(db, table)
             db.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", (table.name, sequence))
