@@ -26,11 +26,11 @@ from meshnode.features.adoption.row_identity.key_changes import trace as trace_k
 from meshnode.features.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
 from meshnode.features.adoption.showing import unconverted, unique_choices
 from meshnode.features.adoption.showing.affected_rows import missing_parents
-from meshnode.features.adoption.showing.unconverted import dropped_values
 from meshnode.features.adoption.showing.unique_choices import free_values
 from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.features.adoption.state.base_rows import BaseRow, Hidden, Role
 from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.dropped_columns import dropped_values
 from meshnode.features.adoption.state.file_conflicts import Version
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits

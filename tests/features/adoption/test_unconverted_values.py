@@ -145,6 +145,18 @@ def test_a_row_that_is_restored_after_its_column_was_replaced(edit_is_later, tmp
     assert "Before the migration, price was 5." in card_of(members).summary
 
 
+def test_a_row_that_gets_another_id_takes_along_the_value_of_a_replaced_column(tmp_path):
+    schema, rows = "CREATE TABLE product (id INTEGER PRIMARY KEY, price)", "INSERT INTO product VALUES (1, 2), (2, 3)"
+    members = a, b = with_profile(tmp_path, schema, None, rows)
+    a.do("INSERT INTO product VALUES (4711, 4)")
+    b.do("INSERT INTO product VALUES (4711, 5)")
+    sync(*members)
+    upgrade(members, NEW_CENTS)
+    a.resolve(*listed(members), first=True)
+    assert missed(members) == [("cents", None)]
+    assert "Before the migration, price was 5." in card_of(members).summary
+
+
 def test_a_row_that_gets_another_id_after_the_migration(tmp_path):
     members = a, b = with_profile(tmp_path, "CREATE TABLE product (id INTEGER PRIMARY KEY, price)", None)
     a.do("INSERT INTO product VALUES (4711, 4)")

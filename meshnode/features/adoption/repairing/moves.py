@@ -21,7 +21,7 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption.authoring.row_changes import create_row
 from meshnode.features.adoption.row_identity import key_changes, shared_keys
 from meshnode.features.adoption.row_identity.parents import pointing_to
-from meshnode.features.adoption.state import base_rows, references, store_rows
+from meshnode.features.adoption.state import base_rows, dropped_columns, references, store_rows
 from meshnode.features.adoption.state.base_rows import Hidden, Role
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.store_rows import StoreRow
@@ -143,6 +143,7 @@ class _Mover:
         elif present is None or not present.state.exists:
             # The copy also needs the values that the row has only under its columns' former names.
             cells = cells_of(table, workspace.current_values(table, stored, None) | values)
+            cells |= dropped_columns.still_needed(workspace, row, cells)
             return create_row(workspace, table, present, values, cells)
         elif differing(present.values, values, table.app.columns):
             self._refuse(row, "another row has the new one")

@@ -21,13 +21,11 @@ from meshnode.features.adoption.state.base_rows import Action, Hidden
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
-from meshnode.features.app_files.tables import Values, same_value
+from meshnode.features.app_files.tables import same_value
 from meshnode.features.definitions.versions import AppVersion
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import Unconverted
-from meshnode.model.tokens import without_internal
 from meshnode.store.tables import whole_rows
-from meshnode.store.tables.pending_rows import RowId
 
 MAX_WRITES: Final = 8192  # per table; they take under a third of a schema record
 
@@ -94,17 +92,6 @@ def write_keeping_track(workspace: Workspace, changes: Sequence[LocalChange]) ->
                 copies[table.no][name].add(stored.newest([name]))
     for table_no, ranks in copies.items():
         _publish(workspace, workspace.tables[table_no], workspace.version, ranks.items())
-
-
-def dropped_values(workspace: Workspace, row: RowId, column: str) -> Values:
-    """Return a row's values in the dropped columns from which a migration may have computed `column`."""
-    table = workspace.tables[row.table_no]
-    if column not in workspace.mesh.table(table.schema, table.name).computed_by:
-        return {}
-    present = {*table.cells, *workspace.new_names(table), *workspace.missing_columns(table)}
-    events = whole_rows.history(workspace.tx, *row)
-    logged = without_internal({name: value for each in events for name, value in (each.columns or {}).items()})
-    return {name: value for name, value in logged.items() if name not in present and value is not None}
 
 
 def _changed_rows(
