@@ -68,6 +68,7 @@ def _record_choice(
     cells = history.cells_on(conflict, chosen)
     if conflict.kind == "write" and conflict.column is None and chosen.value is not None:
         history.identities.join_moved(row_of(conflict.table, conflict.key))
+        history.reject_copies(kept, other.name)
         cells += history.deleted_with(row_of(conflict.table, conflict.key), other.name)
     for cell in cells:
         history.add(device.name, cell, Kind.IMPLIED, Missing.UNKNOWN, file)

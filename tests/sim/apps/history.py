@@ -223,6 +223,13 @@ class History:
             for write in writes or self._with_unique_value(conflict, side):
                 write.rejected |= write not in sparing
 
+    def reject_copies(self, chosen: Iterable[Write], mover: str) -> None:
+        """Record that chosen edits also replace the values that they had seen where a key change has copied those."""
+        for edit in chosen:
+            for each in self.behind(edit.cell._replace(value=edit.seen)):
+                is_copy = each.device == mover and each.seen is Missing.ROW and each.cell.row.key != edit.cell.row.key
+                each.rejected |= is_copy and each.cell.row.tag == edit.cell.row.tag
+
     def _with_unique_value(self, conflict: ConflictView, side: SideView) -> list[Write]:
         """Return the writes of a cell's value that only one user has typed.
 

@@ -1,12 +1,15 @@
 """Resolving a conflict between an edit and a change of the row's key leaves one row, under the new key."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
+from meshnode.features.conflicts.moved_edits import MovedRow
 from sim.apps.cells import Identities, Row
 from sim.apps.commands import choose
 from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play
+from sim.apps.schema import Schema, Table
 
 pytestmark = pytest.mark.slow
 
@@ -135,3 +138,22 @@ def test_deletes_of_a_rows_old_and_new_key_are_two_conflicts():
         assert sorted(each.kind for each in await a.node.conflicts()) == ["incomplete", "value"]
 
     assert play(script, devices=3, schema=TEXT_KEYS).findings == []
+
+
+def edit_chosen_before_the_upgrade(move):
+    async def script(mesh):
+        a, b, c = mesh.members
+        for device in (a, b):
+            await act(mesh, device, "migrate")
+        await write_apart(mesh, (b, EDIT), (a, move))
+        assert mesh.rows(c)["t0"] == []
+        await prefer(mesh, c, b, a)
+
+    return play(script, "migrations", schema=Schema([Table("text", ("t0", "t0"))] * 2, [("add", "t1")]), devices=3)
+
+
+def test_a_chosen_edit_replaces_only_the_copy_of_the_value_that_its_editor_saw():
+    assert edit_chosen_before_the_upgrade(MOVE).findings == []
+    assert edit_chosen_before_the_upgrade(f"{MOVE}, a = 'v4'").findings == []
+    with patch.object(MovedRow, "_has_seen", return_value=True):
+        assert edit_chosen_before_the_upgrade(f"{MOVE}, a = 'v4'").failed == {"nothing_lost"}
