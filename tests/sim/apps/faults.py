@@ -222,7 +222,7 @@ def computed_defaults_unsigned() -> Patch:
 
 def columns_count_as_converted() -> Patch:
     """Every migration counts as having converted the column `b`."""
-    return patch.object(unconverted, "_converted_columns", return_value=({"b"}, set()))
+    return patch.object(unconverted, "_rewritten_columns", return_value={"b"})
 
 
 def background_task_raises() -> Patch:
