@@ -326,9 +326,13 @@ class CatchUp:
         return plan.scan is not None and position <= plan.examined_to and position in plan.scan.positions
 
     def phase(self, items: Items, cursor: int) -> Phase | None:
-        """Return the progress to report in a batch, after which the stream is at log position `cursor`."""
+        """Return the progress to report in a batch, after which the stream is at log position `cursor`.
+
+        Events that are resent while the state is being scanned count as state too. The end of the state completes their
+        changesets, so the peer must show them together with the rows that have overwritten the rest.
+        """
         before = self._progress
-        if before is None or not before.last:  # no catch-up, or its state is still being scanned
+        if before is None:
             return None
         omits = self.omits_to > 0
         progress = _progress_after(before, items)

@@ -18,7 +18,8 @@ from meshnode.limits import SKEW_MS
 from meshnode.model.conflict import Status
 from meshnode.model.hlc import Hlc, clock_bytes
 from meshnode.model.scope import Scope
-from meshnode.store.delivery import catch_ups, offers
+from meshnode.store.delivery import catch_ups, offers, resend_queue
+from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import changesets, history_gaps
 from meshnode.store.log.watermarks import all_watermarks
 from meshnode.store.sqlite.stored_events import unpack
@@ -26,6 +27,7 @@ from meshnode.sync.effects import Commit
 from meshnode.sync.send_window import SendWindow
 from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import FEATURE_LIVE, FEATURE_STATE, FEATURES, NO_HISTORY, BatchFrame, Stage
+from meshnode.wire.stream_state import PATH
 
 pytestmark = pytest.mark.slow
 
@@ -150,6 +152,26 @@ def test_an_interrupted_catch_up_resumes_and_includes_later_writes(nodes):
     assert len(received(wire.right)) == 4
     finish(wire)
     assert (b.events(), gaps(b)) == (a.events(), set())
+
+
+def test_events_that_are_resent_before_the_state_is_read_count_as_part_of_it(nodes):
+    a, b, _ = nodes
+    write_versions(a)
+    wire = Wire(a, b)
+    while read(a, catch_ups.sending, b.site) is None:
+        (wire.right.steps() or wire.left.steps())[0]()
+    assert read(a, catch_ups.sending, b.site).last == 0
+
+    def resend_last(tx):
+        stream = Stream(b.site, a.context.sites.number(tx, b.site), PATH)
+        resend_queue.add(tx, stream, resend_queue.EVENT, [a.context.next_position - 1], waiting=False)
+
+    a.context.transact(resend_last)
+    while not b.events():
+        (wire.right.steps() or wire.left.steps())[0]()
+    assert (len(b.events()), len(b.rows())) == (1, 0)
+    finish(wire)
+    assert (b.rows(), read(b, all_watermarks), gaps(b)) == (a.rows(), read(a, all_watermarks), set())
 
 
 def test_a_catch_up_ends_if_the_sender_loses_the_feature(nodes):
