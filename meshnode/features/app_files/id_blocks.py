@@ -7,7 +7,7 @@ largest id it has seen, so a device that receives another's rows must move on to
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -56,18 +56,24 @@ def slot_of(membership: Membership, site: bytes) -> int:
 
 def largest_id(db: sqlite3.Connection, table: AppTable) -> int:
     """Return the id above which SQLite numbers the table's next row."""
-    return _largest_ids(db, [table])[0]
+    return _largest_ids(db, [table], _sequences(db))[0]
 
 
-def _largest_ids(db: sqlite3.Connection, tables: Sequence[AppTable]) -> list[int]:
-    """Return `largest_id` of each table, in two queries however many there are."""
+def _sequences(db: sqlite3.Connection) -> list[tuple[str, object]]:
+    return rows_if_present(db, "SELECT name, seq FROM sqlite_sequence")
+
+
+def _largest_ids(
+    db: sqlite3.Connection, tables: Sequence[AppTable], sequences: Iterable[tuple[str, object]]
+) -> list[int]:
+    """Return `largest_id` of each table, in one query however many there are."""
     queries = (f"((SELECT max({quote(each.key[0].name)}) FROM {each.quoted}))" for each in tables)  # noqa: S608
     found = db.execute(f"VALUES {', '.join(queries)}").fetchall() if tables else []
     largest = {
         table.name: max(0, each) if type(each) is int else 0 for table, (each,) in zip(tables, found, strict=True)
     }
     # With AUTOINCREMENT, SQLite also remembers the largest id that the table has ever had.
-    for name, sequence in rows_if_present(db, "SELECT name, seq FROM sqlite_sequence"):
+    for name, sequence in sequences:
         if name in largest and type(sequence) is int:
             largest[name] = max(largest[name], sequence)
     return list(largest.values())
@@ -100,11 +106,15 @@ def reset_sequence(db: sqlite3.Connection, table: AppTable) -> None:
 
 def raise_sequences(db: sqlite3.Connection, tables: Sequence[tuple[AppTable, int]], blocks: IdBlocks) -> None:
     """Make each table's next id one of this device's, and higher than the largest that the store knows for it."""
-    # A table that has just got AUTOINCREMENT has no sequence, so SQLite would still reuse its last row's id.
-    stored = dict(rows_if_present(db, "SELECT name, seq FROM sqlite_sequence"))
-    if not (tables and (stored or has_table(db, "sqlite_sequence"))):
+    if not tables:
+        return
+    sequences = _sequences(db)
+    if not sequences and not has_table(db, "sqlite_sequence"):
         return  # no table has got AUTOINCREMENT, for example because its ids were too large
-    for (table, known), current in zip(tables, _largest_ids(db, [table for table, _ in tables]), strict=True):
+    # Compare with the stored sequence. Without one, SQLite reuses the last row's id despite AUTOINCREMENT.
+    stored = dict(sequences)
+    in_file = _largest_ids(db, [table for table, _ in tables], sequences)
+    for (table, known), current in zip(tables, in_file, strict=True):
         largest = max(current, known)
         sequence = largest if blocks.owns(largest + 1) else blocks.next_block(largest) - 1
         # Near the largest integer, there is no next block.
