@@ -225,12 +225,13 @@ def _draft_changeset(
 
 
 def _check_ids(tx: Tx, changes: Sequence[LocalChange], tables: Sequence[ReplicatedTable]) -> None:
-    """Raise BusyError if, until a device upgrades, an id means one row in a file and another or none in the store."""
+    """Raise BusyError for the id of a deleted row that a file still shows, because its delete awaits an upgrade."""
     states = [file.state for file in adopted_files.read_all(tx)]
-    too_new, has_too_old = {no for each in states for no in each.waiting}, any(each.awaits_upgrade for each in states)
+    unmigrated = {no for each in states for no in each.waiting}
+    awaits_peer = any(each.awaits_upgrade for each in states)
     for change, table in zip(changes, tables, strict=True):
-        if (table.no in too_new or has_too_old) and shows_deleted_row(tx, table, change.key):
-            version, device = ("a newer", "this") if table.no in too_new else ("an older", "the other")
+        if (table.no in unmigrated or awaits_peer) and shows_deleted_row(tx, table, change.key):
+            version, device = ("a newer", "this") if table.no in unmigrated else ("an older", "the other")
             raise BusyError(
                 f"{version} version of the application has deleted row {key_text(change.key)} of table {table.text!r}, "
                 f"which the file still shows: change it in the application, or first upgrade that on {device} device"
