@@ -98,7 +98,8 @@ def _show_hidden_row(workspace: Workspace, table: BoundTable, conflict: Conflict
     if kind == Hidden.SAME_ID:
         return _renumber(workspace, table, row)
     if kind == Hidden.UNIQUE:
-        return _swap(workspace, table, conflict)
+        rivals = dict.fromkeys([conflict.detail.rival or b"", *unique_choices.preferred_to(workspace, row, base)])
+        return [change for key in rivals for change in _give_way(workspace, table, RowId(table.no, key))]
     if kind == Hidden.INVALID:
         # The user wanted the values that the valid version replaces. Leaving them unread keeps them as conflicts.
         return [each.marked(read=()) for each in _make_valid(workspace, table, row, base, prefer_first=True)]
@@ -232,12 +233,11 @@ def write_version(
     return [table.change(key, part) for key, each in writes for part in limits.payloads(each, len(row.key)) if part]
 
 
-def _swap(workspace: Workspace, table: BoundTable, conflict: Conflict) -> list[LocalChange]:
-    """Return the changes that show a hidden row instead of its rival. Neither row is lost.
+def _give_way(workspace: Workspace, table: BoundTable, row: RowId) -> list[LocalChange]:
+    """Return the changes that let a hidden row be shown instead of this rival. Neither row is lost.
 
     The row that got the unique value first is shown, so the rival's value is written again to make it the later one.
     """
-    row = RowId(table.no, conflict.detail.rival or b"")
     if (rival := store_rows.load(workspace.tx, table, row.key)) is None:
         return []
     current = workspace.current_values(table, rival, base_rows.get(workspace.tx, row))

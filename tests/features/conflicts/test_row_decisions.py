@@ -70,6 +70,18 @@ def test_a_choice_between_two_rows_can_be_changed(tmp_path):
     assert (listed(members), agreed(members, ROWS)) == ([], [("b", 2), ("k", "note")])
 
 
+def test_choosing_a_row_overrules_an_earlier_choice_of_a_third_row_over_it(tmp_path):
+    members = a, b, c = with_profile(tmp_path, SCHEMA, None, count=3)
+    for device, key in zip(members, "abc", strict=True):
+        device.do(f"INSERT INTO t VALUES ('{key}', 'same', 'from {key}')")
+        device.settle()
+    b.resolve(*listed((b, c)), first=False)  # row b rather than row c, before row a has arrived
+    (hiding_c,) = (each for each in listed(members) if each.sides[0].value["id"] == "c")
+    a.resolve(hiding_c, first=True)
+    assert agreed(members, "SELECT id FROM t") == [("c",)]
+    assert [each.sides[0].value["id"] for each in listed(members)] == ["b"]
+
+
 @pytest.mark.parametrize("child", ["", "INSERT INTO c VALUES ('c', 'k')"])
 @pytest.mark.parametrize("chooser", range(3))
 def test_keeping_a_row_whose_edits_break_a_check_leaves_the_files_equal(chooser, child, tmp_path):

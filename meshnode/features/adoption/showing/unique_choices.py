@@ -50,6 +50,14 @@ def is_left_hidden(workspace: Workspace, row: RowId, rival: bytes) -> bool:
     return any(each.version == version_of(workspace, row) for each in _choices(workspace, row, rival))
 
 
+def preferred_to(workspace: Workspace, row: RowId, base: BaseRow) -> list[bytes]:
+    """Return the rivals that users have chosen over a hidden row. Each could keep it hidden without a conflict."""
+    rivals = base_rows.linked_to_any(workspace.tx, row.table_no, base.claims, Role.HOLDER, Role.RIVAL)
+    keys = [each.key for each in rivals if is_left_hidden(workspace, row, each.key)]
+    chosen = base_rows.load(workspace.tx, row.table_no, keys)
+    return sorted(key for key, each in chosen.items() if each.hidden in (Hidden.NO, Hidden.UNIQUE))
+
+
 def is_disputed(workspace: Workspace, row: RowId, base: BaseRow | None) -> bool:
     """Return whether a user has chosen a hidden row over its rival, and no later choice has overruled that."""
     if base is None or base.hidden is not Hidden.UNIQUE or base.rival is None:
