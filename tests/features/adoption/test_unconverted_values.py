@@ -145,6 +145,19 @@ def test_a_row_that_is_restored_after_its_column_was_replaced(edit_is_later, tmp
     assert "Before the migration, price was 5." in card_of(members).summary
 
 
+def test_a_new_row_does_not_inherit_a_replaced_column_from_a_deleted_row_with_its_key(tmp_path):
+    members = a, b = with_profile(tmp_path, SHOP, None, f"{ROWS}, ('tea', 7, 5, 5)")
+    b.do("DELETE FROM product WHERE id = 'tea'")
+    sync(*members)
+    a.do("INSERT INTO product VALUES ('rival', 7, 4, 4)")
+    b.do("INSERT INTO product (id, code) VALUES ('tea', 7)")
+    sync(*members)
+    upgrade(members, NEW_CENTS)
+    a.do(SHOW_TEA)
+    assert missed(members) == [("cents", None)]
+    assert "price was" not in card_of(members).summary
+
+
 def test_a_row_that_gets_another_id_takes_along_the_value_of_a_replaced_column(tmp_path):
     schema, rows = "CREATE TABLE product (id INTEGER PRIMARY KEY, price)", "INSERT INTO product VALUES (1, 2), (2, 3)"
     members = a, b = with_profile(tmp_path, schema, None, rows)

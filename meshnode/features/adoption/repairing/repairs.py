@@ -42,7 +42,7 @@ from meshnode.features.adoption.row_identity import id_clashes
 from meshnode.features.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
 from meshnode.features.adoption.row_identity.starter_lists import StarterRows
 from meshnode.features.adoption.starters import conflicts, withdrawing
-from meshnode.features.adoption.state import base_rows, file_conflicts, initial_values, store_rows
+from meshnode.features.adoption.state import base_rows, dropped_columns, file_conflicts, initial_values, store_rows
 from meshnode.features.adoption.state.base_rows import UNFIT, Action, BaseRow, Hidden, Unsigned, Verdict
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.file_conflicts import Version
@@ -584,6 +584,7 @@ def restore_row(
     if LargeValue in map(type, values.values()):
         raise _not_arrived(table)
     cells = moves.cells_of(table, values) | missing_cells(workspace, table, key)
+    cells |= dropped_columns.still_needed(workspace, RowId(table.no, key), cells)
     return create_row(workspace, table, stored, stored.values, cells | _under_former_names(workspace, table, cells))
 
 

@@ -16,8 +16,7 @@ def dropped_values(workspace: Workspace, row: RowId, column: str) -> Values:
     if column not in workspace.mesh.table(table.schema, table.name).computed_by:
         return {}
     present = {*table.cells, *workspace.new_names(table), *workspace.missing_columns(table)}
-    events = whole_rows.history(workspace.tx, *row)
-    logged = without_internal({name: value for each in events for name, value in (each.columns or {}).items()})
+    logged = without_internal(whole_rows.undeleted(whole_rows.history(workspace.tx, *row)))
     return {name: value for name, value in logged.items() if name not in present and value is not None}
 
 
