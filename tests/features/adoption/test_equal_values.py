@@ -291,6 +291,16 @@ def test_a_set_back_value_is_kept_after_a_further_migration(tmp_path):
     assert contested(devices) == {1, 100}
 
 
+def test_a_value_that_a_peer_wrote_just_before_its_migration_can_be_set_back(tmp_path):
+    devices = a, b = shop(tmp_path)
+    write(a, "UPDATE t SET price = 7 WHERE id = 1")
+    sync(*devices)
+    a.do(f"BEGIN; {CENTS}; PRAGMA user_version = 1; COMMIT")
+    a.settle()
+    migrate_and_edit_while_stopped(b, "price = 7")
+    assert contested(devices) == {7, 700}
+
+
 def rebuild_with_cents(value):
     copy = f"CREATE TABLE new (id TEXT PRIMARY KEY, cents, data); INSERT INTO new SELECT id, {value}, data FROM t"
     return f"{copy}; DROP TABLE t; ALTER TABLE new RENAME TO t"
@@ -307,8 +317,9 @@ def rebuild_with_cents(value):
         pytest.param("ALTER TABLE t ADD cents DEFAULT 0; UPDATE t SET cents = price * 100", 0, id="default"),
     ],
 )
-def test_a_new_column_that_is_cleared_after_an_unwatched_migration_is_kept(migration, cleared, order, tmp_path):
-    devices = a, b = shop(tmp_path, "INSERT INTO t VALUES (1, 1001, 'x'), (2, 2002, 'x'), (3, 3003, 'x')")
+@pytest.mark.parametrize("others", ["", ", (2, 2002, 'x'), (3, 3003, 'x')"], ids=["one-row", "three-rows"])
+def test_a_new_column_that_is_cleared_after_an_unwatched_migration_is_kept(others, migration, cleared, order, tmp_path):
+    devices = a, b = shop(tmp_path, f"INSERT INTO t VALUES (1, 1001, 'x'){others}")
     if order != "first":
         migrate(a, migration)
     if order == "last":

@@ -3,6 +3,8 @@
 With the node stopped, a migration turns 2 into 120, and a user types 2 again. Capture sees no change, so it signs
 nothing. But it marks the row, because its notes show several writes. If the migration has rebuilt the table, there are
 no notes, so it marks the whole table. When a checkout brings another device's 120, the 2 becomes a conflict.
+
+The same holds for a new column that the user has cleared, because its null looks like one that was never filled.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ def _cells_in_doubt(workspace: Workspace, row: RowId, old: BaseRow, new: BaseRow
     for name in differing(old.mesh_row, new.mesh_row, table.app.columns):
         value = old.mesh_row.get(name)
         shown = clocks.get(name) or min(clocks.values(), default=None)  # an insert omits its nulls
-        if shown is None or provenance.order(shown) is Order.SAME:
+        if shown is None or (provenance.order(shown) is Order.SAME and not provenance.came_with_migration(shown)):
             continue  # no migration has run since, so a cell that changes often does not read its log each time
         history = whole_rows.history(tx, *row)
         writes = ((each.rank, each.columns[name]) for each in history if each.columns and name in each.columns)
