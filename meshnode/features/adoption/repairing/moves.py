@@ -19,7 +19,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import UsageError
 from meshnode.features.adoption.authoring.row_changes import create_row
-from meshnode.features.adoption.row_identity import key_changes, shared_keys
+from meshnode.features.adoption.row_identity import key_changes, shared_keys, starter_lists
 from meshnode.features.adoption.row_identity.parents import pointing_to
 from meshnode.features.adoption.state import base_rows, dropped_columns, references, store_rows
 from meshnode.features.adoption.state.base_rows import Hidden, Role
@@ -28,6 +28,7 @@ from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits
 from meshnode.features.app_files.tables import Reference, Values, differing
+from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
 
 
@@ -44,7 +45,8 @@ def move_if_safe(workspace: Workspace, wanted: Mapping[RowId, Values]) -> dict[R
     """Return the changes for the moves that are safe, and skip the others.
 
     A move is skipped if it is impossible, or if a row that would change its key is invalid, has an undecided conflict
-    over a value, or was left hidden by the user. An open conflict that hides the row is no obstacle: the move ends it.
+    over a value, was left hidden by the user, or is being moved by another device. An open conflict that hides the row
+    is no obstacle: the move ends it.
     """
     refused: set[RowId] = set()
     while True:
@@ -155,8 +157,10 @@ class _Mover:
 
 
 def _must_stay(workspace: Workspace, row: RowId) -> bool:
-    """Return whether a row is invalid, has a value that the user has yet to decide, or was left hidden by the user."""
+    """Return whether a repair must leave a row under its key."""
     if (base := base_rows.get(workspace.tx, row)) and base.problem:  # its valid versions would stay with the old key
+        return True
+    if _is_being_moved(workspace, row):  # a second move would double it
         return True
     if not all(_is_repeat(workspace, each) for each in _contested_conflicts(workspace, row)):
         return True
@@ -164,6 +168,14 @@ def _must_stay(workspace: Workspace, row: RowId) -> bool:
     found = (each for each in conflict_store.of_file_row(workspace.tx, row) if each.detail.kind != Hidden.DUPLICATE)
     # An open conflict that hides the row does not count, because the move is what ends it.
     return any(each.is_dismissed == each.active for each in found)
+
+
+def _is_being_moved(workspace: Workspace, row: RowId) -> bool:
+    """Return whether a member has published a starter row's new key, and the events of that move have yet to arrive."""
+    if starter_lists.successor(workspace, workspace.tables[row.table_no], row.key) is None:
+        return False
+    state = row_states.get(workspace.tx, *row)
+    return state is not None and state.tombstone is None
 
 
 def _contested_conflicts(workspace: Workspace, row: RowId) -> list[Conflict]:
