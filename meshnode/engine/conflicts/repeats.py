@@ -158,8 +158,10 @@ def _is_copy(tx: Tx, listed: Conflict, repeat: Conflict, shown_keys: Mapping[byt
         before_token(listed.key_bytes) == before_token(repeat.key_bytes)
         and any(map(is_internal, queries.key_of(listed.key_bytes)))
         and listed.key_bytes < repeat.key_bytes
-        and listed.write.rank < listed.delete.rank
-        and (listed.write.site, listed.delete.site) == (repeat.write.site, repeat.delete.site)
+        and any(each.write.rank < each.delete.rank for each in (listed, repeat))
+        and listed.write.site == repeat.write.site
+        # An author that has merged a row during its delete repeats that delete.
+        and repeat.delete.site in (listed.delete.site, repeat.write.site)
         and _have_same_values(tx, listed, repeat)
     )
 

@@ -145,6 +145,19 @@ def test_row_that_was_deleted_while_its_values_were_carried_over_stays_deleted(t
     assert not open_conflicts(*three)
 
 
+@pytest.mark.parametrize(("keep", "tags"), [(True, [("b",)]), (False, [])])
+def test_value_that_is_carried_over_during_a_delete_is_listed_once(keep, tags, tmp_path):
+    schema = "CREATE TABLE p (id INTEGER PRIMARY KEY); CREATE TABLE link (x, p REFERENCES p, tag, PRIMARY KEY (x, p))"
+    a, b, c = three = with_profile(tmp_path, schema, 'tables.p.ids = "dense"', "INSERT INTO p VALUES (1)", count=3)
+    a.do("INSERT INTO link VALUES (1, 1, 'a')"), a.settle(), b.do("INSERT INTO link VALUES (1, 1, 'b')"), b.settle()
+    c.receive(a), c.receive(b), c.settle(), c.do("DELETE FROM link"), c.settle()
+    b.do(""), sync(a, b)
+    (conflict,) = (each for each in listed(three) if each.column is None)
+    a.resolve(conflict, first=conflict.sides[0].is_write is keep)
+    assert agreed(three, "SELECT tag FROM link") == tags
+    assert all(each.column for each in listed(three))
+
+
 def test_local_children_of_a_row_that_lost_its_id_follow_when_it_merges(tmp_path):
     a, b, c = with_profile(tmp_path, FEED.format(""), MERGE + 'ids = "dense"', count=3)
     a.do("INSERT INTO article (guid) VALUES ('other')"), b.do(FETCH.format("t")), sync(b, c)
