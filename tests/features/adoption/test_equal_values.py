@@ -306,6 +306,31 @@ def rebuild_with_cents(value):
     return f"{copy}; DROP TABLE t; ALTER TABLE new RENAME TO t"
 
 
+@pytest.mark.parametrize("has_arrived", [False, True])
+@pytest.mark.parametrize(("edit", "other"), [("", 100), ("UPDATE t SET cents = 7 WHERE id = 1", 7)])
+def test_a_value_that_is_cleared_before_its_column_is_replaced_is_kept(edit, other, has_arrived, tmp_path):
+    devices = a, b = shop(tmp_path)
+    migrate(a, rebuild_with_cents("price * 100"))
+    write(a, edit)
+    if has_arrived:
+        sync(*devices, strict=False)
+    write(b, "UPDATE t SET price = NULL WHERE id = 1")
+    migrate(b, rebuild_with_cents("price * 100"))
+    assert contested(devices) == {None, other}
+    assert agreed(devices, "SELECT cents FROM t WHERE id = 1") == [(7 if edit else None,)]
+
+
+def test_an_edit_of_a_dropped_column_does_not_conflict_with_a_value_typed_into_a_new_one(tmp_path):
+    devices = a, b = shop(tmp_path)
+    write(b, "UPDATE t SET data = NULL WHERE id = 1")
+    sync(*devices)
+    migrate(a, f"{ADD_NOTE}; ALTER TABLE t DROP data")
+    write(a, "UPDATE t SET note = 'typed' WHERE id = 1")
+    sync(*devices, strict=False)
+    migrate(b, f"{ADD_NOTE}; ALTER TABLE t DROP data")
+    assert (agreed(devices, "SELECT note FROM t WHERE id = 1"), listed(devices)) == ([("typed",)], [])
+
+
 @pytest.mark.parametrize("order", ["first", "apart", "last"])
 @pytest.mark.parametrize(
     ("migration", "cleared"),

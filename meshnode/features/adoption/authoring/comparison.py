@@ -263,7 +263,17 @@ class Comparison:
             return Source.EDITED if is_needed else Source.GENERATED
         is_unset = value is None and name not in self._table.checks.defaults and name not in self._binding.renamed
         is_filler = name not in self._base.values and (is_unset or self._provenance.fills(name, value))
-        return Source.GENERATED if is_filler else Source.MIGRATED
+        return Source.GENERATED if is_filler and not self._is_default_from_edit(name, value) else Source.MIGRATED
+
+    def _is_default_from_edit(self, name: str, value: Any) -> bool:
+        """Return whether a new column's null or default may be computed from this device's edit of a dropped column.
+
+        If a user here has cleared `euros`, and `lap`'s migration has computed 500 `cents`, the file's null is a result.
+        """
+        writes = (each for each in self._history if name in (each.columns or ()))
+        results = (each for each in writes if self._provenance.came_with_migration(each.rank))
+        is_computed = self._provenance.is_default(name, value) and any(results)
+        return is_computed and store_rows.has_edited_dropped(self._workspace.tx, self._table, self._stored, self._site)
 
     def _copied_from(self, unsigned: Unsigned, name: str, value: Any) -> str | None:
         """Return a column's former name if a migration has only moved the file's value from there."""

@@ -39,7 +39,9 @@ def changed_cells(
     # In a cell without an event, files may show a default or its former name's value, so even a null is a change.
     renamed = change.workspace.bindings[change.table.no].renamed
     carried = (name for name, former in renamed.items() if change.base.values.get(former) is not None)
-    without_event = {*unsigned.written, *change.table.checks.defaults, *carried} - stored.values.keys()
+    # So is a null that may be computed from this device's edit, which another device's migration may have missed.
+    computed = unsigned.unproven if unsigned.unproven and _has_edited_dropped(change, stored) else ()
+    without_event = {*unsigned.written, *change.table.checks.defaults, *carried, *computed} - stored.values.keys()
     to_merge = _edits_to_merge(change, unsigned, stored)
     changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
     changed.update(unsigned.written if unsigned.may_be_other_row else ())
@@ -103,8 +105,7 @@ def _is_unset_null(change: CapturedChange, unsigned: Unsigned, stored: StoreRow,
 
 def _shows_default(change: CapturedChange, name: str, value: Any, stored: StoreRow) -> bool:
     """Return whether every file shows this value in the column without an event."""
-    # The value may be computed from a dropped column that this device has edited.
-    if has_edited_dropped(change.workspace.tx, change.table, stored, change.workspace.context.site):
+    if _has_edited_dropped(change, stored):
         return False  # another device's migration may compute something else, if it has missed that edit
     if name in change.workspace.bindings[change.table.no].renamed:
         return False  # other files show the value under the former name, rather than a default
@@ -113,6 +114,11 @@ def _shows_default(change: CapturedChange, name: str, value: Any, stored: StoreR
     if change.comparison.declared_migration:
         return False  # it is a result, which another device's different one must not silently replace
     return same_value(value, change.workspace.implied_defaults(change.table).get(name))
+
+
+def _has_edited_dropped(change: CapturedChange, stored: StoreRow) -> bool:
+    """Return whether a migration may have computed the row's values from a dropped column that this device edited."""
+    return has_edited_dropped(change.workspace.tx, change.table, stored, change.workspace.context.site)
 
 
 # --- Groups of columns
