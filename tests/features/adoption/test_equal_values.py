@@ -308,16 +308,18 @@ def rebuild_with_cents(value):
 
 @pytest.mark.parametrize("has_arrived", [False, True])
 @pytest.mark.parametrize(("edit", "other"), [("", 100), ("UPDATE t SET cents = 7 WHERE id = 1", 7)])
-def test_a_value_that_is_cleared_before_its_column_is_replaced_is_kept(edit, other, has_arrived, tmp_path):
+@pytest.mark.parametrize(("literal", "cleared"), [("NULL", None), ("0", 0)])
+def test_a_value_that_is_cleared_before_its_column_is_replaced(literal, cleared, edit, other, has_arrived, tmp_path):
     devices = a, b = shop(tmp_path)
-    migrate(a, rebuild_with_cents("price * 100"))
+    migration = rebuild_with_cents("price * 100").replace("cents", "cents DEFAULT 0" if cleared == 0 else "cents")
+    migrate(a, migration)
     write(a, edit)
     if has_arrived:
         sync(*devices, strict=False)
-    write(b, "UPDATE t SET price = NULL WHERE id = 1")
-    migrate(b, rebuild_with_cents("price * 100"))
-    assert contested(devices) == {None, other}
-    assert agreed(devices, "SELECT cents FROM t WHERE id = 1") == [(7 if edit else None,)]
+    write(b, f"UPDATE t SET price = {literal} WHERE id = 1")
+    migrate(b, migration)
+    assert contested(devices) == {cleared, other}
+    assert agreed(devices, "SELECT cents FROM t WHERE id = 1") == [(7 if edit else cleared,)]
 
 
 def test_an_edit_of_a_dropped_column_does_not_conflict_with_a_value_typed_into_a_new_one(tmp_path):

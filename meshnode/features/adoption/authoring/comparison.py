@@ -270,9 +270,7 @@ class Comparison:
 
         If a user here has cleared `euros`, and `lap`'s migration has computed 500 `cents`, the file's null is a result.
         """
-        writes = (each for each in self._history if name in (each.columns or ()))
-        results = (each for each in writes if self._provenance.came_with_migration(each.rank))
-        is_computed = self._provenance.is_default(name, value) and any(results)
+        is_computed = self._provenance.may_be_computed_default(self._history, name, value)
         return is_computed and store_rows.has_edited_dropped(self._workspace.tx, self._table, self._stored, self._site)
 
     def _copied_from(self, unsigned: Unsigned, name: str, value: Any) -> str | None:

@@ -97,6 +97,11 @@ class Provenance:
         writes = (each for each in history if same_value((each.columns or {}).get(column, ...), value))
         return any(each.site != own_site and self.came_with_migration(each.rank) for each in writes)
 
+    def may_be_computed_default(self, history: Iterable[Event], column: str, value: Any) -> bool:
+        """Return whether a value is null or the default, in a cell for which some migration has computed another."""
+        others = (each for each in history if not same_value((each.columns or {}).get(column, value), value))
+        return self.is_default(column, value) and any(self.came_with_migration(each.rank) for each in others)
+
     def is_filler(self, column: str, rank: Rank, value: Any) -> bool:
         """Return whether an event is known to have only filled a new column."""
         return self.seems_filler(column, rank, value) and self.fills(column, value)
