@@ -160,7 +160,7 @@ def _is_copy(tx: Tx, listed: Conflict, repeat: Conflict, shown_keys: Mapping[byt
         and listed.key_bytes < repeat.key_bytes
         and any(each.write.rank < each.delete.rank for each in (listed, repeat))
         and listed.write.site == repeat.write.site
-        # An author that has merged a row during its delete repeats that delete.
+        # If a row is deleted while its author merges it, the author deletes it again (`merged_rows.delete_remainder`).
         and repeat.delete.site in (listed.delete.site, repeat.write.site)
         and _have_same_values(tx, listed, repeat)
     )
