@@ -98,7 +98,7 @@ def _show_hidden_row(workspace: Workspace, table: BoundTable, conflict: Conflict
     if kind == Hidden.SAME_ID:
         return _renumber(workspace, table, row)
     if kind == Hidden.UNIQUE:
-        rivals = dict.fromkeys([conflict.detail.rival or b"", *unique_choices.preferred_to(workspace, row, base)])
+        rivals = dict.fromkeys([conflict.detail.rival or b"", *unique_choices.preferred_rivals(workspace, row, base)])
         return [change for key in rivals for change in _give_way(workspace, table, RowId(table.no, key))]
     if kind == Hidden.INVALID:
         # The user wanted the values that the valid version replaces. Leaving them unread keeps them as conflicts.

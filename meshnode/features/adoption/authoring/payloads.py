@@ -39,8 +39,7 @@ def changed_cells(
     # In a cell without an event, files may show a default or its former name's value, so even a null is a change.
     renamed = change.workspace.bindings[change.table.no].renamed
     carried = (name for name, former in renamed.items() if change.base.values.get(former) is not None)
-    # So is a null that may be computed from this device's edit, which another device's migration may have missed.
-    computed = unsigned.unproven if unsigned.unproven and _has_edited_dropped(change, stored) else ()
+    computed = _computed_from_own_edit(change, unsigned, stored)
     without_event = {*unsigned.written, *change.table.checks.defaults, *carried, *computed} - stored.values.keys()
     to_merge = _edits_to_merge(change, unsigned, stored)
     changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
@@ -58,7 +57,8 @@ def changed_cells(
         value, is_unproven = own.get(name), name in unsigned.unproven
         if name not in changed or (value is None and _is_unset_null(change, unsigned, stored, name)):
             continue
-        if is_unproven and name not in stored.state.columns and _shows_default(change, name, value, stored):
+        may_omit = is_unproven and name not in computed and name not in stored.state.columns
+        if may_omit and _shows_default(change, name, value):
             defaults.append(name)
         elif is_unproven and change.comparison.must_wait(name):
             postponed.append(name)
@@ -103,10 +103,8 @@ def _is_unset_null(change: CapturedChange, unsigned: Unsigned, stored: StoreRow,
     return never_set and not needs_event
 
 
-def _shows_default(change: CapturedChange, name: str, value: Any, stored: StoreRow) -> bool:
+def _shows_default(change: CapturedChange, name: str, value: Any) -> bool:
     """Return whether every file shows this value in the column without an event."""
-    if _has_edited_dropped(change, stored):
-        return False  # another device's migration may compute something else, if it has missed that edit
     if name in change.workspace.bindings[change.table.no].renamed:
         return False  # other files show the value under the former name, rather than a default
     if value is None:
@@ -116,9 +114,13 @@ def _shows_default(change: CapturedChange, name: str, value: Any, stored: StoreR
     return same_value(value, change.workspace.implied_defaults(change.table).get(name))
 
 
-def _has_edited_dropped(change: CapturedChange, stored: StoreRow) -> bool:
-    """Return whether a migration may have computed the row's values from a dropped column that this device edited."""
-    return has_edited_dropped(change.workspace.tx, change.table, stored, change.workspace.context.site)
+def _computed_from_own_edit(change: CapturedChange, unsigned: Unsigned, stored: StoreRow) -> list[str]:
+    """Return the columns that a migration may have computed from a dropped one which this device has edited.
+
+    Even a null or default needs an event there, because a device that has missed the edit computes another value.
+    """
+    tx, site = change.workspace.tx, change.workspace.context.site
+    return unsigned.unproven if unsigned.unproven and has_edited_dropped(tx, change.table, stored, site) else []
 
 
 # --- Groups of columns

@@ -185,10 +185,12 @@ def _is_filler(workspace: Workspace, conflict: Conflict, stored: StoreRow, side:
     """Return whether a side has only fillers. In a conflict with a delete, its value is a row."""
     table = workspace.tables[conflict.table_no]
     provenance, ranks = workspace.provenance(table), side.cells or {}
-    if store_rows.has_edited_dropped(workspace.tx, table, stored, side.site):  # this value may be computed from that
+    # If the side's author has edited a column that is now dropped, its migration may have computed the value from that.
+    if store_rows.has_edited_dropped(workspace.tx, table, stored, side.site):
+        if provenance.came_with_migration(rival.rank):
+            return False
         history = whole_rows.history(workspace.tx, *conflict.row)
-        is_computed = conflict.column and provenance.may_be_computed_default(history, conflict.column, side.value)
-        if is_computed or provenance.came_with_migration(rival.rank):
+        if conflict.column and provenance.may_be_computed_default(history, conflict.column, side.value):
             return False
     results = Results(workspace, conflict.row)
     is_default = conflict.column and side.value is not None and provenance.is_default(conflict.column, side.value)

@@ -50,7 +50,7 @@ def is_left_hidden(workspace: Workspace, row: RowId, rival: bytes) -> bool:
     return any(each.version == version_of(workspace, row) for each in _choices(workspace, row, rival))
 
 
-def preferred_to(workspace: Workspace, row: RowId, base: BaseRow) -> list[bytes]:
+def preferred_rivals(workspace: Workspace, row: RowId, base: BaseRow) -> list[bytes]:
     """Return the rivals that users have chosen over a hidden row. Each could keep it hidden without a conflict."""
     rivals = base_rows.linked_to_any(workspace.tx, row.table_no, base.claims, Role.HOLDER, Role.RIVAL)
     keys = [each.key for each in rivals if is_left_hidden(workspace, row, each.key)]

@@ -80,7 +80,7 @@ class Provenance:
     def may_convert(self, rank: Rank, earlier: Rank) -> bool:
         """Return whether a write came with a migration that this file has had too, and that followed `earlier`."""
         is_later = self._versions.compare(self._version(earlier), self._version(rank)) is Order.OLDER
-        # An edit just before an undeclared migration has the new version too.
+        # An edit made just before an undeclared migration counts as the new version, so compare their clocks instead.
         is_later |= earlier < rank[: len(earlier)] and self._table.period(earlier) == self._table.period(rank)
         return is_later and self.came_with_migration(rank) and not self.order(rank).is_ahead
 
