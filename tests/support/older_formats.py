@@ -9,7 +9,10 @@ from meshnode.store.sqlite import layouts, stored_bases, stored_keys, stored_sta
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.formats import MIGRATIONS
 
-BACK_TO_FORMAT_14 = tuple(f"DROP TABLE {name}" for name in layouts.TABLES)  # with adopted files, `lengthen` first
+BACK_TO_FORMAT_14 = (  # with adopted files, `lengthen` first
+    "ALTER TABLE meshnode_changesets DROP COLUMN sender",
+    *(f"DROP TABLE {name}" for name in layouts.TABLES),
+)
 
 _IN_14 = "key", "active", "waiting", "rival", "joined", "site", "open"
 BACK_TO_FORMAT_13 = (

@@ -72,6 +72,7 @@ def count_arrivals(
         state = state_mark(peer)
         by_changeset[state.changeset] = [(state, each) for each in logged]
     completed = {}
+    sender = None if stage is Stage.HISTORY else peer  # the state that this history follows is already complete
     for changeset, marked in by_changeset.items():
         last_mark = marked[-1][0]
         is_whole = peer is None or (last_mark.last and last_mark.place == len(marked) - 1)
@@ -85,7 +86,7 @@ def count_arrivals(
         if marked and not is_whole:
             total = next((mark.place + 1 for mark, _ in marked if mark.last), None)
             newest = clock_bytes(*max((each[-1].hlc, each[-1].site) for _, each in marked))
-            tally = changesets.add(tx, changeset, Tally(len(marked), total, newest, context.env.wall_ms()))
+            tally = changesets.add(tx, changeset, Tally(len(marked), total, newest, context.env.wall_ms(), sender))
             if tally.is_complete:
                 changesets.end(tx, changeset)
             if tally.is_complete or tally.seen - len(marked) <= WAITING_EVENTS < tally.seen:

@@ -186,6 +186,10 @@ class CatchUp:
         others = self._context.membership.by_site.keys() - {self._stream.peer}
         return bool(changesets.incomplete(self._tx, (state_mark(site).changeset for site in others)))
 
+    def _awaits_events(self) -> bool:
+        """Return whether any changeset is incomplete here, apart from the peer's own, which it has whole."""
+        return any(not changeset.startswith(self._stream.peer) for changeset in changesets.incomplete(self._tx))
+
     def _is_worthwhile(self, state_sent_to: int) -> bool:
         """Return whether the backlog is long, and may hold enough history to justify reading every row's state.
 
@@ -225,7 +229,7 @@ class CatchUp:
                 plan.left = plan.scan.positions.count
                 # Record the log position and clock as of which the scanned state is current.
                 last, clock = self._context.next_position - 1, self._context.clock
-                self._update(last=last, until=clock, is_partial=self._has_partial_state())
+                self._update(last=last, until=clock, is_partial=self._awaits_events())
         return plan.scan.is_complete
 
     def take_state(self, allowed: TableFilter, most: int) -> offers.FrameContent:

@@ -87,6 +87,7 @@ def _is_covered(context: Context, tx: Tx, tally: Tally, states: Mapping[bytes, H
     hlc = Hlc(physical, logical)
     if hlc <= states.get(author, ZERO):
         return True
-    # A relay may itself have received only part of an author's latest changeset.
-    may_be_unfinished = tally.total is None and hlc == event_log.newest(tx, context.sites.number(tx, author))
-    return hlc <= max(states.values()) and not may_be_unfinished
+    if tally.sender is None or hlc > states.get(tally.sender, ZERO):
+        return False  # a relay's clock says nothing about a changeset that it has never sent
+    # Up to 0.4.0, a relay does not say if it has received only part of an author's latest changeset.
+    return tally.total is not None or hlc != event_log.newest(tx, context.sites.number(tx, author))

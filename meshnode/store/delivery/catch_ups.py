@@ -29,7 +29,7 @@ class Sending(msgspec.Struct, frozen=True):
     state_sent: bool = False
     refused: bool = False  # the peer rejected or dropped some of them
     omits: bool = False  # the peer asked for no history
-    is_partial: bool = False  # the state was read while this node had only part of another member's
+    is_partial: bool = False  # the state was read while this node had only part of a changeset or of another state
 
 
 class Receiving(msgspec.Struct, frozen=True):

@@ -19,6 +19,7 @@ class Tally(NamedTuple):
     total: int | None  # unknown until the last event arrives
     newest: bytes  # the highest clock among them, with its author
     seen_ms: int  # when the latest arrived
+    sender: bytes | None = None  # the peer that sent it, unless it came as the history of a catch-up
 
     @property
     def is_complete(self) -> bool:
@@ -28,9 +29,9 @@ class Tally(NamedTuple):
 def add(tx: Tx, changeset: bytes, arrived: Tally) -> Tally:
     """Count further events of a changeset, and return its new tally."""
     (row,) = tx.execute(
-        "INSERT INTO meshnode_changesets VALUES (?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET seen = seen + excluded.seen,"
-        " total = coalesce(total, excluded.total), newest = max(newest, excluded.newest), seen_ms = excluded.seen_ms"
-        " RETURNING seen, total, newest, seen_ms",
+        "INSERT INTO meshnode_changesets VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET"
+        " seen = seen + excluded.seen, total = coalesce(total, excluded.total), newest = max(newest, excluded.newest),"
+        " seen_ms = excluded.seen_ms, sender = excluded.sender RETURNING seen, total, newest, seen_ms, sender",
         (changeset, *arrived),
     ).fetchall()
     return Tally(*row)
@@ -38,7 +39,7 @@ def add(tx: Tx, changeset: bytes, arrived: Tally) -> Tally:
 
 def incomplete(tx: Tx, among: Iterable[bytes] | None = None) -> dict[bytes, Tally]:
     """Return the tallies of the incomplete changesets among these, or of all."""
-    sql = "SELECT id, seen, total, newest, seen_ms FROM meshnode_changesets"
+    sql = "SELECT id, seen, total, newest, seen_ms, sender FROM meshnode_changesets"
     tallies = {}
     for values, wanted in [("", ())] if among is None else values_lists([(each,) for each in among]):
         for changeset, *tally in tx.execute(f"{sql} WHERE id IN ({values})" if values else sql, wanted):

@@ -762,6 +762,11 @@ CREATE TABLE meshnode_spare_layouts ( -- a second copy, on other pages
 );
 """
 
+_FORMAT_16 = """
+-- The peer whose current rows can complete the changeset, because it sent the latest of its events
+ALTER TABLE meshnode_changesets ADD COLUMN sender BLOB;
+"""
+
 MIGRATIONS: Final = (
     _FORMAT_1,
     _FORMAT_2,
@@ -778,4 +783,5 @@ MIGRATIONS: Final = (
     _FORMAT_13,
     _FORMAT_14,
     _FORMAT_15,
+    _FORMAT_16,
 )

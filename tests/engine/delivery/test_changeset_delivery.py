@@ -8,8 +8,10 @@ from support.bundles import carry
 from support.pair import NOTES, Wire, mesh
 
 from meshnode.engine.apply import deferred_merges
+from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
+from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.engine.delivery import catch_up
 from meshnode.engine.delivery.relay_watermarks import save_peer_watermarks_untrusted
 from meshnode.engine.schema import registry
@@ -17,6 +19,7 @@ from meshnode.features.bundles import ingest
 from meshnode.features.retention import eviction
 from meshnode.model.policy import TableClass
 from meshnode.model.scope import Scope
+from meshnode.store.log import event_log
 from meshnode.sync.send_window import SendWindow
 from meshnode.wire.frames import FEATURE_CHANGESETS, FEATURES
 
@@ -216,3 +219,35 @@ def test_the_wait_for_compacted_events_ends(tmp_path):
     assert len(author.events()) == 5
     run(Wire(author, reader))
     assert reader.rows() == author.rows()
+
+
+def receive_without(source, node, omitted):
+    """Give `node` the log of `source` with a gap, as a relay does that has current rows but no history yet."""
+    positions = sorted(set(range(1, source.context.next_position)) - {omitted})
+    events = source.context.transact(lambda tx: [event_log.read_at(tx, each) for each in positions])
+    checked = verify_untrusted(events, node.context.snapshot)
+    node.context.transact(
+        lambda tx: commit_events(node.context, tx, checked, author_stream=False, scope=Scope(), peer=source.site)
+    )
+    node.grew()
+
+
+@pytest.mark.parametrize("sender_has_part", [False, True])
+def test_a_catch_up_does_not_end_the_wait_for_a_transaction_that_its_sender_lacks(
+    tmp_path, monkeypatch, sender_has_part
+):
+    author, sender, reader = mesh(tmp_path, 3)
+    commit(author, {"a": "-1", "b": "1"})
+    commit(author, {"c": "-2", "d": "2"})
+    receive_without(author, sender if sender_has_part else reader, omitted=2)
+    if sender_has_part:
+        run(onward := Wire(sender, reader))
+        onward.cut()
+    sender.time.now_ms += 1000
+    for _ in range(12):  # enough of a backlog for a catch-up
+        sender.write("z", "0")
+    monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8)
+    onward = Wire(sender, reader)
+    assert set(map(sum, states_shown(reader, onward))) == {0}
+    run(Wire(author, sender), onward)
+    assert reader.rows() == {**author.rows(), "z": "0"}
