@@ -61,7 +61,13 @@ class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     filled_ms: int = 0  # a later event has the filler because a user chose it
     filled_all: bool = False  # every row had the filler
     renamed_from: str = ""  # the column whose values it took over. Unlike `former_names`, this redirects no event
-    computed_by: bytes = b""  # the id of the version that added it, if that may have computed it from a dropped column
+    computed_by: bytes = b""  # the id of the version that added it, if that may have computed its values
+
+    @property
+    def fills_itself(self) -> bool:
+        """Whether a row that missed the column's migration is still shown with the value that all others got."""
+        is_shown = self.not_null if self.default is None else self.filler == self.default
+        return self.filled_all and is_shown
 
 
 class ForeignKey(msgspec.Struct, frozen=True):

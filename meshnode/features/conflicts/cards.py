@@ -208,7 +208,9 @@ class Card:
         if not lead.certain:
             return "It is unknown whether the later author had seen the earlier change."
         if lead.is_unconverted:
-            return self._dropped_values() or "Its value may still be in the old format."
+            is_empty = lead.sides[0].value is None
+            general = "The migration gave it no value." if is_empty else "Its value may still be in the old format."
+            return self._dropped_values() or general
         if lead.kind is Kind.CELL and lead.active:  # the file does not show an older version's edit, the first side
             editor = self._causes.device(lead.sides[0])
             return f"{editor}'s edit is in the old format. Upgrade the application there to convert it and show it."

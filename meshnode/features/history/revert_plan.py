@@ -391,7 +391,7 @@ class ConvertedColumns:
         return any(rank is None or self._separates(each, rank) for each in self._table.rewritten_by.get(column, ()))
 
     def lacks_computed(self, values: Values, delete: Rank) -> bool:
-        """Return whether a row was deleted before this file's migration computed a new column from a dropped one."""
+        """Return whether a row was deleted before this file's migration computed a new column."""
         migrations = (each for name, found in self._table.computed_by.items() if name not in values for each in found)
         had = (each for each in migrations if not self._versions.compare(each, self._own).is_ahead)
         return any(self._separates(each, delete) for each in had)

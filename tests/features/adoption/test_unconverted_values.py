@@ -109,9 +109,12 @@ def test_another_device_that_shows_the_row_converts_it(tmp_path):
         ("ADD cents; UPDATE product SET cents = price * 100; ALTER TABLE product DROP price", [("cents", None)]),
         ("RENAME price TO euros", []),
         ("ADD stock DEFAULT 0", []),
+        ("ADD stock DEFAULT 0; UPDATE product SET price = price", []),
+        ("ADD slug; UPDATE product SET slug = upper(id)", [("slug", None)]),
+        ("ADD state; UPDATE product SET state = 'sold'", [("state", None)]),
     ],
 )
-def test_a_new_column_counts_only_if_it_may_be_computed_from_a_dropped_one(migration, expected, tmp_path):
+def test_a_new_column_counts_only_if_the_migration_may_have_computed_it(migration, expected, tmp_path):
     members = a, _ = with_hidden_tea(tmp_path)
     upgrade(members, f"ALTER TABLE product {migration}")
     a.do(SHOW_TEA)
@@ -143,6 +146,21 @@ def test_a_row_that_is_restored_after_its_column_was_replaced(edit_is_later, tmp
     a.resolve(conflict, first=conflict.ours.is_write)
     assert missed(members) == [("cents", None)]
     assert "Before the migration, price was 5." in card_of(members).summary
+
+
+@pytest.mark.parametrize("value", ["upper(id)", "'sold'"])
+def test_a_row_that_is_restored_after_a_migration_filled_a_new_column(value, tmp_path):
+    members = a, b = with_profile(tmp_path, SHOP, None, f"{ROWS}, ('tea', 7, 5, 5)")
+    b.do("UPDATE product SET cost = 6 WHERE id = 'tea'")
+    a.do("DELETE FROM product WHERE id = 'tea'")
+    sync(*members)
+    upgrade(members, f"ALTER TABLE product ADD label; UPDATE product SET label = {value}")
+    (conflict,) = listed(members)
+    a.resolve(conflict, first=conflict.ours.is_write)
+    assert missed(members) == [("label", None)]
+    assert "The migration gave it no value." in card_of(members).summary
+    b.do("UPDATE product SET label = 'TEA' WHERE id = 'tea'")
+    assert (agreed(members, "SELECT label FROM product WHERE id = 'tea'"), listed(members)) == ([("TEA",)], [])
 
 
 def test_a_new_row_does_not_inherit_a_replaced_column_from_a_deleted_row_with_its_key(tmp_path):

@@ -211,7 +211,7 @@ def _date_early(workspace: Workspace, table: BoundTable, *, is_declared: bool) -
 
 
 def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersion, *, is_declared: bool) -> None:
-    """Record the columns that the migration to `version` has rewritten, or computed from dropped ones."""
+    """Record the columns that the migration to `version` has rewritten, or added and computed."""
     binding, changed = bindings.read_binding(workspace.tx, table.no), Counter[str]()
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
@@ -220,7 +220,7 @@ def _record_rewrites(workspace: Workspace, table: BoundTable, version: AppVersio
     rewritten_by = dict(binding.rewritten_by)
     for name in sorted(name for name, rows in changed.items() if rows >= least):
         rewritten_by[name] = [*rewritten_by.get(name, []), version.id][-_VERSIONS_KEPT:]
-    computed_by = binding.computed_by | dict.fromkeys(unconverted.computed_columns(workspace, table), version.id)
+    computed_by = binding.computed_by | dict.fromkeys(unconverted.computed_columns(workspace, table, least), version.id)
     after = replace(binding, rewritten_by=rewritten_by, computed_by=computed_by)
     bindings.save(workspace.tx, table.no, workspace.file_no, after)
 

@@ -47,15 +47,27 @@ def record_hidden(workspace: Workspace, table: BoundTable, version: AppVersion) 
     _publish(workspace, table, version, missed.items())
 
 
-def computed_columns(workspace: Workspace, table: BoundTable) -> list[str]:
-    """Return the new columns that the captured migration may have computed from those that it has dropped."""
-    binding, changed = bindings.read_binding(workspace.tx, table.no), set[str]()
-    if set(binding.dropped).issubset(binding.renamed.values()):
-        return []
-    for _, base in base_rows.unsigned_rows(workspace.tx, table.no):
+def computed_columns(workspace: Workspace, table: BoundTable, least_rows: int = 1) -> list[str]:
+    """Return the new columns in which a row that missed the captured migration may lack a result.
+
+    They have more than their default in `least_rows` rows, or may be computed from a dropped column.
+    """
+    binding, results = bindings.read_binding(workspace.tx, table.no), defaultdict[str, int](int)
+    has_dropped = not set(binding.dropped).issubset(binding.renamed.values())
+    added = [name for name in binding.added if name not in binding.renamed]
+    for _, base in base_rows.unsigned_rows(workspace.tx, table.no) if added else ():
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:
-            changed.update(base.kept.keys() & base.unsigned.unproven)
-    return [name for name in binding.added if name in changed and name not in binding.renamed]
+            for name in base.kept.keys() & base.unsigned.unproven:
+                results[name] += has_dropped or not same_value(base.kept[name], table.checks.defaults.get(name))
+    if has_dropped:
+        return [name for name in added if results[name]]
+    # Every row without a value in a required column is shown with the filler.
+    required = {name for name in added if table.app.columns[name].not_null and name not in table.checks.defaults}
+    return [
+        name
+        for name in added
+        if results[name] >= max(least_rows, 1) and not (name in required and binding.filled_every_row(name))
+    ]
 
 
 def _rewritten_columns(workspace: Workspace, table: BoundTable, version: AppVersion) -> set[str]:

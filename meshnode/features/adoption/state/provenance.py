@@ -69,7 +69,7 @@ class Provenance:
         return self._predates(rank, self._table.rewritten_by.get(column, ()))
 
     def predates_computation(self, column: str, rank: Rank) -> bool:
-        """Return whether a write is older than a migration that may have computed the column from a dropped one."""
+        """Return whether a write is older than a migration that added the column, and may have computed it."""
         return self._predates(rank, self._table.computed_by.get(column, ()))
 
     def _predates(self, rank: Rank, migrations: Iterable[AppVersion]) -> bool:
