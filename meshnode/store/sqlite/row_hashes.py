@@ -83,6 +83,14 @@ def candidates(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[int, bytes
     return [(position, stored_events.load(tx, stored)) for position, stored in rows]
 
 
+def clocks(tx: Tx, table_no: int, key_bytes: bytes) -> list[tuple[bytes, Hlc]]:
+    """Return the author and clock of the `candidates`, without reading the events."""
+    of_row = f"{_ROW_IN_LOG} CROSS JOIN meshnode_sites AS sites ON sites.no = site_no"
+    sql = f"{_RANGES} SELECT site, entry.physical, entry.logical FROM {of_row}"  # noqa: S608
+    rows = tx.execute(sql, (row_hash(table_no, key_bytes), table_no))
+    return [(site, Hlc(from_sql(physical), from_sql(logical))) for site, physical, logical in rows]
+
+
 def newest_first(tx: Tx, table_no: int, key_bytes: bytes, up_to: Hlc) -> Iterator[tuple[Hlc, int]]:
     """Yield the clock and position of the `candidates` up to a clock, newest first, without reading the events."""
     hashed = row_hash(table_no, key_bytes)

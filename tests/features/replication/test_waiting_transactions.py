@@ -120,7 +120,8 @@ async def test_a_file_shows_an_edit_and_its_transaction_after_the_row(tmp_path):
         assert await in_file(files[2], "SELECT * FROM tasks ORDER BY id") == [("a", "beans", 1), ("b", "peas", None)]
 
 
-async def test_a_new_file_waits_for_a_transaction_that_began_to_arrive_before_it_existed(tmp_path):
+@pytest.mark.parametrize("overwrites", [False, True], ids=["alone", "overwriting an earlier one"])
+async def test_a_new_file_waits_for_a_transaction_that_began_to_arrive_before_it_existed(overwrites):
     async def install(node, statement="SELECT 1"):
         database = await node.database(node.home.path / "bank.db")
         async with database.migration():
@@ -133,8 +134,14 @@ async def test_a_new_file_waits_for_a_transaction_that_began_to_arrive_before_it
         desk, lap = mesh
         await mesh.wait_synced()
         await lap.set_online(False)
-        await install(desk, "INSERT INTO legs VALUES ('a', -30), ('b', 30)")
-        checked = lap.storage.engine.verify([await desk.storage.read(lambda tx: event_log.read_at(tx, 1))])
+        source, arrived = await install(desk, "INSERT INTO legs VALUES ('a', -30), ('b', 30)"), [1]
+        if overwrites:  # none of a's winning events is then in the transaction that inserted b
+            statements = "UPDATE legs SET cents = -50 WHERE id = 'a'", "INSERT INTO legs VALUES ('c', 20)"
+            await asyncio.to_thread(own_database.sql, source, *statements)
+            await source._file.settle()
+            arrived += [2, 3]
+        events = await desk.storage.read(lambda tx: [event_log.read_at(tx, each) for each in arrived])
+        checked = lap.storage.engine.verify(events)
         peer = desk.storage.engine.context.site
         await lap.storage.transact(
             lambda context, tx: commit_events(context, tx, checked, author_stream=True, scope=Scope(), peer=peer)
@@ -143,7 +150,8 @@ async def test_a_new_file_waits_for_a_transaction_that_began_to_arrive_before_it
         assert await database.query("SELECT id FROM legs") == []
         await lap.set_online(True)
         await mesh.wait_synced()
-        assert await database.query("SELECT id FROM legs ORDER BY id") == [{"id": "a"}, {"id": "b"}]
+        total = await database.query("SELECT count(*) AS legs, sum(cents) AS cents FROM legs")
+        assert total == [{"legs": 2 + overwrites, "cents": 0}]
 
 
 @pytest.mark.parametrize("route", ["connection", "bundle"])
