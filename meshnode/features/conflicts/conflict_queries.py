@@ -202,7 +202,7 @@ def _ancestor(tx: Tx, found: Conflict) -> Side | None:
         _, _, state, reader = opened
         ranks = (found.ours.rank, found.theirs.rank)
         sides = [each for each in reader.among(state, ranks).writes if each.rank in ranks]
-        earlier = reader.writes_below(found.key_bytes, min(ranks))
+        earlier = reader.writes_below(found.key_bytes, state, min(ranks))
         if len(sides) > 1 and (write := common_ancestor(earlier, found.column, *sides)):
             return Side(write.rank, None, kept=False)
     return None

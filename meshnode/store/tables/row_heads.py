@@ -102,9 +102,8 @@ class HeadReader:
 
     def of_history(self, key: bytes, state: RowState) -> RowHeads:
         """Return the heads among a row's logged events, except those that await a large value or do not apply."""
-        return self.of_events(
-            state, self._applied(key, event_log.of_row(self._tx, self._table.no, key, annotations=True))
-        )
+        logged = event_log.of_row(self._tx, self._table.no, key, annotations=True)
+        return self.of_events(state, self._applied(key, state, logged))
 
     def back_to(self, key: bytes, state: RowState, ranks: Collection[Rank], values: Mapping[str, object]) -> RowHeads:
         """Return the heads of `among`, with the history back to the replaced write that each of `values` names.
@@ -112,7 +111,8 @@ class HeadReader:
         That history is complete if it has a delete or a write without ancestry, whose claims depend on earlier events.
         """
         events, missing = [], dict(values)
-        for event in self._applied(key, event_log.newest_of_row(self._tx, self._table.no, key, annotations=True)):
+        logged = event_log.newest_of_row(self._tx, self._table.no, key, annotations=True)
+        for event in self._applied(key, state, logged):
             write = self.write_of(event)
             if write.kind is Kind.DELETE or write.claims is None:
                 return self.of_history(key, state)
@@ -124,13 +124,15 @@ class HeadReader:
                 break
         return self.among(state, ranks, events)
 
-    def writes_below(self, key: bytes, rank: Rank) -> Iterator[Write]:
+    def writes_below(self, key: bytes, state: RowState, rank: Rank) -> Iterator[Write]:
         """Yield the writes and deletes that `of_history` has below a rank, latest first, reading each when reached."""
         logged = event_log.newest_of_row(self._tx, self._table.no, key, up_to=hlc_of_rank(rank))
-        return (self.write_of(event) for event in self._applied(key, logged) if event.rank < rank)
+        return (self.write_of(event) for event in self._applied(key, state, logged) if event.rank < rank)
 
-    def _applied(self, key: bytes, logged: Iterable[tuple[int, Event]]) -> Iterator[Event]:
+    def _applied(self, key: bytes, state: RowState, logged: Iterable[tuple[int, Event]]) -> Iterator[Event]:
         waiting = set(waiting_rows.ranks(self._tx, self._table.no, key))
+        if waiting:  # a merged event waits again if a new column needs its large value
+            waiting -= state.ranks()
         return (event for _, event in logged if event.rank not in waiting and self._table.takes(event))
 
     def of_events(self, state: RowState, events: Iterable[Event]) -> RowHeads:

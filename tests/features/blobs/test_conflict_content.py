@@ -4,6 +4,8 @@ import pytest
 from support.blobs import Note, chunks, data, eventually, later_than, notes, notice_kinds, read, rows_wait
 
 from meshnode import BehindError
+from meshnode.engine.apply.local_changes import CURRENT, LocalChange
+from meshnode.engine.apply.local_writes import write_changes
 from meshnode.features.blobs import outgoing
 from meshnode.features.progress import report_store
 from meshnode.features.progress.report_jobs import _own_report
@@ -233,3 +235,22 @@ async def test_a_report_through_a_relay_lets_the_author_drop_a_replaced_value():
             await a.acknowledge_conflict(conflict.id)
         await a.compact()
         assert await chunks(a) == 0
+
+
+async def test_a_conflict_outlasts_a_delete_while_the_winner_waits_for_the_value_of_a_new_column():
+    async with LocalMesh(auto_create_tables=False) as mesh:
+        a, b = mesh
+        (ours,) = await notes(a)
+        await b.add_table("notes", {"id": "TEXT"}, {"title": "TEXT"})
+        await b.set_config({"blob_quota_mib": 1})
+        await mesh.wait_synced()
+        await mesh.partition(b)
+        await later_than(await b.put("notes", {"id": "1"}, {"title": "lost"}))
+        await ours.upsert(Note("1", "won", data(1)))
+        await mesh.heal()
+        await eventually(b.conflicts)
+        await b.alter_table("notes", add_columns={"data": "BLOB"})
+        await rows_wait(b)
+        delete = LocalChange("main", "notes", {"id": "1"}, None, view=CURRENT)  # as an application's, in SQL
+        await b.storage.transact(lambda context, tx: write_changes(context, tx, [delete]))
+        assert {"title": "lost"} in [side.value for each in await b.conflicts() for side in (each.ours, each.theirs)]
