@@ -64,7 +64,7 @@ class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     computed_by: bytes = b""  # the id of the version that added it, if that may have computed its values
 
     @property
-    def fills_itself(self) -> bool:
+    def older_rows_get_filler(self) -> bool:
         """Whether a row that missed the column's migration is still shown with the value that all others got."""
         is_shown = self.not_null if self.default is None else self.filler == self.default
         return self.filled_all and is_shown

@@ -72,7 +72,8 @@ def count_arrivals(
         state = state_mark(peer)
         by_changeset[state.changeset] = [(state, each) for each in logged]
     completed = {}
-    sender = None if stage is Stage.HISTORY else peer  # the state that this history follows is already complete
+    # History may have changesets that the peer got after it read its current rows, so those rows cannot complete them.
+    sender = None if stage is Stage.HISTORY else peer
     for changeset, marked in by_changeset.items():
         last_mark = marked[-1][0]
         is_whole = peer is None or (last_mark.last and last_mark.place == len(marked) - 1)

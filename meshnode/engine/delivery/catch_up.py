@@ -186,7 +186,7 @@ class CatchUp:
         others = self._context.membership.by_site.keys() - {self._stream.peer}
         return bool(changesets.incomplete(self._tx, (state_mark(site).changeset for site in others)))
 
-    def _awaits_events(self) -> bool:
+    def _has_incomplete_changeset(self) -> bool:
         """Return whether any changeset is incomplete here, apart from the peer's own, which it has whole."""
         return any(not changeset.startswith(self._stream.peer) for changeset in changesets.incomplete(self._tx))
 
@@ -229,7 +229,7 @@ class CatchUp:
                 plan.left = plan.scan.positions.count
                 # Record the log position and clock as of which the scanned state is current.
                 last, clock = self._context.next_position - 1, self._context.clock
-                self._update(last=last, until=clock, is_partial=self._awaits_events())
+                self._update(last=last, until=clock, is_partial=self._has_incomplete_changeset())
         return plan.scan.is_complete
 
     def take_state(self, allowed: TableFilter, most: int) -> offers.FrameContent:

@@ -40,7 +40,7 @@ class MeshTable:
         self.by_site: dict[bytes, TableDefinition] = {}
         self.fillers: dict[str, dict[bytes, ColumnDefinition]] = {}  # by column and site, if a migration filled it
         self.rewritten_by: dict[str, set[AppVersion]] = {}  # the versions that changed each column's values
-        self.computed_by: dict[str, set[AppVersion]] = {}  # and those that may have computed it when they added it
+        self.computed_by: dict[str, set[AppVersion]] = {}  # and those that added it and may have computed its values
         self.answers: dict[str, str] = {}  # the table that each undeclared reference leads to, or ""
         self.choices: dict[bytes, list[Choice]] = {}  # about UNIQUE clashes, by the hash of the two rows' keys
         self.unconverted: dict[str, dict[bytes, bytes]] = {}  # the version that missed each write, by column
@@ -58,7 +58,7 @@ class MeshTable:
         for missed in definition.file.unconverted if definition.file else ():
             self.unconverted.setdefault(missed.column, {}).update(dict.fromkeys(missed.events, missed.version))
         for column in definition.columns:
-            if not column.fills_itself and (computing := self._versions.by_id.get(column.computed_by)):
+            if not column.older_rows_get_filler and (computing := self._versions.by_id.get(column.computed_by)):
                 self.computed_by.setdefault(column.name, set()).add(computing)
             if column.filler is not None:
                 self.fillers.setdefault(column.name, {})[site] = column

@@ -19,7 +19,7 @@ class Tally(NamedTuple):
     total: int | None  # unknown until the last event arrives
     newest: bytes  # the highest clock among them, with its author
     seen_ms: int  # when the latest arrived
-    sender: bytes | None = None  # the peer that sent it, unless it came as the history of a catch-up
+    sender: bytes | None = None  # the peer that sent the latest, unless that was in a catch-up's history
 
     @property
     def is_complete(self) -> bool:

@@ -150,8 +150,8 @@ async def test_a_new_file_waits_for_a_transaction_that_began_to_arrive_before_it
         assert await database.query("SELECT id FROM legs") == []
         await lap.set_online(True)
         await mesh.wait_synced()
-        total = await database.query("SELECT count(*) AS legs, sum(cents) AS cents FROM legs")
-        assert total == [{"legs": 2 + overwrites, "cents": 0}]
+        legs = [(each["id"], each["cents"]) for each in await database.query("SELECT * FROM legs ORDER BY id")]
+        assert legs == ([("a", -50), ("b", 30), ("c", 20)] if overwrites else [("a", -30), ("b", 30)])
 
 
 @pytest.mark.parametrize("route", ["connection", "bundle"])
