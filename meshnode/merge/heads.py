@@ -211,18 +211,11 @@ class RowHeads:
             for loser in self._losers(column, winner):
                 if winner.kind is Kind.UPSERT:
                     cell_clashes.append(Clash(column, {column: loser}, self._opposing_write(column, loser, winner)))
-                elif loser.cells[column] is not None or not self._was_reinserted(winner):  # a new row shows null anyway
+                else:  # even a null counts, since the row may live on under another key
                     against_delete.setdefault(loser, []).append(column)
             if winner.kind is Kind.UPSERT and self._is_delete_unseen(column):
                 against_delete.setdefault(winner, []).append(column)
         return cell_clashes + [Clash(None, heads, self._opposing_delete(heads)) for heads in _by_author(against_delete)]
-
-    def _was_reinserted(self, delete: Write) -> bool:
-        """Return whether a write that has seen a delete follows it, and not just edits that have outlived it."""
-        later = (each for each in self.writes if each.kind is Kind.UPSERT and each.rank > delete.rank)
-        return self.writes[0].kind is not Kind.DELETE and any(
-            each.claims is None or any(delete.rank in each.included(column) for column in each.cells) for each in later
-        )
 
     def _clashes_with_null(self, column: str) -> Iterator[Clash]:
         """Yield the conflicts of a cell that no event has written, because an insert omits its nulls.

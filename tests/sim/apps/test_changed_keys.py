@@ -157,3 +157,22 @@ def test_a_chosen_edit_replaces_only_the_copy_of_the_value_that_its_editor_saw()
     assert edit_chosen_before_the_upgrade(f"{MOVE}, a = 'v4'").findings == []
     with patch.object(MovedRow, "_has_seen", return_value=True):
         assert edit_chosen_before_the_upgrade(f"{MOVE}, a = 'v4'").failed == {"nothing_lost"}
+
+
+def test_a_null_stays_listed_when_its_row_moves_and_another_takes_the_key():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, b) VALUES ('k', 'v1', 'v2')")
+        await act(mesh, a, "sync", "cut")
+        for device, statement in (
+            (b, "UPDATE t0 SET b = NULL"),
+            (a, "UPDATE t0 SET id = 'new'"),
+            (a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v3')"),
+        ):
+            await mesh.execute(device, statement)
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        for device in (a, b):
+            assert [(each.ours.value or each.theirs.value) for each in await device.node.conflicts()] == [{"b": None}]
+
+    assert play(script, schema=TEXT_KEYS).findings == []
