@@ -12,6 +12,7 @@ from sim.apps.schema import Schema, Table
 pytestmark = pytest.mark.slow
 
 RENAMING = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
+DERIVING = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")])
 ROWS = "INSERT INTO t0 (id, a, price) VALUES ('k', 'v1', 20), ('other', 'v2', 40)"
 DELETE = "DELETE FROM t0 WHERE id = 'k'"
 
@@ -186,3 +187,26 @@ def test_restoring_a_parent_conflicts_with_an_edit_under_a_former_column_name(ar
         assert {"v1", value} in [{x.ours.value, x.theirs.value} for x in await b.node.conflicts() if x.column]
 
     assert play(script, "migrations", schema=RENAMING, devices=3).findings == []
+
+
+@pytest.mark.parametrize(("column", "value"), [("label", "of v1"), ("b", "v4")], ids=["migration", "edit"])
+def test_an_empty_cell_of_the_new_row_does_not_silently_take_a_value_of_the_deleted_one(column, value):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1'), ('other', 'v2')")
+        await act(mesh, a, "sync", "cut")
+        await act(mesh, b, "migrate")
+        await asyncio.sleep(3)
+        for statement in (DELETE, "INSERT INTO t0 (id, tag) VALUES ('k', 'v3')"):
+            await mesh.execute(b, statement)
+            await asyncio.sleep(1)
+        await mesh.connect([a, b])
+        await asyncio.sleep(5)  # the store has the new row, which waits for the file's migration
+        if column == "b":
+            await mesh.execute(a, "UPDATE t0 SET b = 'v4' WHERE id = 'k'")
+            await asyncio.sleep(3)
+        await act(mesh, a, "migrate", "sync")
+        is_listed = any(value in repr((each.ours.value, each.theirs.value)) for each in await b.node.conflicts())
+        assert is_listed or value not in shown(mesh, b)
+
+    assert play(script, "migrations", schema=DERIVING).findings == []

@@ -212,10 +212,21 @@ class Comparison:
         self.conflicts.append((name, value, Version(rank or self._stored.newest([name]), theirs)))
 
     def _rank(self, name: str) -> Rank | None:
-        """Return a cell's latest write. That is a delete if it has cleared a value that the file still shows."""
+        """Return a cell's latest write. In a cell without an event, that is a delete which the file has missed.
+
+        If `lap` has deleted the row and inserted another under its key, a write here is meant for the former.
+        """
         state, source = self._stored.state, self._binding.renamed.get(name, name)
+        if name in state.columns or source in state.columns or state.tombstone is None:
+            return state.columns.get(name)
         had_value = any(self._base.values.get(each) is not None for each in (name, source))
-        return state.columns.get(name, state.tombstone if had_value and source not in state.columns else None)
+        return state.tombstone if had_value or self._shows_value_before(state.tombstone) else None
+
+    def _shows_value_before(self, delete: Rank) -> bool:
+        """Return whether the file has a value from before a delete, and not just until the store's is converted."""
+        base = self._base
+        earlier = (name for name, clock in self.clocks.items() if clock < delete and name not in base.outdated)
+        return any(base.values.get(name) is not None for name in earlier)
 
     def _is_shown(self, name: str, rank: Rank | None) -> bool:
         return rank is None or self.clocks.get(name) == rank[:CLOCK_BYTES]
