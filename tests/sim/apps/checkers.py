@@ -183,8 +183,12 @@ def _causes(state: State, conflict: ConflictView, side: SideView) -> set[Write]:
     history = state.mesh.history
     writes = history.on_side(conflict, side)
     if conflict.table in state.mesh.schema.checked and (other := {"lo": "hi", "hi": "lo"}.get(conflict.column)):
-        edits = history.to_cell(row_of(conflict.table, conflict.key), other)
-        writes |= {each for each in edits if each.device == side.name and each.kind is Kind.EDIT}
+        row = row_of(conflict.table, conflict.key)
+        for edit in (each for each in history.to_cell(row, other) if each.kind is Kind.EDIT):
+            cells = {conflict.column: side.value, other: edit.cell.value}
+            breaks_check = all(isinstance(each, int) for each in cells.values()) and cells["lo"] > cells["hi"]
+            if edit.device == side.name or breaks_check:
+                writes.add(edit)
     return writes
 
 

@@ -346,3 +346,28 @@ def test_a_replaced_cell_of_a_task_may_be_listed_only_where_the_task_was_written
     assert tasks_edited_while_stopped(edits=1).findings == []
     with patch.object(skipped_versions, "SHORTEST_MS", 0):
         assert "no_conflict_flashes" in tasks_edited_while_stopped(edits=1).failed
+
+
+def edit_during_a_repair(*, lo):
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync")
+        mesh.cut(c)
+        for device, assignment in ((c, f"lo = {lo}"), (a, "hi = 50")):
+            await mesh.execute(device, f"UPDATE t0 SET {assignment}")
+            await asyncio.sleep(3)
+        mesh.cut(b)
+        await mesh.connect([a, c])
+        await asyncio.sleep(30)
+        await mesh.execute(b, "UPDATE t0 SET hi = 70")
+
+    return play(script, devices=3, schema=Schema([Table("rowid", ("t0", "t0"), has_check=True)] * 2, []))
+
+
+def test_an_edit_may_conflict_with_a_value_that_it_saw_only_if_a_repair_wrote_that_again():
+    outcome = edit_during_a_repair(lo=60)
+    assert outcome.findings == []
+    assert outcome.happened["conflicts between values"] == 2
+    with faults.seen_values_conflict():
+        assert edit_during_a_repair(lo=40).failed == {"conflicts_are_concurrent"}
