@@ -345,6 +345,22 @@ def test_a_cycle_that_an_arriving_row_closes_over_a_dangling_reference_is_listed
     assert play(script, "dangling", schema=TEXT_KEYS).findings == []
 
 
+def test_a_cycle_that_a_restored_parent_closes_is_listed_by_the_device_that_deleted_it():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, r0) VALUES ('k', NULL), ('l', 'k')")
+        await mesh.execute(a, "UPDATE t0 SET r0 = 'l' WHERE id = 'k'")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "DELETE FROM t0 WHERE id = 'k'")
+        await mesh.execute(b, "INSERT INTO t0 (id, r0) VALUES ('m', 'k')")
+        await act(mesh, a, "sync")
+        assert [row["id"] for row in mesh.rows(a)["t0"]] == ["k", "l", "m"]
+        on_a, on_b = [{each.kind for each in await device.node.conflicts()} for device in (a, b)]
+        assert on_a == on_b
+
+    assert play(script, "dangling", schema=TEXT_KEYS).findings == []
+
+
 @pytest.mark.parametrize("lost", ["UPDATE t0 SET a = 'v4'", DELETE], ids=["edit", "delete"])
 def test_a_device_that_never_had_a_renamed_column_lists_its_conflicts(lost):
     async def script(mesh):

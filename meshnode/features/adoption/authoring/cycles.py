@@ -74,10 +74,8 @@ class FileCycles:
         tx = self._workspace.tx
         if row_heads.sole_run(tx, table.no)[SITE_OF_RANK] == self._workspace.context.site:
             return ()  # a cycle among one device's rows is no conflict, and adopting a long list need not walk it
-        with_parent = (base for base in page.new_rows(table.no) if reference.claim(base.file_row))
-        claims = [claim for base in with_parent for claim in base.claims]
-        children = base_rows.linked_to_any(tx, table.no, claims, Role.CHILD, Role.CHILD)
-        return row_states.load(tx, table.no, [key for table_no, key in children if table_no == table.no])
+        children = _children(self._workspace, table, reference, page.new_rows(table.no))
+        return row_states.load(tx, table.no, sorted(children))
 
     def mark(self, row: RowId, change: LocalChange) -> LocalChange:
         """Return a change to a row, marked as deliberate in the columns by which the row is in a cycle."""
@@ -118,13 +116,11 @@ def _conflicts(
     """Yield the conflicts along one foreign key that involve a checkout's rows, or those with a `listed` conflict."""
     shown = {key: new for (table_no, key), new in after.items() if table_no == table.no and new and not new.hidden}
     stayed = {key: old for key in shown if (old := before[RowId(table.no, key)]) and not old.hidden}
-    parents, arrived = _Parents(workspace, table, reference, after), shown.keys() - stayed.keys()
-    # A dangling reference whose parent arrives counts as a move too.
-    moved = {
-        key
-        for key, old in stayed.items()
-        if _is_moved(old, shown[key], reference) or parents.among_given(key) in arrived
-    }
+    parents = _Parents(workspace, table, reference, after)
+    arrived = {key: new for key, new in shown.items() if key not in stayed}
+    moved = {key for key, old in stayed.items() if _is_moved(old, shown[key], reference)}
+    # A dangling reference whose parent arrives counts as a move too, although its row may not be in the checkout.
+    moved.update(_children(workspace, table, reference, arrived.values()) - arrived.keys())
     # Other rows are not shown without their parents, so a cycle of new rows enters the file in one checkout.
     entering = (cycle[0] for cycle in _cycles(parents.among_given, shown))
     former_parents = _Parents(workspace, table, reference, before)
@@ -143,6 +139,13 @@ def _conflicts(
         if not is_deliberate:
             (key, last), (other_key, other_move) = moves[0], other
             yield key, Detail(Kind.CYCLE, last, other_move, text=_TEXT, rival=other_key)
+
+
+def _children(workspace: Workspace, table: BoundTable, reference: Reference, rows: Iterable[BaseRow]) -> set[bytes]:
+    """Return the table's rows that refer to any of these. A row without a parent is in no cycle, and is skipped."""
+    claims = [claim for base in rows if reference.claim(base.file_row) for claim in base.claims]
+    children = base_rows.linked_to_any(workspace.tx, table.no, claims, Role.CHILD, Role.CHILD)
+    return {key for table_no, key in children if table_no == table.no}
 
 
 def _is_moved(old: BaseRow, new: BaseRow, reference: Reference) -> bool:
