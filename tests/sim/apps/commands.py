@@ -9,7 +9,7 @@ from typing import Any
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.api.views.history import CellChange
 from meshnode.errors import BusyError, NotFoundError
-from sim.apps.cells import EXISTS, Cell, Missing, Row, row_of
+from sim.apps.cells import EXISTS, Cell, Missing, Row, Snapshot, key_of, row_of
 from sim.apps.device import Device
 from sim.apps.history import Kind
 from sim.apps.mesh import Mesh
@@ -71,7 +71,18 @@ def _record_choice(
         history.reject_copies(kept, other.name)
         cells += history.deleted_with(row_of(conflict.table, conflict.key), other.name)
     for cell in cells:
-        history.add(device.name, cell, Kind.IMPLIED, Missing.UNKNOWN, file)
+        history.add(device.name, cell, Kind.IMPLIED, _still_shown(file, conflict, chosen), file)
+
+
+def _still_shown(file: Snapshot, conflict: ConflictView, chosen: SideView) -> Any:
+    """Return the value that a choice replaces in a cell, if the file has it still because the row's changes wait."""
+    for values in file.rows.get(conflict.table, ()):
+        if key_of(values) == key_of(conflict.key) and conflict.column in values:
+            row = row_of(conflict.table, values)
+            shown, new = (file.cell(row, conflict.column, each) for each in (values[conflict.column], chosen.value))
+            if shown != new:
+                return shown.value
+    return Missing.UNKNOWN
 
 
 async def revert(mesh: Mesh, device: Device, **selection: Any) -> bool:

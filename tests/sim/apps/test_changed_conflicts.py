@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from sim.apps.commands import choose
+from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -159,3 +160,23 @@ async def insert_that_arrives_after_a_later_one(mesh):
 
 def test_an_insert_that_loses_every_cell_still_makes_a_deleted_row_whole():
     assert play(insert_that_arrives_after_a_later_one, schema=TEXT_KEYS).findings == []
+
+
+def test_a_choice_replaces_the_value_in_the_file_while_the_rows_parent_waits_for_a_large_value():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync", "cut")
+        for device, value in ((a, "v2"), (b, "v3")):
+            await mesh.execute(device, f"UPDATE t0 SET b = '{value}'")
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync", "fill_quota")
+        await mesh.execute(a, "UPDATE t0 SET b = 'v4'")
+        large = mesh.history.issue("x" * 2 * PAYLOAD_BYTES)
+        await mesh.execute(b, f"INSERT INTO t0 (id, a) VALUES (2, '{large}')", "UPDATE t0 SET r0 = 2 WHERE id = 1")
+        await asyncio.sleep(3)
+        (conflict,) = await mesh.conflicts(a)
+        await choose(mesh, a, conflict, "b")
+        assert [row["b"] for row in mesh.rows(a)["t0"]] == ["v4"]
+
+    assert play(script).findings == []
