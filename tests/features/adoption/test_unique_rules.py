@@ -1,7 +1,7 @@
 """A profile's `unique` rules hide or merge rows, whether the schema declares them or not."""
 
 import pytest
-from support.working_copies import adopted, agreed, listed, open_conflicts, sync, used_separately, with_profile
+from support.working_copies import adopted, agreed, listed, migrate, open_conflicts, sync, used_separately, with_profile
 
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
@@ -351,3 +351,22 @@ def test_a_value_of_a_deleted_row_with_the_same_key_is_not_taken_for_an_older_ve
         assert sorted(title.split()) == titles
     else:
         assert [{each.ours.value, each.theirs.value} for each in listed(two)] == [{*titles}]
+
+
+def test_a_duplicate_follows_an_edit_although_a_newer_version_has_deleted_it(two):
+    a, b = two
+    b.do(FETCH.format("t"))
+    b.settle()
+    a.time.now_ms = b.time.now_ms + 1000
+    a.do(FETCH.format("t"))
+    a.settle()
+    b.receive(a)
+    b.settle()
+    migrate(a, "ALTER TABLE note ADD color")
+    a.do("DELETE FROM article")
+    a.settle()
+    b.receive(a)
+    b.settle()
+    b.do("UPDATE article SET guid = 'h'")
+    b.settle()
+    assert b.query("SELECT guid FROM article") == [("h",)]
