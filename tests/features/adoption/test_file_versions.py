@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 import pytest
 from support import working_copies
-from support.working_copies import adopted, agreed, contested, devices, open_conflicts, sync
+from support.working_copies import adopted, agreed, contested, devices, open_conflicts, sync, with_profile
 
 from meshnode.features.adoption import status
 from meshnode.features.adoption.state import member_versions
@@ -349,3 +349,48 @@ def test_an_excluded_table_is_a_ledger_only_if_it_is_named_like_one(table, is_le
     a.do(f"INSERT INTO {table} VALUES ('first'); INSERT INTO t VALUES ('x')")
     sync(a, b)
     assert (b.query("SELECT * FROM t") == []) == is_ledger
+
+
+def test_a_migrated_reference_follows_its_parent_although_a_later_version_has_written_it(tmp_path):
+    both = a, b = with_profile(tmp_path, "CREATE TABLE page (id TEXT PRIMARY KEY, image)", None)
+    for device, name in ((a, "cat"), (b, "dog")):  # so each file numbers the pictures in another order
+        device.do(f"INSERT INTO page VALUES ('{name}', '{name}.png')")
+    sync(*both)
+    derive = """CREATE TABLE picture (id INTEGER PRIMARY KEY, name); INSERT INTO picture (name) SELECT image FROM page;
+    ALTER TABLE page ADD picture REFERENCES picture;
+    UPDATE page SET picture = (SELECT id FROM picture WHERE name = image)"""
+    pictures = "SELECT page.id, name FROM page LEFT JOIN picture ON picture.id = picture ORDER BY 1"
+    working_copies.migrate(a, derive)
+    working_copies.migrate(a, "ALTER TABLE page ADD color", 2)
+    a.time.now_ms += 60_000
+    a.do("UPDATE page SET picture = NULL WHERE id = 'dog'")
+    sync(*both)
+    working_copies.migrate(b, derive)
+    assert b.query(pictures) == [("cat", "cat.png"), ("dog", "dog.png")]
+    working_copies.migrate(b, "ALTER TABLE page ADD color", 2)
+    assert agreed(both, pictures) == [("cat", "cat.png"), ("dog", None)]
+
+
+def test_a_row_that_waits_for_a_later_version_follows_its_renumbered_parent(tmp_path):
+    schema = """CREATE TABLE shelf (id INTEGER PRIMARY KEY, name);
+    CREATE TABLE t (id TEXT PRIMARY KEY, price, shelf REFERENCES shelf)"""
+    rows = "INSERT INTO t (id, price) VALUES ('lamp', 5), ('mug', 2)"
+    a, b, c = everyone = with_profile(tmp_path, schema, None, rows, count=3)
+    shelves = "SELECT price, name FROM t JOIN shelf ON shelf.id = shelf"
+    c.do("INSERT INTO shelf VALUES (1, 'cellar')")
+    c.settle()
+    b.time.now_ms = a.time.now_ms = c.time.now_ms + 60_000
+    b.do("INSERT INTO shelf VALUES (1, 'attic'), (2, 'hall'); UPDATE t SET shelf = 1 WHERE id = 'lamp'")
+    sync(a, b)
+    working_copies.migrate(a, CENTS)
+    working_copies.migrate(a, "ALTER TABLE t ADD color", 2)
+    a.time.now_ms += 60_000
+    a.do("UPDATE t SET price = 600 WHERE id = 'lamp'")
+    sync(a, b)
+    working_copies.migrate(b, CENTS)
+    sync(*everyone)
+    assert b.query(shelves) == [(500, "attic")]
+    working_copies.migrate(c, CENTS)
+    for device in (b, c):
+        working_copies.migrate(device, "ALTER TABLE t ADD color", 2)
+    assert agreed(everyone, shelves) == [(600, "attic")]

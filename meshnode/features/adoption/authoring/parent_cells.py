@@ -82,8 +82,9 @@ def _may_change_parent(
     rank = stored.state.columns.get(reference.cell)
     if unsigned.action is Action.INSERT and rank and written_ms(rank) > change.at_ms:
         return False  # a later insert of the key wins, and so does the parent that it meant
-    # If the row has waited to be signed, a checkout rather than the application may have removed its parent.
-    return parent is not None or not (unsigned.postponed or unsigned.was_postponed)
+    # If the row has waited to be signed, a checkout rather than the application may have removed its parent,
+    # or given that id to another row.
+    return not (unsigned.postponed or unsigned.was_postponed)
 
 
 def _contest_parent(

@@ -60,7 +60,7 @@ def changed_cells(
         may_omit = is_unproven and name not in computed and name not in stored.state.columns
         if may_omit and _shows_default(change, name, value):
             defaults.append(name)
-        elif is_unproven and change.comparison.must_wait(name):
+        elif is_unproven and change.comparison.must_wait(name) and _may_wait(change):
             postponed.append(name)
         elif name in to_merge:  # sign it even if it is the earlier edit, so that the rule has both to merge
             change.comparison.record(name, value)
@@ -68,6 +68,15 @@ def changed_cells(
         elif change.comparison.cell_wins(unsigned, name, value):
             payload[name] = value
     return payload, [name for name in syncable if name not in defaults and name not in postponed]
+
+
+def _may_wait(change: CapturedChange) -> bool:
+    """Return whether a row may stay unsigned until the file's next migration, which can take weeks.
+
+    No checkout writes it meanwhile. If its parent got another id, it would belong to the row that took the former one.
+    """
+    file_row = change.base.file_row
+    return not any(each.claim(file_row) for each in change.table.app.references)
 
 
 def _repeated_cells(
