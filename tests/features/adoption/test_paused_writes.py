@@ -67,3 +67,21 @@ def test_a_deleted_parent_is_restored_after_a_pause(tmp_path, unable_to_write):
     with unable_to_write(b):
         sync(*two, strict=False)
     assert agreed(two, "SELECT name FROM c JOIN p ON c.p = p.id") == [("n",)]
+
+
+@for_each_cause
+@pytest.mark.parametrize("write", ["UPDATE item SET price = 6", "INSERT INTO item VALUES ('mug', 2, 1)"])
+def test_a_child_keeps_its_parent_that_was_renumbered_during_the_pause(tmp_path, unable_to_write, write):
+    schema = """CREATE TABLE shelf (id INTEGER PRIMARY KEY, name);
+    CREATE TABLE item (id TEXT PRIMARY KEY, price, shelf REFERENCES shelf)"""
+    shelves = "SELECT item.id, price, name FROM item JOIN shelf ON shelf.id = shelf ORDER BY 1"
+    three = a, b, c = with_profile(tmp_path, schema, None, count=3)
+    a.do("INSERT INTO shelf VALUES (1, 'cellar'), (2, 'shed')"), a.settle()
+    b.time.now_ms += 60_000
+    b.do("INSERT INTO shelf VALUES (1, 'attic'), (2, 'hall'); INSERT INTO item VALUES ('lamp', 5, 1)")
+    sync(b, c)
+    with unable_to_write(c):
+        c.do(write)
+        meant = c.query(shelves)
+        sync(*three, strict=False)
+    assert agreed(three, shelves) == meant

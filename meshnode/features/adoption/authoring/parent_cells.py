@@ -5,13 +5,47 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, TypeAlias
 
+from msgspec.structs import replace
+
 from meshnode.features.adoption.authoring.captured_change import CapturedChange
-from meshnode.features.adoption.state import references
-from meshnode.features.adoption.state.base_rows import Action, BaseRow, Unsigned
+from meshnode.features.adoption.state import base_rows, references
+from meshnode.features.adoption.state.base_rows import Action, BaseRow, MeantParent, Unsigned
+from meshnode.features.adoption.state.shown_parents import FindParent, referable
 from meshnode.features.adoption.state.store_rows import StoreRow, written_ms
+from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Reference, Values, differing
+from meshnode.store.tables.pending_rows import RowId
 
 Parents: TypeAlias = dict[Reference, BaseRow | None]  # the row that each foreign key refers to in the file
+
+
+def meant(change: CapturedChange, unsigned: Unsigned, find_parent: FindParent) -> Parents:
+    """Return the parents that the application meant. Their ids may have passed to others while the change waited."""
+    file_row, parents = change.base.file_row, Parents()
+    for reference in change.table.app.references:
+        known = unsigned.parents.get(reference.cell)
+        if known is not None and known.claim == reference.claim(file_row):
+            parents[reference] = BaseRow(known.values, mapped=known.mapped, disturbed=True)  # so it is checked out
+        else:
+            parents[reference] = find_parent(reference, file_row)
+    return parents
+
+
+def remember(workspace: Workspace, row: RowId, base: BaseRow, unsigned: Unsigned) -> None:
+    """Save the parents of a row whose change is deferred, if a checkout could give their ids to other rows."""
+    parents = {}
+    for reference in workspace.tables[row.table_no].app.references:
+        claim, known = reference.claim(base.file_row), unsigned.parents.get(reference.cell)
+        if known is not None and known.claim == claim:
+            parents[reference.cell] = known
+            continue
+        parent = None if base.hidden else workspace.shown_parent(reference, base.file_row)
+        # No checkout moves a row that is unsigned itself, and only a token tells two rows with one key apart.
+        if claim and parent and parent.unsigned is None and workspace.token_of(reference, parent) is not None:
+            values = referable(workspace.parent_table(reference), parent)
+            parents[reference.cell] = MeantParent(claim, values, parent.mapped)
+    if parents != unsigned.parents:
+        base_rows.replace(workspace.tx, row, base, replace(base, unsigned=replace(unsigned, parents=parents)))
 
 
 def in_mesh_form(change: CapturedChange, parents: Parents, columns: Collection[str]) -> Values:

@@ -40,8 +40,7 @@ def decide(change: CapturedChange, unsigned: Unsigned, find_parent: FindParent) 
     elif unsigned.action is Action.DELETE:
         _delete(change)
     else:
-        file_row = change.base.file_row
-        _write(change, unsigned, {each: find_parent(each, file_row) for each in table.app.references})
+        _write(change, unsigned, parent_cells.meant(change, unsigned, find_parent))
     return change.decision
 
 
