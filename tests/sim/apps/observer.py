@@ -79,9 +79,9 @@ class Observer:
                 self._check_rows(device, mesh.history.rows(db))
                 if mesh.has("starter_rows") and starter_rows.is_half_migrated(db):
                     self._report("rows_were_written", f"{device.name} shows a lane from the middle of a migration")
-                # No page is ever hidden and no author retired, so none has a reason to be shown and listed instead.
                 for key, column in pages.unconverted(db) if mesh.has("accepts") else ():
-                    self._report("values_are_converted", f"{device.name} shows {key} with an unconverted {column}")
+                    if not mesh.pages.was_missed(db, key, column):  # `pages_are_migrated` checks that it is listed
+                        self._report("values_are_converted", f"{device.name} shows {key} with an unconverted {column}")
                 if mesh.has("tasks"):
                     self._check_tasks(device, tasks.read(db))
 

@@ -22,6 +22,7 @@ from meshnode.api.views.conflicts import ConflictView
 from sim.apps.device import Device
 from sim.apps.schema import CONVERSION, version_of
 from sim.chance import Chance
+from sim.watch import EXCUSE
 
 if TYPE_CHECKING:
     from sim.apps.mesh import Mesh
@@ -45,6 +46,8 @@ class Pages:
         self._numbers = itertools.count(1)
         self._keys: set[str] = set()
         self._positions = defaultdict[str, set[int]](set)  # that the writers' migrations gave each page
+        self._sizes = defaultdict[Device, dict[str, int]](dict)  # that each device last gave each page
+        self._missed: dict[Device, set[tuple[str, int]]] = {}  # those that were hidden when it converted the others
 
     async def write_random(self, device: Device, chance: Chance) -> None:
         await self.write(device, edits=chance.hit(0.5), is_empty=chance.hit(0.25), chance=chance)
@@ -63,6 +66,7 @@ class Pages:
             else:
                 self._keys.add(key := f"p{number:03}")
                 _insert(db, key, size)
+            self._sizes[device][key] = size
             self._mesh.did(device, "writes a page", f"{key} with size {size}")
 
         await device.transact(write)
@@ -71,15 +75,32 @@ class Pages:
         """Run this table's part of the file's next migration."""
         version = version_of(db)
         db.executescript(MIGRATIONS[version])
+        if version + 1 == CONVERTED:
+            shown = {key for (key,) in db.execute("SELECT id FROM page")}
+            self._missed[device] = {(key, size) for key, size in self._sizes[device].items() if key not in shown}
         if version + 1 == NUMBERED and not device.is_reader:
             for key, position in db.execute("SELECT id, position FROM page"):
                 self._positions[key].add(position)
 
+    def was_missed(self, db: sqlite3.Connection, key: str, column: str) -> bool:
+        """Return whether a value is rightly shown unconverted, and listed (docs/reference/migrations.md).
+
+        A page is hidden while its picture has lost its id. The author of its size cannot convert that meanwhile.
+        """
+        (size,) = db.execute("SELECT size FROM page WHERE id = ?", (key,)).fetchone()
+        return column == "size" and any((key, size) in each for each in self._missed.values())
+
     def problems(self, db: sqlite3.Connection, conflicts: Sequence[ConflictView]) -> Iterator[str]:
         """Judge one device's file and open conflicts after a sync."""
         listed = {(each.key["id"], each.column) for each in conflicts if each.table == "page"}
+        # A row's unconverted values are listed one at a time.
+        to_check = {each.key["id"] for each in conflicts if each.table == "page" and "not converted" in each.detail}
         yield from (f"{key} is missing" for key in sorted(self._keys - {row[0] for row in read(db)}))
-        yield from (f"{key} has an unconverted {column}" for key, column in unconverted(db))
+        for key, column in unconverted(db):
+            if key in to_check and self.was_missed(db, key, column):
+                self._mesh.happened[EXCUSE + "a page was hidden when the author of its size migrated"] += 1
+            else:
+                yield f"{key} has an unconverted {column}"
         for (key,) in db.execute(f"SELECT id FROM page WHERE size % {CONVERSION} > 1"):
             yield f"the size of {key} was converted twice"
         if version_of(db) >= DERIVED:

@@ -6,8 +6,10 @@ from unittest.mock import patch
 import pytest
 
 from meshnode.features.adoption.migrations import migration_input
+from meshnode.features.adoption.showing.incoming import Incoming
 from sim.apps import faults
 from sim.apps.scenarios import THREE_MIGRATIONS, act, play
+from sim.watch import EXCUSE
 
 pytestmark = pytest.mark.slow
 
@@ -83,3 +85,33 @@ def test_a_reader_keeps_a_value_that_it_has_converted_in_smaller_steps_than_a_wr
         assert await reader.node.conflicts() == []
 
     assert play(script, *FEATURES, "reader", schema=THREE_MIGRATIONS, devices=3).findings == []
+
+
+async def converting_while_a_page_is_hidden(mesh):
+    a, b, c = mesh.members
+    mesh.cut(a)
+    for device in (a, b):
+        await mesh.pages.write(device)
+    await asyncio.sleep(3)
+    for device in (a, c, b):  # a's picture and c's get the same id, and b takes c's for its page
+        await act(mesh, device, "migrate")
+        await asyncio.sleep(5)
+    mesh.cut(c)
+    await mesh.pages.write(b, edits=True)
+    await mesh.connect([a, b])
+    await asyncio.sleep(30)
+    with b.connect() as db:
+        assert db.execute("SELECT id FROM page").fetchall() == [("p001",)]
+    for device in mesh.members:
+        await act(mesh, device, "migrate")
+
+
+def test_a_page_that_was_hidden_when_its_author_migrated_may_be_unconverted_only_if_it_is_listed():
+    def outcome():
+        return play(converting_while_a_page_is_hidden, *FEATURES, schema=THREE_MIGRATIONS, devices=3)
+
+    listed = outcome()
+    assert listed.findings == []
+    assert listed.happened[EXCUSE + "a page was hidden when the author of its size migrated"]
+    with patch.object(Incoming, "_unconverted", return_value=[]):
+        assert outcome().failed == {"pages_are_migrated"}
