@@ -3,7 +3,7 @@
 import pytest
 from support.engines import members
 from support.records import site_key
-from support.working_copies import adopted, agreed, devices, listed, sync
+from support.working_copies import adopted, agreed, devices, listed, sync, with_profile
 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.features.app_files.id_blocks import slot_of
@@ -15,6 +15,9 @@ CREATE TABLE cover (album_id INTEGER PRIMARY KEY REFERENCES album, picture)"""
 UNDECLARED = DECLARED.replace("album_id REFERENCES album", "album_id INTEGER")
 ALBUMS = """SELECT title, name, picture FROM album
 JOIN item ON item.album_id = album.id JOIN cover USING (album_id) ORDER BY 1"""
+SHELVES = """CREATE TABLE shelf (id INTEGER PRIMARY KEY, name);
+CREATE TABLE item (id TEXT PRIMARY KEY, shelf REFERENCES shelf)"""
+SHELVED = "SELECT item.id, name FROM item JOIN shelf ON shelf.id = shelf"
 
 
 def add_album(device, title, album_id=None):
@@ -169,3 +172,38 @@ def test_a_row_that_takes_the_id_of_one_that_replace_removed_does_not_get_its_ch
     sync(*members)
     assert agreed(members, "SELECT 1 FROM track JOIN album ON album = album.id WHERE title = 'Unrelated'") == []
     assert listed(members)
+
+
+def do_later(everyone, device, script):
+    device.time.now_ms = max(each.time.now_ms for each in everyone) + 60_000
+    device.do(script)
+    device.settle()
+
+
+def with_two_shelves_of_one_id(tmp_path):
+    """Return three devices with a lamp on shelf 1. The third has an older shelf 2 than the second."""
+    three = a, b, c = with_profile(tmp_path, SHELVES, None, count=3)
+    a.do("INSERT INTO shelf VALUES (1, 'hall'); INSERT INTO item VALUES ('lamp', 1)")
+    sync(*three)
+    do_later(three, c, "INSERT INTO shelf VALUES (2, 'cellar')")
+    do_later(three, b, "INSERT INTO shelf VALUES (2, 'attic')")
+    return three
+
+
+@pytest.mark.parametrize("then", ["", "INSERT INTO shelf VALUES (1, 'shed')"])
+def test_a_moved_child_keeps_its_new_parent_although_another_device_has_removed_the_former(tmp_path, then):
+    three = a, b, _ = with_two_shelves_of_one_id(tmp_path)
+    do_later(three, b, "UPDATE item SET shelf = 2")
+    do_later(three, a, "PRAGMA foreign_keys = OFF; DELETE FROM shelf")
+    do_later(three, a, then)
+    assert agreed(three, SHELVED) == [("lamp", "attic")]
+
+
+def test_a_move_that_repeats_an_unseen_one_keeps_its_parent_against_a_third(tmp_path):
+    three = a, b, c = with_two_shelves_of_one_id(tmp_path)
+    sync(a, b)
+    do_later(three, b, "UPDATE item SET shelf = 2")
+    do_later(three, c, "UPDATE item SET shelf = NULL")
+    a.receive(b)
+    do_later(three, a, "UPDATE item SET shelf = 2")
+    assert agreed(three, SHELVED) == [("lamp", "attic")]

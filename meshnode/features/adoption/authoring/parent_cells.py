@@ -73,6 +73,9 @@ def add_to_edit(
         row = {**values, **payload}
         if not payload.keys().isdisjoint(reference.columns):
             payload.update(_parent_cells(change, reference, parent, row, known=stored.values))
+            # Repeat an unchanged cell, or this write could end up with the cell of a concurrent one.
+            if references.decode(reference, {**row, reference.cell: stored.values.get(reference.cell)}) is not None:
+                payload.setdefault(reference.cell, stored.values[reference.cell])
         # An unchanged id may now mean another row, for example if the parent was deleted and its id used again.
         elif _may_change_parent(change, unsigned, stored, reference, parent, row):
             known = change.base.values if unsigned.action is Action.UPDATE else stored.values
