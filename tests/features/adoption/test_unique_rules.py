@@ -370,3 +370,20 @@ def test_a_duplicate_follows_an_edit_although_a_newer_version_has_deleted_it(two
     b.do("UPDATE article SET guid = 'h'")
     b.settle()
     assert b.query("SELECT guid FROM article") == [("h",)]
+
+
+@pytest.mark.parametrize("clearer", [0, 1], ids=["shown", "hidden"])
+@pytest.mark.parametrize(("column", "empty"), [("plays", None), ("unread", 1)])
+def test_a_cleared_cell_conflicts_with_an_edit_of_a_row_that_began_empty(two, clearer, column, empty):
+    a, b = two
+    first, then = [empty, empty], [7, 7]
+    first[clearer], then[clearer] = 5, empty
+    for statement, values in (
+        (f"INSERT INTO article (guid, {column}) VALUES ('g', ?)", first),
+        (f"UPDATE article SET {column} = ?", then),
+    ):
+        for device, value in zip(two, values, strict=True):
+            device.time.now_ms = max(a.time.now_ms, b.time.now_ms) + 60_000
+            device.query(statement, value), device.settle()
+    assert agreed(two, f"SELECT {column} FROM article") == [(then[1],)]
+    assert [{each.ours.value, each.theirs.value} for each in listed(two)] == [{empty, 7}]

@@ -88,6 +88,12 @@ class _Side:
     def has_had(self, name: str, value: Any) -> bool:
         return any(same_value(value, each) for each in self.history(name))
 
+    def was_cleared(self, name: str) -> bool:
+        """Return whether an edit has emptied a cell. A row that merely began empty has not had that edit."""
+        value, is_exempt = self.base.mesh_row.get(name), name in self._initial  # the profile lets any edit win
+        is_empty = value is None or same_value(value, self._defaults.get(name))
+        return is_empty and not is_exempt and not all(same_value(value, each) for each in self.history(name))
+
     def has_had_version(self, other: _Side, group: list[str]) -> bool:
         """Return whether some columns have had the other row's values, all at once."""
         if len(group) == 1:
@@ -304,10 +310,11 @@ class RowMerge:
 
     def _is_superseded(self, name: str) -> bool:
         """Return whether the shown row once had the hidden row's value, so that its present one replaces it."""
-        if self._is_sum(name) or not self._shown.has_had_version(self._hidden, self._group(name)):
+        hidden, shown, group = self._hidden, self._shown, self._group(name)
+        if self._is_sum(name) or not shown.has_had_version(hidden, group):
             return False
-        # If each row has had the other's value, the later write is a change back, and still counts.
-        return not (self._hidden_is_later(name) and self._hidden.has_had_version(self._shown, self._group(name)))
+        # A later write that changes the value back, or clears it, still counts.
+        return not (self._hidden_is_later(name) and (hidden.has_had_version(shown, group) or hidden.was_cleared(name)))
 
     def _ancestor(self, name: str) -> Any:
         """Return the starting point for a three-way merge: the hidden row's last value that the shown one includes."""
@@ -329,7 +336,7 @@ class RowMerge:
         if rule is MergeRule.LATEST or name not in shown.stored.values:
             # With `latest`, an earlier hidden value has been filtered out before. Otherwise it is the only value.
             return hidden_value
-        if not self._is_sum(name) and hidden.has_had(name, shown_value):
+        if not self._is_sum(name) and hidden.has_had(name, shown_value) and not shown.was_cleared(name):
             return hidden_value  # it is an edit of the shown value
         return CONFLICT if rule is None else merge_values(rule, self._ancestor(name), hidden_value, shown_value)
 
