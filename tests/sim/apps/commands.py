@@ -45,10 +45,10 @@ async def choose(mesh: Mesh, device: Device, conflict: ConflictView, name: str) 
         for current in (each for each in listed if each.id == conflict.id):
             chosen, other = sorted((current.ours, current.theirs), key=lambda side: side.name != name)
             await device.node.resolve_conflict(current.id, prefer=chosen.site)
-            _record_choice(mesh, device, current, chosen, other, listed)
+            await _record_choice(mesh, device, current, chosen, other, listed)
 
 
-def _record_choice(
+async def _record_choice(
     mesh: Mesh, device: Device, conflict: ConflictView, chosen: SideView, other: SideView, listed: list[ConflictView]
 ) -> None:
     """Record a decision, whose effect the file may not show yet."""
@@ -70,17 +70,20 @@ def _record_choice(
         history.identities.join_moved(row_of(conflict.table, conflict.key))
         history.reject_copies(kept, other.name)
         cells += history.deleted_with(row_of(conflict.table, conflict.key), other.name)
+    replaced = await _still_shown(device, file, conflict, chosen)
     for cell in cells:
-        history.add(device.name, cell, Kind.IMPLIED, _still_shown(file, conflict, chosen), file)
+        history.add(device.name, cell, Kind.IMPLIED, replaced, file)
 
 
-def _still_shown(file: Snapshot, conflict: ConflictView, chosen: SideView) -> Any:
+async def _still_shown(device: Device, file: Snapshot, conflict: ConflictView, chosen: SideView) -> Any:
     """Return the value that a choice replaces in a cell, if the file has it still because the row's changes wait."""
     for values in file.rows.get(conflict.table, ()):
         if key_of(values) == key_of(conflict.key) and conflict.column in values:
             row = row_of(conflict.table, values)
             shown, new = (file.cell(row, conflict.column, each) for each in (values[conflict.column], chosen.value))
-            if shown != new:
+            # `get` is ahead of the file. If it lacks the choice too, another row has taken the id.
+            stored = await device.node.get(conflict.table, dict(conflict.key)) if shown != new else None
+            if stored is not None and stored.columns.get(conflict.column) == chosen.value:
                 return shown.value
     return Missing.UNKNOWN
 

@@ -180,3 +180,23 @@ def test_a_choice_replaces_the_value_in_the_file_while_the_rows_parent_waits_for
         assert [row["b"] for row in mesh.rows(a)["t0"]] == ["v4"]
 
     assert play(script).findings == []
+
+
+def test_a_choice_that_restores_a_row_replaces_nothing_in_the_row_that_has_taken_its_id():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES (1), (2), (3)")
+        await act(mesh, a, "sync", "cut")
+        mesh.cut(b)
+        for device, statement in ((a, "UPDATE t0 SET b = 'v1'"), (c, "DELETE FROM t0"), (b, "UPDATE t0 SET b = 'v2'")):
+            await mesh.execute(device, f"{statement} WHERE id = 1")
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, b) VALUES (1, 'v3', 'v4')")
+        await asyncio.sleep(1)
+        (conflict,) = (each for each in await mesh.conflicts(a) if each.column == "b")
+        await choose(mesh, a, conflict, "a")
+        await act(mesh, a, "sync")
+        assert sorted(row["b"] for row in mesh.rows(a)["t0"] if row["b"]) == ["v1", "v4"]
+
+    assert play(script, devices=3).findings == []
