@@ -6,6 +6,7 @@ import pytest
 
 from meshnode.engine.delivery import inbox
 from meshnode.features.adoption.rounds import working_copy
+from sim.apps.commands import choose
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
@@ -120,3 +121,29 @@ def test_wait_covers_a_repair_that_needs_the_watermark_of_the_deleter(monkeypatc
         assert [row["tag"] for row in mesh.rows(a)["t1"]] == ["v2"]
 
     assert play(script, "relay", devices=3).findings == []
+
+
+def test_a_row_that_a_choice_restores_with_an_invalid_pair_of_edits_is_repaired():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync", "cut")
+        mesh.cut(b)
+        for device, statement in (
+            (a, "UPDATE t0 SET hi = 50"),
+            (b, "UPDATE t0 SET lo = 60"),
+            (c, "UPDATE t0 SET lo = 10"),
+            (c, "DELETE FROM t0"),
+        ):
+            await mesh.execute(device, statement)
+            await asyncio.sleep(1)
+        for device in (a, b):  # the delete arrives first, so no file has both edits
+            await mesh.connect([device, c])
+            await asyncio.sleep(30)
+        (conflict,) = (each for each in await mesh.conflicts(b) if each.ours.value == {"lo": 60})
+        await choose(mesh, b, conflict, "b")
+        await act(mesh, a, "sync")
+        assert [row["tag"] for row in mesh.rows(a)["t0"]] == ["v1"]
+
+    schema = Schema([Table("text", ("t0", "t0"), has_check=True)] * 2, [])
+    assert play(script, devices=3, schema=schema).findings == []

@@ -50,7 +50,7 @@ from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.views import FileView
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits
-from meshnode.features.app_files.tables import Reference, Rule, Values, differing
+from meshnode.features.app_files.tables import Reference, Rule, Values, differing, same_value
 from meshnode.features.definitions.versions import Order
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK, Status
@@ -480,10 +480,12 @@ def _authors_of_checked(workspace: Workspace, row: RowId, stored: store_rows.Sto
     authors = {stored.newest([name])[SITE_OF_RANK] for name in checked}
     if (tombstone := stored.state.tombstone) is not None:
         earlier = (each for each in whole_rows.history(workspace.tx, *row) if each.rank < tombstone)
-        last_writes = {name: each for each in earlier for name in each.columns or () if name in checked}
-        # If the row has the same values as before its delete, it was restored, so their original authors count too.
-        if not any(differing(dict(each.columns or {}), stored.values, [name]) for name, each in last_writes.items()):
-            authors.update(each.site for each in last_writes.values())
+        cells = [(x.site, name, value) for x in earlier for name, value in (x.columns or {}).items() if name in checked]
+        sources = {name: site for site, name, value in cells if same_value(value, stored.values.get(name))}
+        # If the row had each of its values before its delete, it was restored, so their original authors count too.
+        # They need not be the last ones, since a user may have chosen an edit that had lost.
+        if all(name in sources for _, name, _ in cells):
+            authors.update(sources.values())
     return authors
 
 
