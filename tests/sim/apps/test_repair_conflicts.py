@@ -147,3 +147,26 @@ def test_a_row_that_a_choice_restores_with_an_invalid_pair_of_edits_is_repaired(
 
     schema = Schema([Table("text", ("t0", "t0"), has_check=True)] * 2, [])
     assert play(script, devices=3, schema=schema).findings == []
+
+
+def test_keeping_a_restored_row_that_has_been_merged_leaves_later_edits_alone():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, b, u) VALUES ('k', 'v1', 'v2', 'x')")
+        await act(mesh, a, "sync", "cut")
+        for device, statement in (
+            (b, "DELETE FROM t0"),
+            (b, "INSERT INTO t0 (id, u) VALUES ('l', 'x')"),
+            (a, "INSERT INTO t1 (id, r0) VALUES ('child', 'k')"),
+        ):
+            await mesh.execute(device, statement)
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        await mesh.execute(b, "UPDATE t0 SET b = 'v3'")
+        await act(mesh, a, "sync")
+        assert [(row["id"], row["tag"], row["b"]) for row in mesh.rows(a)["t0"]] == [("l", "v1", "v3")]
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [], profile=Profile(rules={"t0": Rule(("u",), "merge")}))
+    outcome = play(script, "profile", schema=schema)
+    assert outcome.findings == []
+    assert outcome.happened["sides chosen"]
