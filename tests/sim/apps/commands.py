@@ -70,9 +70,8 @@ async def _record_choice(
         history.identities.join_moved(row_of(conflict.table, conflict.key))
         history.reject_copies(kept, other.name)
         cells += history.deleted_with(row_of(conflict.table, conflict.key), other.name)
-    replaced = await _still_shown(device, file, conflict, chosen)
     for cell in cells:
-        history.add(device.name, cell, Kind.IMPLIED, replaced, file)
+        history.add(device.name, cell, Kind.IMPLIED, await _still_shown(device, file, conflict, chosen), file)
 
 
 async def _still_shown(device: Device, file: Snapshot, conflict: ConflictView, chosen: SideView) -> Any:
