@@ -74,10 +74,12 @@ class Write(msgspec.Struct, eq=False):
         return None if self.claims is None else self.claims.get(column, self.claims[None])
 
     def is_version(self, column: str, seen: object) -> bool:
-        """Return whether this is the upsert that an author saw in a column, given as `Shown` or by its value."""
-        if self.kind is not Kind.UPSERT or not self.is_logged or column not in self.cells:
+        """Return whether an author saw this write in a column. `seen` is a `Shown`, or the value of an upsert."""
+        if not self.is_logged or column not in self.cells:
             return False
-        return self.rank.startswith(seen.clock) if isinstance(seen, Shown) else same_value(self.cells[column], seen)
+        if isinstance(seen, Shown):  # it may name a lost value, which its author's file has until the next checkout
+            return self.rank.startswith(seen.clock)
+        return self.kind is Kind.UPSERT and same_value(self.cells[column], seen)
 
     def is_mergeable(self, column: str) -> bool:
         """Return whether this is an edit or a write-back under a merge rule (`merge/edits.py`)."""

@@ -1,12 +1,15 @@
 """A file's write replaces the writes that the file showed, and no others."""
 
 from itertools import product
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
 from support.working_copies import agreed, contested, listed, migrate, sync, with_profile
 
 from meshnode.features.adoption.authoring.cells import Source, decide
+from meshnode.features.adoption.showing import checkout
+from meshnode.features.adoption.showing.batches import Batch
 from meshnode.features.adoption.state import base_rows
 from meshnode.store.tables.pending_rows import RowId
 
@@ -89,3 +92,23 @@ def test_inserts_of_one_key_conflict_if_an_equal_reference_means_two_rows(tmp_pa
     a.do(insert.format("a")), a.settle(), b.receive(a)
     b.do(insert.format("b"))
     assert "p" in [each.column for each in listed(pair)]
+
+
+@pytest.mark.parametrize("key", ["k", "new"], ids=["edited", "inserted"])
+@pytest.mark.parametrize("lost", ["lost", "large" * 20_000], ids=["small", "large"])
+def test_an_edit_replaces_a_lost_value_that_the_file_still_shows(pair, key, lost):
+    a, b = pair
+    write = f"INSERT INTO t (id, x) VALUES ('{key}', ?1) ON CONFLICT DO UPDATE SET x = ?1"
+    b.query(write, lost)
+    b.touch()
+    a.time.now_ms += 60_000
+    a.query(write, "theirs")
+    a.settle()
+    b.receive(a)
+    with patch.object(checkout, "next_batch", return_value=Batch([], more=False, delayed=True)):
+        b.copy.step()
+        assert b.query("SELECT x FROM t WHERE id = ?", key) == [(lost,)]
+        b.time.now_ms = a.time.now_ms + 60_000
+        b.query(write, "again")
+        b.settle()
+    assert [{each.ours.value, each.theirs.value} for each in listed(pair)] == [{"theirs", "again"}]

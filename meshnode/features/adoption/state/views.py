@@ -36,9 +36,11 @@ from meshnode.merge.heads import KEY_ONLY, Shown
 from meshnode.model.blobs import fits_reference
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.event import Event
-from meshnode.model.hlc import Rank
+from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import lost_name
+from meshnode.store.blobs import large_values
+from meshnode.store.log import event_log
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_heads import written_cells
@@ -161,7 +163,19 @@ class FileView:
         defaults = self._workspace.implied_defaults(self._table)
         shown: dict[str, Any] = {name: self._base.values.get(name, defaults.get(name) or None) for name in rules}
         shown |= {name: Shown(clock) for name, clock in clocks.items()}
-        return {name: shown.get(name, UNSEEN) for name in unseen}
+        return {name: self._shown_lost_value(name) or shown.get(name, UNSEEN) for name in unseen}
+
+    def _shown_lost_value(self, column: str) -> Shown | None:
+        """Return the lost value of this device that the file still has, because no checkout has written the winner."""
+        base, name = self._base, lost_name(column)
+        if column not in base.values or column in self._workspace.merge_rules(self._table):
+            return None
+        for event in reversed(self._own_annotations):
+            clock, cells = event.rank[:CLOCK_BYTES], event.columns or {}
+            if name in cells and clock > base.clocks.get(column, b""):
+                is_shown = same_value(large_values.load(self._workspace.tx, cells[name]), base.values[column])
+                return Shown(clock) if is_shown else None
+        return None
 
     def _share(self, column: str | None, value: Any, rank: Rank, written_by_app: set[str]) -> bool:
         """Try to put the conflict between the file's `value` and the write `rank` into the events. Return success.
@@ -243,6 +257,11 @@ class FileView:
         """
         logged = ((each.columns or {}).get(column) for each in self._history)
         return value is not None and not any(same_value(value, each) for each in logged)
+
+    @cached_property
+    def _own_annotations(self) -> list[Event]:
+        logged = event_log.of_row(self._workspace.tx, *self._row, annotations=True)
+        return [each for _, each in logged if each.is_annotation and each.site == self._workspace.context.site]
 
     @cached_property
     def _history(self) -> list[Event]:
