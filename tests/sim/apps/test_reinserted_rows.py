@@ -210,3 +210,21 @@ def test_an_empty_cell_of_the_new_row_does_not_silently_take_a_value_of_the_dele
         assert is_listed or value not in shown(mesh, b)
 
     assert play(script, "migrations", schema=DERIVING).findings == []
+
+
+def test_a_delete_conflicts_with_an_edit_whose_copy_under_a_new_name_had_lost():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, ROWS)
+        await act(mesh, a, "sync", "cut", "migrate")
+        await mesh.execute(b, "UPDATE t0 SET a = 'v3' WHERE id = 'k'")
+        await act(mesh, b, "migrate")
+        await asyncio.sleep(3)
+        await mesh.execute(a, "UPDATE t0 SET title = 'v4' WHERE id = 'k'")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, DELETE)
+        await act(mesh, a, "sync")
+        for device in (a, b):
+            assert "v3" in repr([(each.ours.value, each.theirs.value) for each in await device.node.conflicts()])
+
+    assert play(script, "migrations", "database", "declared_versions", schema=RENAMING).findings == []

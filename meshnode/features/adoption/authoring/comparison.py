@@ -436,11 +436,14 @@ class Comparison:
         """Return whether the file has shown a write to the column `name`, or its replacement, under `new_name`.
 
         Suppose that `lap` changes `title` from A to B, while this file's migration copies A to `heading`. That copy may
-        be later than B, but does not replace it. And no migration copies the values of a hidden row.
+        be later than B, but does not replace it. Nor does a write that is in conflict with `lap`'s copy of B. And no
+        migration copies the values of a hidden row.
         """
         shown = self.clocks.get(new_name, b"")
-        if any(each.rank[:CLOCK_BYTES] <= shown for each in self._writes_of(new_name, write.value)):
-            return True
+        if copies := {each.rank for each in self._writes_of(new_name, write.value) if each.rank[:CLOCK_BYTES] <= shown}:
+            heads = self._workspace.heads(self._row, self._stored.state)
+            losers = {each.rank for each in heads.heads(new_name) if each.rank < shown} if heads else set()
+            return not copies <= losers
         if not (self._stored.whole and shown > write.rank):
             return False
         shown_value = self._base.values.get(new_name)
