@@ -48,7 +48,10 @@ async def chosen_values_make_the_restored_row_invalid(mesh):
         await act(mesh, a, "sync")
     (conflict,) = await b.node.conflicts()
     await b.node.resolve_conflict(conflict.id, prefer="a")
-    assert [each.kind for each in await b.node.conflicts()] == ["invalid"]
+    await act(mesh, a, "sync")
+    for device in (a, b):  # the repair shows the row again, and lists the chosen value that it has displaced
+        assert [(row["tag"], row["lo"], row["hi"]) for row in mesh.rows(device)["t0"]] == [("v1", 5, 9)]
+        assert [{each.ours.value, each.theirs.value} for each in await device.node.conflicts()] == [{2, 9}]
 
 
 async def store_lost_after_repairing_an_invalid_row(mesh):
