@@ -185,7 +185,7 @@ async def sync(mesh: Mesh, device: Device, _chance: Chance) -> None:
     if is_migrated and not any(each.is_released or each.is_full for each in mesh.members):
         await _attach_again(mesh)
         await check(mesh, QUICK)
-        mesh.history.record_sync()
+        mesh.history.record_sync(each.name for each in mesh.members)
         mesh.synced_ms, mesh.synced_step = mesh.now_ms, mesh.history.step
         for each in mesh.members:
             each.has_synced_events = True

@@ -43,7 +43,7 @@ class Write:
     kind: Kind
     seen: Any  # the value that it overwrote
     file: Snapshot  # in which the user saw that
-    synced: int  # every device had received the writes with lower numbers
+    synced: int  # its device had received the writes with lower numbers
     rejected: bool = False  # a user chose the other side of its conflict, although the file may still have shown it
     may_only_hide: bool = False  # a command took a row or reference out of the file, perhaps for a constraint
     put_back: bool = False  # an old copy of a file had it, after it was replaced
@@ -78,7 +78,7 @@ class History:
         self.unwatched: dict[str, Rows] = {}  # each file's rows when it was released, or its node lost their base
         self._schema, self._enforces_references = schema, enforces_references
         self._issued: set[Any] = set()
-        self._synced = 0
+        self._synced: dict[str, int] = {}  # by device; one that has joined since the last sync may lack any write
         self._by_row: dict[Row, defaultdict[str, list[Write]]] = {}
         self._left_behind = defaultdict[object, list[Any]](list)  # by device and cell, its values since the last sync
 
@@ -181,7 +181,8 @@ class History:
         self.add(device, cell, kind, seen, file)
 
     def add(self, device: str, cell: Cell, kind: Kind, seen: Any, file: Snapshot) -> None:
-        write = Write(len(self.writes), device, self.step, time.monotonic(), cell, kind, seen, file, self._synced)
+        synced = self._synced.get(device, 0)
+        write = Write(len(self.writes), device, self.step, time.monotonic(), cell, kind, seen, file, synced)
         self.identities.see(cell.row)
         self.writes.append(write)
         self._by_row.setdefault(cell.row, defaultdict(list))[cell.column].append(write)
@@ -192,9 +193,9 @@ class History:
             name for name in rules if rules[name].repeats(after[name]) - rules[name].repeats(before[name])
         }
 
-    def record_sync(self) -> None:
-        """Record that every device has every write so far."""
-        self._synced = len(self.writes)
+    def record_sync(self, members: Iterable[str]) -> None:
+        """Record that these devices have every write so far."""
+        self._synced = dict.fromkeys(members, len(self.writes))
         self._left_behind.clear()
         self.unwatched.clear()
 

@@ -1,11 +1,11 @@
-"""Short histories in which a device has attachments before it is paired."""
+"""Short histories in which a device is used before it is paired."""
 
 from dataclasses import dataclass
 
 import pytest
 
 from meshnode import Attachment
-from sim.apps.scenarios import act, play
+from sim.apps.scenarios import TEXT_KEYS, act, play
 
 pytestmark = pytest.mark.slow
 
@@ -52,3 +52,16 @@ def test_an_attachment_outlasts_its_use_in_another_table():
         assert [each async for each in a.node.read_attachment(shared)] == [b"shared"]
 
     assert play(script, *FEATURES).findings == []
+
+
+def test_deleting_a_row_before_pairing_does_not_delete_the_members_row_with_that_key():
+    async def script(mesh):
+        a, _, c = mesh.devices
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync")
+        async with mesh.pairing_later(c):
+            await mesh.execute(c, "INSERT INTO t0 (id, tag) VALUES ('k', 'v2')", "DELETE FROM t0")
+        await act(mesh, a, "sync")
+        assert [row["tag"] for row in mesh.rows(c)["t0"]] == ["v1"]
+
+    assert play(script, *FEATURES, devices=3, schema=TEXT_KEYS).findings == []
