@@ -137,8 +137,10 @@ def _has_hidden_edit(tx: Tx, listed: Conflict, repeat: Conflict) -> bool:
     if derived.write.rank < derived.delete.rank:  # another edit has outlived the delete, and may offer the same row
         return listed is active and same_value(_edited_cells(tx, derived), _offered_cells(active))
     if listed is active:
-        left = {name: value for name, value in active.detail.first.value.items() if name in state.columns}
-        return (cells := _edited_cells(tx, derived)) is not None and _has_cells(left, cells)
+        offered, cells = active.detail.first.value, _edited_cells(tx, derived)
+        left = {name: value for name, value in offered.items() if name in state.columns}
+        # A cell that the edit cleared is not among those left, so the hidden row may offer another device's value.
+        return cells is not None and _has_cells(left, cells) and _has_cells(offered, cells)
     # The derived conflict has more than what is left if its author also edited the row before the delete.
     table = open_replicated_table(tx, TableNumbers().numbered(tx, active.table_no))
     ranks = without_internal(state.columns).items()

@@ -203,3 +203,22 @@ def test_a_choice_that_restores_a_row_replaces_nothing_in_the_row_that_has_taken
         assert sorted(row["b"] for row in mesh.rows(a)["t0"] if row["b"]) == ["v1", "v4"]
 
     assert play(script, devices=3).findings == []
+
+
+def test_a_cleared_cell_stays_listed_when_another_edit_of_its_author_outlives_a_delete():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, b) VALUES ('k', 'v1', 'v2')")
+        for first, second in (
+            ((a, "UPDATE t0 SET b = NULL"), (b, "UPDATE t0 SET b = 'v3'")),
+            ((b, "DELETE FROM t0"), (a, "UPDATE t0 SET a = 'v4'")),
+        ):
+            await act(mesh, a, "sync", "cut")
+            for device, statement in (first, second):
+                await mesh.execute(device, statement)
+                await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        (conflict,) = await a.node.conflicts()
+        assert conflict.ours.value == {"a": "v4", "b": None}
+
+    assert play(script, schema=TEXT_KEYS).findings == []
