@@ -46,8 +46,8 @@ class Pages:
         self._numbers = itertools.count(1)
         self._keys: set[str] = set()
         self._positions = defaultdict[str, set[int]](set)  # that the writers' migrations gave each page
-        self._sizes = defaultdict[Device, dict[str, int]](dict)  # that each device last gave each page
-        self._missed: dict[Device, set[tuple[str, int]]] = {}  # those that were hidden when it converted the others
+        self._sizes = defaultdict[Device, dict[str, int]](dict)  # each device's last write to each page
+        self._missed: dict[Device, set[tuple[str, int]]] = {}  # its writes to pages that it hid during the conversion
 
     async def write_random(self, device: Device, chance: Chance) -> None:
         await self.write(device, edits=chance.hit(0.5), is_empty=chance.hit(0.25), chance=chance)
@@ -83,9 +83,9 @@ class Pages:
                 self._positions[key].add(position)
 
     def was_missed(self, db: sqlite3.Connection, key: str, column: str) -> bool:
-        """Return whether a value is rightly shown unconverted, and listed (docs/reference/migrations.md).
+        """Return whether a page was hidden when the author of its size migrated (docs/reference/migrations.md).
 
-        A page is hidden while its picture has lost its id. The author of its size cannot convert that meanwhile.
+        A page is hidden while its picture waits for a new id.
         """
         (size,) = db.execute("SELECT size FROM page WHERE id = ?", (key,)).fetchone()
         return column == "size" and any((key, size) in each for each in self._missed.values())
@@ -94,10 +94,10 @@ class Pages:
         """Judge one device's file and open conflicts after a sync."""
         listed = {(each.key["id"], each.column) for each in conflicts if each.table == "page"}
         # A row's unconverted values are listed one at a time.
-        to_check = {each.key["id"] for each in conflicts if each.table == "page" and "not converted" in each.detail}
+        flagged = {each.key["id"] for each in conflicts if each.table == "page" and "not converted" in each.detail}
         yield from (f"{key} is missing" for key in sorted(self._keys - {row[0] for row in read(db)}))
         for key, column in unconverted(db):
-            if key in to_check and self.was_missed(db, key, column):
+            if key in flagged and self.was_missed(db, key, column):
                 self._mesh.happened[EXCUSE + "a page was hidden when the author of its size migrated"] += 1
             else:
                 yield f"{key} has an unconverted {column}"

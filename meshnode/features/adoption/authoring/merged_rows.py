@@ -89,10 +89,12 @@ class _Side:
         return any(same_value(value, each) for each in self.history(name))
 
     def was_cleared(self, name: str) -> bool:
-        """Return whether an edit has emptied a cell. A row that merely began empty has not had that edit."""
-        value, is_exempt = self.base.mesh_row.get(name), name in self._initial  # the profile lets any edit win
+        """Return whether a cell is null or has its default, and had another value before."""
+        if name in self._initial:  # a column in the profile's `defaults`, where any other value beats the default
+            return False
+        value = self.base.mesh_row.get(name)
         is_empty = value is None or same_value(value, self._defaults.get(name))
-        return is_empty and not is_exempt and not all(same_value(value, each) for each in self.history(name))
+        return is_empty and not all(same_value(value, each) for each in self.history(name))
 
     def has_had_version(self, other: _Side, group: list[str]) -> bool:
         """Return whether some columns have had the other row's values, all at once."""

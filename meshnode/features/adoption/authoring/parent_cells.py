@@ -73,7 +73,7 @@ def add_to_edit(
         row = {**values, **payload}
         if not payload.keys().isdisjoint(reference.columns):
             payload.update(_parent_cells(change, reference, parent, row, known=stored.values))
-            # Repeat an unchanged cell, or this write could end up with the cell of a concurrent one.
+            # Sign the reference cell even if it is unchanged, so that it wins or loses together with the columns.
             if references.decode(reference, {**row, reference.cell: stored.values.get(reference.cell)}) is not None:
                 payload.setdefault(reference.cell, stored.values[reference.cell])
         # An unchanged id may now mean another row, for example if the parent was deleted and its id used again.
