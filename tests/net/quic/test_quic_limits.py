@@ -218,13 +218,18 @@ async def test_packets_that_are_never_acknowledged_are_bounded() -> None:
     async with station() as here, bare_client(here.endpoint.port, "alice") as peer:
         quic = (await here.first()).link.connection.quic
         peer.quic._write_ack_frame = lambda *args, **kwargs: None
-        quic._spaces[Epoch.ONE_RTT].largest_received_packet += 10_000  # so that each ping is acknowledged at once
-        for number in range(600):
+        space = quic._spaces[Epoch.ONE_RTT]
+        space.largest_received_packet += 10_000  # so that each ping is acknowledged at once
+        # After a lost packet, every eighth ack carries a PING. Only the congestion window limits those.
+        peer.quic._packet_number += 1
+        for number in range(4000):
             peer.quic.send_ping(number)
             peer.transmit()
             # Force one reply per packet. Pings that arrive together share a reply, so fewer packets are retained.
             await peer.until(lambda number=number: answered(peer) > number)
-        assert len(quic._spaces[Epoch.ONE_RTT].sent_packets) < 550
+        pings = [packet for packet in space.sent_packets.values() if packet.is_ack_eliciting]
+        assert len(space.sent_packets) - len(pings) <= 512
+        assert sum(packet.sent_bytes for packet in pings) <= quic._loss.congestion_window + limits.DATAGRAM_BYTES
 
 
 def answered(peer: Bare) -> int:
