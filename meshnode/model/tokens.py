@@ -6,7 +6,7 @@ therefore has a token, chosen when the row is created. Users see neither the tok
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Final, TypeVar
 
 V = TypeVar("V")
@@ -32,6 +32,13 @@ def token_column(key: Iterable[str]) -> str:
 def parent_name(columns: Sequence[str]) -> str:
     """Return the name of the cell that says which row a foreign key refers to."""
     return ",".join(columns) + _PARENT
+
+
+def is_reference_of(cell: str, columns: Container[str]) -> bool:
+    """Return whether a cell says which row a foreign key refers to, and that key is within these columns."""
+    listed = cell.removesuffix(_PARENT)
+    names = [name for name in listed.split(",") if not name.startswith(":")]  # a profile's additions start so
+    return listed != cell and (listed in columns or (bool(names) and all(name in columns for name in names)))
 
 
 def before_token(key_bytes: bytes) -> bytes:

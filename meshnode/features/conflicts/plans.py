@@ -54,6 +54,7 @@ from meshnode.model.ancestry import Ranges
 from meshnode.model.conflict import Kind, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
+from meshnode.model.tokens import is_reference_of
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.pending_rows import RowId
@@ -346,7 +347,7 @@ class Plan:
             if chosen is None:
                 return None
             lost = self._lost_columns(Pick(entry, choice))
-            chosen = {name: value for name, value in chosen.items() if name not in lost}
+            chosen = {name: cell for name, cell in chosen.items() if not (name in lost or is_reference_of(name, lost))}
             cells = chosen | self._under_rule(entry, choice, chosen) | cells
         return cells
 

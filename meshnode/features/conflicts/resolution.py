@@ -33,7 +33,7 @@ from meshnode.store.tables import queries, row_states, whole_rows
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId
-from meshnode.store.tables.value_lookup import load_side, lookup_values
+from meshnode.store.tables.value_lookup import load_side, lookup_reference_cells, lookup_values
 
 Choice: TypeAlias = Side | dict[str, Cell]
 """The preferred side, or the conflict's column with a value of the caller's own."""
@@ -79,12 +79,15 @@ def chosen_cells(context: Context, tx: Tx, conflict: Conflict, choice: Choice) -
     side = load_side(tx, context.sites, choice, conflict.column)
     if not side.kept:
         raise UsageError("that value is no longer in the log, or its content has not arrived: write the row directly")
-    if conflict.column is None:
-        return side.value if isinstance(side.value, dict) else None
-    assert not isinstance(side.value, dict)
+    if isinstance(side.value, dict):
+        cells = side.value
+    elif conflict.column is None:
+        return None
+    else:
+        cells = {conflict.column: side.value}
     # A foreign key comes with the cell that says which row it meant, because another may have that id by now.
-    parent = lookup_values(tx, context.sites, {parent_name([conflict.column]): side.rank})
-    return {conflict.column: side.value, **parent}
+    ranks = choice.cells or dict.fromkeys(cells, side.rank)
+    return {**cells, **lookup_reference_cells(tx, context.sites, ranks)}
 
 
 def mark_resolved(tx: Tx, conflict: Conflict, choice: Choice) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK, Side, WrittenValue
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank, hlc_of_rank
-from meshnode.model.tokens import with_lost_values
+from meshnode.model.tokens import is_reference_of, with_lost_values
 from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
@@ -27,6 +27,17 @@ def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict
             if name in columns:
                 values[name] = columns[name]
     return values
+
+
+def lookup_reference_cells(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict[str, Cell]:
+    """Return the cells that say which rows the foreign keys written at these ranks meant (protocol §5.10)."""
+    cells: dict[str, Cell] = {}
+    for rank in sorted(set(ranks.values())):
+        if event := lookup_event(tx, sites, rank):
+            columns = {name for name in ranks if ranks[name] == rank}
+            written = with_lost_values(event.columns or {})
+            cells |= {name: value for name, value in written.items() if is_reference_of(name, columns)}
+    return cells
 
 
 def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> Side:

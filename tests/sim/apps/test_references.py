@@ -268,3 +268,22 @@ def test_the_oracle_follows_a_row_that_is_renumbered_before_it_gets_a_tag():
         await mesh.execute(b, "REPLACE INTO t1 (id, tag) VALUES (2, 'v1')")
 
     assert play(script, schema=DENSE).findings == []
+
+
+def test_an_edit_that_is_chosen_over_a_reinsert_keeps_its_parent():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES ('x', 'v1')")
+        await act(mesh, a, "sync", "cut")
+        for device, statements in [
+            (a, ["INSERT INTO t0 (id, tag) VALUES (7, 'v2')"]),
+            (b, ["INSERT INTO t0 (id, tag) VALUES (7, 'v3')", "UPDATE t1 SET r1 = 7"]),
+            (a, ["DELETE FROM t1"]),
+            (a, ["INSERT INTO t1 (id, tag) VALUES ('x', 'v4')"]),
+        ]:
+            await mesh.execute(device, *statements)
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        assert ("t1", None) in [(each.table, each.column) for each in await b.node.conflicts()]
+
+    assert play(script, schema=Schema([Table("rowid", ("t0", "t0")), Table("text", ("t0", "t0"))], [])).findings == []
