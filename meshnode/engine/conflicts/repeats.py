@@ -135,7 +135,7 @@ def _has_hidden_edit(tx: Tx, listed: Conflict, repeat: Conflict) -> bool:
     if state is None:
         return False
     if derived.write.rank < derived.delete.rank:  # another edit has outlived the delete, and may offer the same row
-        return listed is active and same_value(_edited_cells(tx, derived), _offered_cells(active))
+        return listed is active and _offers_same_row(tx, active, _edited_cells(tx, derived))
     if listed is active:
         offered, cells = active.detail.first.value, _edited_cells(tx, derived)
         left = {name: value for name, value in offered.items() if name in state.columns}
@@ -195,10 +195,14 @@ def _edited_cells(tx: Tx, conflict: Conflict) -> dict[str, Any] | None:
     return cells if isinstance(cells, dict) else None
 
 
-def _offered_cells(conflict: Conflict) -> dict[str, Any]:
-    """Return the values that a hidden row would come back with, besides its key."""
-    key = queries.key_of(conflict.key_bytes)
-    return {name: each for name, each in conflict.detail.first.value.items() if name not in key and each is not None}
+def _offers_same_row(tx: Tx, conflict: Conflict, cells: Mapping[str, Any] | None) -> bool:
+    """Return whether a hidden row would come back with just these cells, besides its key and nulls.
+
+    Other values that only this file had, from before the row was inserted again, do not count. They differ by device.
+    """
+    shared = {*whole_rows.undeleted(whole_rows.history(tx, *conflict.row)), *(cells or ())}
+    offered = conflict.detail.first.value
+    return same_value(cells, {name: each for name, each in offered.items() if name in shared and each is not None})
 
 
 def _has_cells(row: Mapping[str, Any], cells: Any) -> bool:

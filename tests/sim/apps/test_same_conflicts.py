@@ -503,3 +503,19 @@ def test_a_delete_keeps_an_unshown_edit_that_a_newer_version_has_moved_to_anothe
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0"), ("derive", "t1")])
     assert play(script, "database", "migrations", "declared_versions", schema=schema).findings == []
+
+
+def test_a_file_that_has_missed_a_reinsert_lists_the_same_conflicts_with_the_next_delete():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, b, w) VALUES ('k', 'v1', 1)")
+        await act(mesh, a, "sync", "cut")
+        await act(mesh, c, "cut")
+        reinsert = "INSERT INTO t0 (id, a) VALUES ('k', 'v2')"
+        for device, statement in [(a, DELETE), (a, reinsert), (b, DELETE), (c, "UPDATE t0 SET b = NULL")]:
+            await mesh.execute(device, statement)
+            await asyncio.sleep(1)
+        await mesh.connect([b, c])
+        await asyncio.sleep(5)
+
+    assert play(script, devices=3, schema=TEXT_KEYS).findings == []
