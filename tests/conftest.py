@@ -15,6 +15,7 @@ from hypothesis import HealthCheck, settings
 
 from meshnode.codec import pkcs8
 from meshnode.features.discovery import dial_plan
+from meshnode.home import directory
 from meshnode.model.notice_kinds import NOTICE_KINDS
 from meshnode.store.log.notices import NoticeBuffer
 
@@ -64,6 +65,14 @@ def check_notice_kinds() -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(NoticeBuffer, "add", checked)
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def avoid_default_port() -> Iterator[None]:
+    """Give new homes a random port. Another test could take the default one before their node restarts."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(directory, "DEFAULT_PORT", 0)
         yield
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from meshnode import BlockingNode, Home, Node, UsageError, app_home
 from meshnode.cli.main import main
-from meshnode.home.directory import DEFAULT_PORT
+from meshnode.limits import DEFAULT_PORT
 
 LOCAL = {"listen": "127.0.0.1", "mdns_enabled": False}
 
@@ -21,7 +21,8 @@ def data_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHNODE_HOME", str(tmp_path / "from-environment"))
 
 
-def test_two_apps_run_side_by_side_with_separate_rows(tmp_path: Path) -> None:
+def test_two_apps_run_side_by_side_with_separate_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("meshnode.home.directory.DEFAULT_PORT", DEFAULT_PORT)
     with BlockingNode.open(app="diary", **LOCAL) as diary:
         diary.add_table("notes", {"id": "TEXT"}, {})
     with BlockingNode.open(app="org.example.todo", **LOCAL) as todo, BlockingNode.open(app="diary", **LOCAL) as diary:

@@ -1,14 +1,12 @@
 """What stays on one device is named in `SyncStatus`, in `status` and in a `SyncWarning`, until it is corrected."""
 
 from contextlib import contextmanager
-from unittest.mock import patch
 
 import pytest
 from support.own_database import held_back, signed, sql, sync_status, until, warned
 
 from meshnode import BlockingNode, NotFoundError, SyncWarning
 from meshnode.features.app_files import limits
-from meshnode.home import directory
 
 pytestmark = pytest.mark.slow
 
@@ -34,10 +32,7 @@ def commit(db, *statements):
 
 @contextmanager
 def started(tmp_path):
-    with (
-        patch.object(directory, "DEFAULT_PORT", 0),  # another test may take that port before the node restarts
-        BlockingNode.open(tmp_path / "home", listen="127.0.0.1", port=0, mdns_enabled=False) as node,
-    ):
+    with BlockingNode.open(tmp_path / "home", listen="127.0.0.1", port=0, mdns_enabled=False) as node:
         yield node
 
 
