@@ -65,3 +65,16 @@ def test_deleting_a_row_before_pairing_does_not_delete_the_members_row_with_that
         assert [row["tag"] for row in mesh.rows(c)["t0"]] == ["v1"]
 
     assert play(script, *FEATURES, devices=3, schema=TEXT_KEYS).findings == []
+
+
+def test_an_edit_does_not_pass_for_part_of_a_migration_that_runs_before_the_first_sync():
+    async def script(mesh):
+        a, b = mesh.devices
+        async with mesh.pairing_later(b):
+            pass
+        await act(mesh, b, "cut")
+        await mesh.starter_rows.change(b, "rename", "label", "done")
+        await act(mesh, b, "migrate", "sync")
+        await mesh.starter_rows.change(a, "delete", "label", "done")
+
+    assert play(script, *FEATURES, "migrations", "declared_versions", "starter_rows").findings == []

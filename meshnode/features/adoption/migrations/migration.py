@@ -84,6 +84,9 @@ class Migration:
         self._changes_key = session.state.table_names is not None and any(
             each.former_key and each.scan is Scan.MATCH for each in session.bindings.values()
         )
+        # After a join, a file may migrate before it has met a member. Its users' rows are then signed with the results.
+        matched = {no for no, scan in session.scans.items() if scan is Scan.MATCH} - session.new_tables
+        self._has_users_rows = any(not session.bindings[no].former_key for no in matched)
         # These names may be published, so leave out those that are too long.
         self._table_names = [name for name in schema.application_tables(db) if 0 < len(name.encode()) <= NAME_BYTES]
 
@@ -104,7 +107,8 @@ class Migration:
         session, version = self._session, self._session.file_version
         after = clock = workspace.context.clock
         # A block that has only edited rows is no migration. By now, its edits have left the queue.
-        is_declared = self._record is not None and (self.converts or workspace.has_queued(Queue.WRITTEN))
+        is_migration = self._record is not None and (self.converts or workspace.has_queued(Queue.WRITTEN))
+        is_declared = is_migration and not self._has_users_rows
         if version is not None and self.changes_version:
             for table in session.tables:
                 _record_rewrites(workspace, table, AppVersion.of(version), is_declared=is_declared)
@@ -117,7 +121,7 @@ class Migration:
             session.signed.clear()
         for table in session.tables if self.converts else self._with_new_columns:
             _date_early(workspace, table, is_declared=is_declared)  # so that concurrent edits win over its values
-        migrated = is_declared or self.changes_version or bool(self._with_new_columns) or self._changes_key
+        migrated = is_migration or self.changes_version or bool(self._with_new_columns) or self._changes_key
         created, dropped = self._changed_tables(workspace, state)
         # Members attribute this device's events between `after` and `until_ms` to the migration.
         until_ms = max(workspace.now_ms, clock.physical + 1) if migrated or created else 0
