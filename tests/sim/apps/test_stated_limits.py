@@ -238,6 +238,24 @@ def test_edits_in_turn_may_pass_for_a_migration_only_in_a_table_with_one_row():
     assert outcome.failed == {"equals_plain_file", "conflicts_are_concurrent"}
 
 
+def test_an_insert_after_another_devices_delete_does_not_pass_for_a_migration():
+    async def script(mesh):
+        a, b = mesh.members
+        for device, statement in [
+            (a, "INSERT INTO t0 (id, b) VALUES ('k', 'v1')"),
+            (a, "UPDATE t0 SET b = 'v2'"),
+            (a, "DELETE FROM t0"),
+            (b, "INSERT INTO t0 (id, b) VALUES ('k', 'v3')"),
+        ]:
+            await mesh.execute(device, statement)
+            await act(mesh, a, "sync")
+        await asyncio.sleep(5)
+        await act(mesh, a, "migrate", "sync")
+
+    outcome = play(script, "migrations", "turns", schema=Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t1")]))
+    assert (outcome.findings, excuses(outcome)) == ([], set())
+
+
 def test_edits_in_turn_may_pass_for_a_migration_only_within_an_hour():
     with patch.object(late_versions, "LATE_MS", 3 * late_versions.LATE_MS):
         outcome = edits_in_turn_before_a_migration("(1, 'v1', 'v2')", pause_s=2 * 3600)

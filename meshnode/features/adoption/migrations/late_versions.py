@@ -106,6 +106,8 @@ def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column
     writes = [(each.rank, each.columns[column]) for each in events if each.columns and column in each.columns]
     if len(writes) < 3:  # the original value and two conversions
         return False
+    if any(each.columns is None and each.rank > rank and each.site != workspace.context.site for each in events):
+        return False  # a member has deleted the row since, so this device's is a new one, or conflicts with the delete
     (first_rank, first_result), (_, second_result) = writes[-2:]
     lost = lost_name(column)
     later = (each.columns or {} for each in events if each.rank > rank)
