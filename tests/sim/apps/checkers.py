@@ -608,7 +608,13 @@ async def _choose(state: State, device: Device, conflict: ConflictView, side: Si
     missing = [writes for writes in chosen if writes.isdisjoint(shown)]
     # The cell's row may still be hidden, as a user has decided.
     hiding = [each for each in conflicts if conflict.column is not None and each.kind in HIDING and each.detail]
-    listed = history.in_conflicts([*hiding, *(each for each in conflicts if each.status == "open")])
+    pending = [*hiding, *(each for each in conflicts if each.status == "open")]
+    listed = history.in_conflicts(pending)
+    # A delete and an insert in one transaction count as an edit, so the cell's conflict is with the new row.
+    if conflict.column is not None:
+        sides = ((each, side) for each in pending for side in (each.ours, each.theirs))
+        present = {*history.snapshot(mesh.rows(device)), *(cell for each in sides for cell in history.cells_on(*each))}
+        missing = [writes for writes in missing if present.isdisjoint(history.in_successors(writes))]
     lost = [min(writes, key=lambda write: write.number) for writes in missing if writes.isdisjoint(listed)]
     if missing and not lost:
         state.excuse("another conflict hides the chosen side")

@@ -76,6 +76,7 @@ class History:
         self.identities = Identities(schema)
         self.broken_rules: set[str] = set()  # the tables in which a user has put two rows side by side
         self.unwatched: dict[str, Rows] = {}  # each file's rows when it was released, or its node lost their base
+        self.successors: dict[Row, Row] = {}  # the row that one transaction has put under each deleted row's key
         self._schema, self._enforces_references = schema, enforces_references
         self._issued: set[Any] = set()
         self._synced: dict[str, int] = {}  # by device; one that has joined since the last sync may lack any write
@@ -186,6 +187,13 @@ class History:
         self.identities.see(cell.row)
         self.writes.append(write)
         self._by_row.setdefault(cell.row, defaultdict(list))[cell.column].append(write)
+
+    def record_reused_ids(self, before: Rows, after: Rows) -> None:
+        """Record the rows whose id one transaction has given to another row."""
+        for table in after:
+            old = {key_of(each): row_of(table, each) for each in before[table]}
+            new = (row_of(table, each) for each in after[table])
+            self.successors |= {old[each.key]: each for each in new if old.get(each.key, each) != each}
 
     def record_broken_rules(self, before: Rows, after: Rows) -> None:
         rules = self._schema.profile.rules
@@ -302,6 +310,11 @@ class History:
 
     def in_conflicts(self, conflicts: Iterable[ConflictView]) -> set[Write]:
         return {write for each in conflicts for side in (each.ours, each.theirs) for write in self.on_side(each, side)}
+
+    def in_successors(self, writes: Iterable[Write]) -> list[Cell]:
+        """Return the cells of these writes in the rows that have taken over their ids within a transaction."""
+        cells = (each.cell for each in writes)
+        return [each._replace(row=self.successors[each.row]) for each in cells if each.row in self.successors]
 
     def _by_author(self, conflict: ConflictView, side: SideView) -> Iterator[Write]:
         """Yield the writes that a side may stand for while its content has not arrived."""

@@ -295,6 +295,7 @@ class Mesh:
             self.history.record(device.name, before, after)
         self._commits.append((device, self.sandbox.loop.now_s, self.history.writes[first:]))
         self.history.record_broken_rules(states[0], states[-1])
+        self.history.record_reused_ids(states[0], states[-1])
         if self.plain_file:
             self.plain_file.repeat(done)
         self.did(device, "writes", "; ".join(sql.replace("?", "{!r}").format(*map(_short, x)) for sql, x, _ in done))

@@ -389,3 +389,18 @@ def test_an_edit_may_conflict_with_a_value_that_it_saw_only_if_a_repair_wrote_th
     assert outcome.happened["conflicts between values"] == 2
     with faults.seen_values_conflict():
         assert edit_during_a_repair(lo=40).failed == {"conflicts_are_concurrent"}
+
+
+async def edit_of_a_row_whose_id_is_reused_in_one_transaction(mesh):
+    a, b = mesh.members
+    await mesh.execute(b, "INSERT INTO t0 (id, tag, u) VALUES (1, 'v1', 'x')")
+    await act(mesh, a, "sync", "cut")
+    await mesh.execute(a, "UPDATE t0 SET b = 'v2'")
+    await asyncio.sleep(1)
+    await mesh.execute(b, "DELETE FROM t0", "INSERT INTO t0 (id, tag, b, u) VALUES (1, 'v3', 'v4', 'x')")
+
+
+def test_a_chosen_value_may_go_to_the_row_that_took_over_its_id_in_one_transaction():
+    assert play(edit_of_a_row_whose_id_is_reused_in_one_transaction).findings == []
+    with faults.resolving_writes_nothing():
+        assert play(edit_of_a_row_whose_id_is_reused_in_one_transaction).failed == {"conflicts_resolve"}
