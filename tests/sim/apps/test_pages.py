@@ -8,6 +8,7 @@ import pytest
 from meshnode.features.adoption.migrations import migration_input
 from meshnode.features.adoption.showing.incoming import Incoming
 from sim.apps import faults
+from sim.apps.actions import send_bundle
 from sim.apps.scenarios import THREE_MIGRATIONS, act, play
 from sim.watch import EXCUSE
 
@@ -115,3 +116,25 @@ def test_a_page_that_was_hidden_when_its_author_migrated_may_be_unconverted_only
     assert listed.happened[EXCUSE + "a page was hidden when the author of its size migrated"]
     with patch.object(Incoming, "_unconverted", return_value=[]):
         assert outcome().failed == {"pages_are_migrated"}
+
+
+def test_a_page_keeps_its_picture_in_a_file_that_must_wait_for_its_other_cells():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, a, "migrate")
+        await mesh.pages.write(c)
+        await asyncio.sleep(5)
+        mesh.cut(a)
+        await mesh.pages.write(a)  # its picture gets the id that c's migration will use
+        await act(mesh, c, "migrate")
+        await asyncio.sleep(5)
+        b.program.release = 2
+        await b.program.migrate()
+        await asyncio.sleep(5)
+        await send_bundle(mesh, b, a)
+        await send_bundle(mesh, c, a)
+        await asyncio.sleep(5)
+        with a.connect() as db:
+            assert not [each for each in mesh.pages.problems(db, []) if "another page's picture" in each]
+
+    assert play(script, "database", "migrations", "pages", schema=THREE_MIGRATIONS, devices=3).findings == []
