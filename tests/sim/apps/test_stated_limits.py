@@ -238,15 +238,14 @@ def test_edits_in_turn_may_pass_for_a_migration_only_in_a_table_with_one_row():
     assert outcome.failed == {"equals_plain_file", "conflicts_are_concurrent"}
 
 
-def test_an_insert_after_another_devices_delete_does_not_pass_for_a_migration():
+@pytest.mark.parametrize("edits_first", [True, False])
+def test_an_insert_after_another_devices_delete_does_not_pass_for_a_migration(edits_first):
     async def script(mesh):
         a, b = mesh.members
-        for device, statement in [
-            (a, "INSERT INTO t0 (id, b) VALUES ('k', 'v1')"),
-            (a, "UPDATE t0 SET b = 'v2'"),
-            (a, "DELETE FROM t0"),
-            (b, "INSERT INTO t0 (id, b) VALUES ('k', 'v3')"),
-        ]:
+        edit = [(a, "UPDATE t0 SET b = 'v2'")]
+        reinsert = [(a, "DELETE FROM t0"), (b, "INSERT INTO t0 (id, b) VALUES ('k', 'v3')")]
+        later = edit + reinsert if edits_first else reinsert + edit
+        for device, statement in [(a, "INSERT INTO t0 (id, b) VALUES ('k', 'v1')"), *later]:
             await mesh.execute(device, statement)
             await act(mesh, a, "sync")
         await asyncio.sleep(5)

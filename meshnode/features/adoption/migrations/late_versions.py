@@ -106,8 +106,11 @@ def _updated_in_turn(workspace: Workspace, table: BoundTable, key: bytes, column
     writes = [(each.rank, each.columns[column]) for each in events if each.columns and column in each.columns]
     if len(writes) < 3:  # the original value and two conversions
         return False
-    if any(each.columns is None and each.rank > rank and each.site != workspace.context.site for each in events):
-        return False  # a member has deleted the row since, so this device's is a new one, or conflicts with the delete
+    # A migration may delete a row and insert it again. After another device's delete, an insert converts nothing.
+    for (before, _), (after, _) in pairwise(writes[-3:]):
+        deletes = (each for each in events if each.columns is None and before < each.rank < after)
+        if any(each.site != after[SITE_OF_RANK] for each in deletes):
+            return False
     (first_rank, first_result), (_, second_result) = writes[-2:]
     lost = lost_name(column)
     later = (each.columns or {} for each in events if each.rank > rank)
