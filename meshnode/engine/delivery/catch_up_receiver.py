@@ -72,17 +72,23 @@ def _end_changesets(context: Context, tx: Tx, peer: bytes, until: Hlc) -> None:
             finished[site] = catch_up.phase.until
         elif site != peer and state_mark(site).changeset in incomplete:
             return
-    for changeset, tally in incomplete.items():
-        if changeset.startswith(changesets.MISSING_WRITE):
-            continue  # the state had no event of that row
-        if is_state(changeset) or _is_covered(context, tx, tally, finished):
-            changesets.end(tx, changeset)
+    states = set(filter(is_state, incomplete))
+    others = {changeset: tally for changeset, tally in incomplete.items() if changeset not in states}
+    covered = {each for each, tally in others.items() if _is_covered(context, tx, each, tally, finished)}
+    # An older changeset that goes on waiting may hold back the events that have superseded those. So the covered ones
+    # then wait for the history instead.
+    remaining = (tally.newest for each, tally in others.items() if each not in covered)
+    is_blocked = any(split_clock(newest)[:2] <= max(finished.values()) for newest in remaining)
+    for changeset in sorted(states if is_blocked else states | covered):
+        changesets.end(tx, changeset)
     # Merge now, before the history is compared with the rows.
     context.pending.waiting_rows |= deferred_merges.release(context, tx, Stage.STATE)
 
 
-def _is_covered(context: Context, tx: Tx, tally: Tally, states: Mapping[bytes, Hlc]) -> bool:
+def _is_covered(context: Context, tx: Tx, changeset: bytes, tally: Tally, states: Mapping[bytes, Hlc]) -> bool:
     """Return whether a changeset is part of these states, given by their senders and clocks."""
+    if changeset.startswith(changesets.MISSING_WRITE):
+        return False  # the state had no event of that row
     physical, logical, author = split_clock(tally.newest)
     hlc = Hlc(physical, logical)
     if hlc <= states.get(author, ZERO):

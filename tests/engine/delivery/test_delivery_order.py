@@ -12,7 +12,7 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.delivery import catch_up, live_events, offer_planner, staging
 from meshnode.engine.delivery.outbox import reopen, stream_of
-from meshnode.store.log import event_log
+from meshnode.store.log import changesets, event_log
 from meshnode.sync.send_window import SendWindow
 from meshnode.wire.stream_state import PATH
 
@@ -108,6 +108,21 @@ def test_a_catch_up_has_the_writes_that_replaced_part_of_a_transaction(tmp_path,
     monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8)
     monkeypatch.setattr(catch_up, "GATHER_ROWS", 1)  # shed lists its connections meanwhile
     assert {tuple(shed.rows()) for _ in steps(rng, Wire(lap, shed))} == {(), ("a", "b")}
+
+
+def test_a_transaction_waits_while_the_write_that_replaced_part_of_it_waits(tmp_path, monkeypatch):
+    rng, (desk, lap, shed) = random.Random(0), mesh(tmp_path, 3)
+    commit(desk, **dict.fromkeys("xbcdefghijklmnop", "desk"))
+    wire = Wire(desk, shed)
+    next(None for _ in steps(rng, wire) if shed.context.transact(changesets.exist))
+    wire.cut()  # x waits for the rest of desk's transaction
+    take_turns(rng, desk, lap, lambda _, number: commit(desk, other=number), 1)
+    commit(lap, a="first", x="first")
+    for number in range(3):
+        commit(lap, **dict.fromkeys("xbcdefghijklmnop", number))
+    monkeypatch.setattr(catch_up, "CATCH_UP_BACKLOG", 8)
+    assert not any("a" in (rows := shed.rows()) and "x" not in rows for _ in steps(rng, Wire(lap, shed)))
+    assert shed.rows() == lap.rows()
 
 
 @pytest.mark.parametrize("seed", range(3))
