@@ -20,7 +20,7 @@ A cell with a merge rule does not go back to a value. The undone edits are taken
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import cache, cached_property
 from itertools import groupby
 from typing import Any, Final, NamedTuple
@@ -78,6 +78,7 @@ class RevertStep(NamedTuple):
     view: RevertedRow
     undoes: Mapping[str, Ranges] = {}  # the writes that each cell with a merge rule loses
     losers_after: Cutoff | None = None  # set if the losing edits after this time are rejected too
+    unlisted: Collection[str] = ()  # the columns whose content this device lacks; they conflict with the delete
 
     def rejects(self, conflict: Conflict) -> bool:
         """Return whether the write ends a conflict, which it does only by undoing the losing edits too."""
@@ -185,7 +186,9 @@ class RevertPlan:
         if reason := obstacle or self._obstacle(key_bytes, past, cells):
             return step.skipped(reason)
         if cells is None:
-            current = {**current, **self._values_in_missing_columns(past)}
+            missing = self._values_in_missing_columns(past)
+            current = {**current, **large_values.load_available(history.tx, missing)}
+            step = step._replace(unlisted=missing.keys() - current.keys())
         undoes = merged.undoes if action == "update" else {}
         changes = cell_changes(list(current if cells is None else cells), current, cells or {})
         return step._replace(cells=cells, view=replace(step.view, action=action, changes=changes), undoes=undoes)
@@ -196,8 +199,7 @@ class RevertPlan:
         events = self.history.events_from(past.key_bytes, past.state.tombstone or b"")
         values = merge_events(None, ((each.rank, each.columns) for each in events if not ignored(each.rank))).values
         known = {*table.columns, *table.aliases, *table.key_names}
-        missing = {name: value for name, value in values.items() if name not in known}
-        return large_values.load_available(self.history.tx, missing)
+        return {name: value for name, value in values.items() if name not in known}
 
     def _plan_write(self, state: RowState, current: Values, past: PastRow, merged: CellReverts) -> _Write | None:
         """Return the write that turns the current row into the past one, or None if they are equal."""

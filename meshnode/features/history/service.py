@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from meshnode.api.interface import values_size
 from meshnode.api.views.common import Key, parse_table
 from meshnode.api.views.history import RevertedRow, RevertReport
-from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange, View
+from meshnode.engine.apply.local_changes import AllExcept, LocalChange, View
 from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
@@ -162,7 +162,7 @@ def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange
     entry, destination = require_table(context, tx, *parse_table(step.view.table))
     conflicts = conflict_store.derived(tx, destination.no, step.key_bytes)
     rejected = frozenset(each.id for each in conflicts if step.rejects(each))
-    view = View(EVERYTHING, settles=rejected, undoes=step.undoes)
+    view = View(AllExcept(step.unlisted), settles=rejected, undoes=step.undoes)
     change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes), view=view)
     if step.cells is None:  # the step deletes the row
         yield change(None)
