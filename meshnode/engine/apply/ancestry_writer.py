@@ -300,7 +300,7 @@ class AncestryWriter:
         for column in replaced:
             seen.setdefault(column, []).extend(_seen_writes(heads, column, view))
             # No conflict is listed in these columns, so nothing else would ever include their losers.
-            is_unknown = column not in row.table.columns and view.sees_conflicts
+            is_unknown = column not in row.table.columns and view.sees_conflicts and (column or KEY_ONLY) in view.read
             if is_unknown or row.table.merge_rules.get(column or "") is MergeRule.LATEST:
                 seen[column] += heads.heads(column)
         if is_delete and (evicted := [each for each in heads.writes if not each.is_logged]):

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from msgspec.structs import replace
+
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_changes import API_VIEW, LocalChange
 from meshnode.engine.apply.local_writes import require_table
 from meshnode.engine.core.context import Context
+from meshnode.merge.heads import KEY_ONLY
 from meshnode.merge.rows import RowState
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
@@ -26,8 +29,17 @@ def insert_over(context: Context, table: ReplicatedTable, state: RowState, chang
     return [LocalChange(change.schema, change.table, change.key, None, missing_ok=True), change]
 
 
+def api_insert_over(
+    context: Context, table: ReplicatedTable, state: RowState, change: LocalChange
+) -> list[LocalChange]:
+    """Do the same for a caller of the API, who cannot have seen the conflicts in columns that this device lacks."""
+    *deletes, insert = insert_over(context, table, state, change)
+    view = replace(API_VIEW, read={*table.columns, KEY_ONLY})
+    return [*(replace(each, view=view) for each in deletes), insert]
+
+
 def marking_inserts(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> Iterator[LocalChange]:
-    """Yield changes to one table, applying `insert_over` to the first write to each deleted row."""
+    """Yield changes to one table, applying `api_insert_over` to the first write to each deleted row."""
     _, table = require_table(context, tx, changes[0].schema, changes[0].table)
     if all(_writes_every_column(table, each) for each in changes):
         yield from changes
@@ -40,7 +52,7 @@ def marking_inserts(context: Context, tx: Tx, changes: Sequence[LocalChange]) ->
         if state is None or state.exists or change.columns is None:  # a new or live row, a repeated key, or a delete
             yield change
         else:
-            yield from insert_over(context, table, state, change)
+            yield from api_insert_over(context, table, state, change)
 
 
 def _writes_every_column(table: ReplicatedTable, change: LocalChange) -> bool:

@@ -32,7 +32,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RowError, UsageError
 from meshnode.features.tables.base_edits import CellEdit, EarlierSaves, RuleEdits, UnseenWrites
-from meshnode.features.tables.reinserts import insert_over
+from meshnode.features.tables.reinserts import api_insert_over
 from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_types import RowType
 from meshnode.features.tables.unknown_members import with_unknown_members
@@ -140,8 +140,8 @@ def write_rows(context: Context, tx: Tx, writes: Sequence[RequestedWrite]) -> li
     plan = _Plan(context, tx)
     changes = [change for each in writes for change in plan.changes(each)]
     # Two edits of a cell with a merge rule are combined into the later one, which can leave the earlier one empty.
-    # A change without a `view` is not such an edit. It stays even without columns, as a delete must.
-    changes = [each for each in changes if each.columns or each.view is None]
+    # A change without a `view` is not such an edit, and stays even without columns.
+    changes = [each for each in changes if each.columns != {} or each.view is None]
     events = write_changes(context, tx, changes, changeset=True) if changes else []
     # Record conflicts with the values that were overwritten unseen. That needs the new events, so it comes last.
     plan.unseen.record()
@@ -265,7 +265,7 @@ class _Plan:
             change = replace(change, columns=columns)
             if before.deleted_state is None:
                 return [change]
-            return insert_over(self._context, destination, before.deleted_state, change)
+            return api_insert_over(self._context, destination, before.deleted_state, change)
         if write.intent is Intent.UPSERT:
             columns = {name: value for name, value in columns.items() if _differs(before.row, name, value, write)}
             if not columns:

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from sim.apps.commands import revert
+from sim.apps.commands import put, revert
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -85,4 +85,36 @@ def test_an_edit_is_undone_although_the_latest_event_only_carries_a_value_that_h
         assert [row["b"] for row in mesh.rows(a)["t0"]] == ["v2"]
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
+    assert play(script, "migrations", schema=schema, devices=3).findings == []
+
+
+def test_undoing_an_insert_keeps_a_large_value_that_the_device_cannot_list():
+    async def script(mesh):
+        old, new = mesh.members
+        await act(mesh, old, "fill_quota")
+        await act(mesh, new, "migrate")
+        await asyncio.sleep(3)
+        await mesh.execute(new, f"INSERT INTO t0 (id, a, extra) VALUES ('k', 'v1', '{'v2':.<7000}')")
+        await asyncio.sleep(5)
+        assert await revert(mesh, old, transaction=(await old.node.activity(limit=1)).transactions[0].id)
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("add", "t0")])
+    assert play(script, "migrations", "blobs", schema=schema).findings == []
+
+
+def test_a_put_over_a_deleted_row_leaves_the_conflict_in_a_column_that_the_device_lacks():
+    async def script(mesh):
+        old, editor, deleter = mesh.members
+        await mesh.execute(old, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await act(mesh, old, "sync")
+        for device in (editor, deleter):
+            await act(mesh, device, "migrate", "sync")
+        await act(mesh, editor, "cut")
+        await mesh.execute(editor, "UPDATE t0 SET extra = 'v2'")
+        await asyncio.sleep(1)
+        await mesh.execute(deleter, "DELETE FROM t0")
+        await act(mesh, old, "sync")
+        assert await put(mesh, old, "t0", "k", "b", "v3")
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("add", "t0")])
     assert play(script, "migrations", schema=schema, devices=3).findings == []
