@@ -222,3 +222,19 @@ def test_a_child_that_outlives_its_parent_and_gets_another_is_one_row(by_deleter
 
     schema = Schema([Table("rowid", ("t0", "t0")), Table("text", ("t0", "t0"))], [])
     assert play(script, "dangling", schema=schema).findings == []
+
+
+@pytest.mark.parametrize("order", [*permutations(range(2))], ids=str)
+def test_a_child_of_a_deleted_parent_and_one_of_the_next_row_with_its_id_are_a_conflict(order):
+    async def script(mesh):
+        a, _ = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')", "INSERT INTO t1 (id) VALUES (4)")
+        await act(mesh, a, "sync", "cut")
+        await write(mesh, a, "DELETE FROM t0")
+        await write(mesh, a, "INSERT INTO t0 (id, tag) VALUES (1, 'v2')")
+        for at in order:
+            await link(mesh, mesh.members[at], None)
+        await act(mesh, a, "sync")
+        assert "x" in [each.column for each in await mesh.members[order[0]].node.conflicts("j")]
+
+    assert play(script).findings == []

@@ -52,6 +52,9 @@ def repair(
                 changes.update(_separate(workspace, row, stored, own, contenders))
                 break  # the row is decided again after these writes
             _list_if_lost(workspace, row, stored, own)
+        for each in () if row in changes else shared_keys.inseparable(workspace, row, stored):
+            if each.insert.site == workspace.context.site:
+                _list_if_lost(workspace, row, stored, each)
     return changes
 
 

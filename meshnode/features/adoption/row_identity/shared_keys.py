@@ -13,6 +13,7 @@ from meshnode.features.adoption.row_identity.parents import parent_key, pointing
 from meshnode.features.adoption.state import base_rows, references, store_rows
 from meshnode.features.adoption.state.base_rows import Hidden
 from meshnode.features.adoption.state.bindings import BoundTable
+from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Reference, Values, differing
 from meshnode.merge.heads import Kind, Write
@@ -34,6 +35,7 @@ class Contender:
     ranks: dict[str, Rank] = field(default_factory=dict)  # the latest write to each cell
     new_key: Values = field(default_factory=dict)  # the cells that lead to its renumbered parents, if it has any
     has_free_key: bool = False  # whether those give it a key that no row has had
+    is_replaced: bool = False  # a write that had seen it has named other parents
 
 
 def references_in_key(workspace: Workspace, table: BoundTable) -> list[Reference]:
@@ -45,18 +47,11 @@ def references_in_key(workspace: Workspace, table: BoundTable) -> list[Reference
 def contenders(workspace: Workspace, row: RowId) -> list[Contender]:
     """Return the rows that share a key, or an empty list if there is only one."""
     table = workspace.tables[row.table_no]
-    in_key = references_in_key(workspace, table)
-    stored = store_rows.load(workspace.tx, table, row.key) if in_key else None
-    if stored is None or not stored.whole or (heads := workspace.heads(row, stored.state)) is None:
+    parent_cells = [each.cell for each in references_in_key(workspace, table)]
+    if (stored := store_rows.load(workspace.tx, table, row.key) if parent_cells else None) is None:
         return []
-    parent_cells = [each.cell for each in in_key]
-    logged = _replay(workspace, row, heads.writes[::-1], in_key)
-    if len(logged) < 2:
-        return []
-    if all(_has_starter_parents(workspace, in_key, each.values) for each in logged):
-        return []  # `starter_folding` unites those
     remaining = []
-    for contender in logged:
+    for contender in _logged(workspace, row, stored):
         if (new_key := _follow_parents(workspace, table, contender.values)) is None:
             continue
         contender.new_key = new_key
@@ -66,6 +61,25 @@ def contenders(workspace: Workspace, row: RowId) -> list[Contender]:
         if not has_left:
             remaining.append(contender)
     return remaining if len(remaining) > 1 else []
+
+
+def inseparable(workspace: Workspace, row: RowId, stored: StoreRow) -> list[Contender]:
+    """Return the rows that share a key although one's parent is deleted, so that no renumbering will part them."""
+    in_key = references_in_key(workspace, workspace.tables[row.table_no])
+    current = [each for each in _logged(workspace, row, stored) if not each.is_replaced]
+    has_orphan = any(_has_deleted_parent(workspace, reference, x.values) for reference in in_key for x in current)
+    return current if has_orphan and len(current) > 1 else []
+
+
+def _logged(workspace: Workspace, row: RowId, stored: StoreRow) -> list[Contender]:
+    """Return the rows that the log shows under a key, if there are several."""
+    in_key = references_in_key(workspace, workspace.tables[row.table_no])
+    if not stored.whole or (heads := workspace.heads(row, stored.state)) is None:
+        return []
+    logged = _replay(workspace, row, heads.writes[::-1], in_key)
+    if len(logged) < 2 or all(_has_starter_parents(workspace, in_key, each.values) for each in logged):
+        return []  # `starter_folding` unites the children of starter rows
+    return logged
 
 
 def _replay(workspace: Workspace, row: RowId, writes: list[Write], in_key: list[Reference]) -> list[Contender]:
@@ -89,7 +103,9 @@ def _replay(workspace: Workspace, row: RowId, writes: list[Write], in_key: list[
             if loses_parent:  # it is the same row, so it is no rival of its earlier version
                 live.pop(parents, None)
             parents = inserts[write] = repr([write.payload[name] for name in parent_cells])
-            live.setdefault(parents, Contender(write, dict(shown.values if shown else key)))
+            for each in live.values():
+                each.is_replaced |= _has_seen(write, each.insert)
+            live.setdefault(parents, Contender(write, dict(shown.values if shown else key))).is_replaced = False
         if parents in live:
             live[parents].values.update(write.payload)
             live[parents].ranks.update(dict.fromkeys(write.payload, write.rank))
@@ -120,6 +136,13 @@ def _has_seen(write: Write, earlier: Write) -> bool:
 def _named_parent(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
     """Return the key that a child's parent had when the child was written, or None if it names no particular row."""
     return None if references.decode(reference, child) is None else parent_key(workspace, reference, child)
+
+
+def _has_deleted_parent(workspace: Workspace, reference: Reference, child: Values) -> bool:
+    table, key = workspace.parent_table(reference), _named_parent(workspace, reference, child)
+    if key is None or (stored := store_rows.load(workspace.tx, table, key)) is None or stored.whole:
+        return False
+    return not isinstance(key_changes.trace(workspace, table, key), bytes)
 
 
 def _has_starter_parents(workspace: Workspace, in_key: list[Reference], child: Values) -> bool:
