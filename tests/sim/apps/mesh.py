@@ -317,8 +317,9 @@ class Mesh:
         else:
             await device.until_unlocked()
             with device.connect() as db:
+                is_behind = version_of(db) < self.newest_version
                 self.run_migration(device, db)
-                device.migration_windows.migrates(version_of(db))
+                device.migration_windows.migrates(version_of(db), is_behind=is_behind)
             await asyncio.sleep(3)  # docs/reference/migrations.md: typing at once can be mistaken for the migration
         return True
 

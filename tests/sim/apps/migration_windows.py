@@ -1,6 +1,7 @@
 """The times at which a device's edits may count as part of an undeclared migration (docs/reference/migrations.md).
 
-That is so in the two seconds before it, and for the edits that a stopped node first reads together with it.
+That is so in the two seconds before it, and for the edits that a stopped node first reads together with it. Once a
+member has upgraded, the node delays signing an edit, and the two seconds count from then.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 BEFORE_S: Final = 2
+SIGNING_DELAY_S: Final = 1.75  # at most
 SET_BACK: Final = "a value that a user may have set back is replaced by an edit around a migration"
 
 
@@ -38,11 +40,14 @@ class MigrationWindows:
     def node_stops(self) -> None:
         self._start_at_stop_s, self._started_s = self._start_s(), math.inf
 
-    def migrates(self, version: int) -> None:
+    def migrates(self, version: int, *, is_behind: bool) -> None:
         self.skipped.update(each.version for each in self._windows if each.end_s == math.inf)
         if self._started_s == math.inf:
             self.unwatched.add(version)
-        self._windows.append(_Window(self._start_s(), max(self._now_s(), self._started_s), version))
+        start_s = self._start_s()
+        if is_behind and self._started_s <= start_s:
+            start_s = max(start_s - SIGNING_DELAY_S, self._started_s)
+        self._windows.append(_Window(start_s, max(self._now_s(), self._started_s), version))
 
     def version_of(self, edited_s: float) -> int:
         """Return the version of the last migration that an edit may count as part of, or 0 if there is none."""

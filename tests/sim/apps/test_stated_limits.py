@@ -52,9 +52,11 @@ def test_a_device_that_has_compacted_may_keep_a_conflict_with_a_migrations_resul
         assert play(*history, schema=DERIVE).failed == {"same_conflicts"}
 
 
-def edit_before_a_migration(seconds):
+def edit_before_a_migration(seconds, *, is_behind=False):
     async def script(mesh):
-        a, _ = mesh.members
+        a, b, *_ = mesh.members
+        if is_behind:
+            await act(mesh, b, "migrate", "sync")
         await act(mesh, a, "cut")
         keys = await mesh.tasks.write(a, inserts=2)
         await asyncio.sleep(5)
@@ -62,7 +64,7 @@ def edit_before_a_migration(seconds):
         await asyncio.sleep(seconds)
         await act(mesh, a, "migrate", "sync")
 
-    return play(script, "observer", "tasks", "migrations", schema=DERIVE)
+    return play(script, "observer", "tasks", "migrations", schema=DERIVE, devices=2 + is_behind)
 
 
 def replaced_write_in_a_waiting_row(*, compacts):
@@ -107,6 +109,14 @@ def test_only_an_edit_in_the_two_seconds_before_a_migration_may_split_a_transact
     assert excuses(outcome) == {"a newer version has rewritten the rest of the transaction"}
     with patch.object(migration, "RECENT_MS", 4000):
         assert edit_before_a_migration(2.5).failed == {"transactions_are_whole"}
+
+
+def test_the_two_seconds_count_from_the_delayed_signing_once_a_member_has_upgraded():
+    outcome = edit_before_a_migration(2.1, is_behind=True)
+    assert outcome.findings == []
+    assert excuses(outcome) == {"a newer version has rewritten the rest of the transaction"}
+    with patch.object(migration, "RECENT_MS", 4000):
+        assert edit_before_a_migration(4, is_behind=True).failed == {"transactions_are_whole"}
 
 
 def hidden_row_and_edits(*, is_stopped):
