@@ -138,3 +138,29 @@ def test_a_page_keeps_its_picture_in_a_file_that_must_wait_for_its_other_cells()
             assert not [each for each in mesh.pages.problems(db, []) if "another page's picture" in each]
 
     assert play(script, "database", "migrations", "pages", schema=THREE_MIGRATIONS, devices=3).findings == []
+
+
+def test_an_absent_device_waits_for_the_edit_that_has_replaced_a_compacted_conversion():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, c, "cut", "migrate", "migrate")
+        for device in (a, b):
+            await act(mesh, device, "migrate")
+        await mesh.pages.write(b)
+        for device in (a, b):
+            await mesh.connect([a, b])
+            await asyncio.sleep(5)
+            await act(mesh, device, "migrate")
+        for _ in range(20):  # so that a checkout comes between the insert and the edit
+            await mesh.execute(b, "INSERT INTO t0 DEFAULT VALUES")
+            await asyncio.sleep(0.2)
+        await mesh.pages.write(b, edits=True)
+        await mesh.connect([a, b])
+        await asyncio.sleep(5)
+        await act(mesh, a, "days_pass")
+        for device in (a, b):
+            await act(mesh, device, "compact")
+        await act(mesh, c, "sync")
+
+    options = {"devices": 3, "batch_events": 1, "latency_s": 0.04}
+    assert play(script, *FEATURES, "history_days", schema=THREE_MIGRATIONS, **options).findings == []

@@ -36,7 +36,7 @@ from meshnode.features.definitions.mesh_schema import MeshTable
 from meshnode.features.definitions.versions import AppVersion, Order, Upgrade
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, hlc_of_rank, split_clock
-from meshnode.store.log import changesets, event_log, watermarks
+from meshnode.store.log import changesets, event_log, history_gaps, watermarks
 from meshnode.store.tables.adopted_files import FileState
 
 _LATEST: Final = Hlc(U64_MAX, U64_MAX)
@@ -255,7 +255,11 @@ class Conversions:
     def _has_arrived(self, workspace: Workspace, upgrade: Upgrade) -> bool:
         """Return whether the store has all events of a migration. Its records come first."""
         tx, (site, _, _, change, end) = workspace.tx, upgrade
-        if site == self._site or (change.declared and end and end.after == change.after):  # it signed nothing
+        if site == self._site:
+            return True
+        if self._lacks_replacements(workspace, change.after):
+            return False
+        if change.declared and end and end.after == change.after:  # it signed nothing
             return True
         site_no = workspace.context.sites.find(tx, site)
         if change.declared and end is None:
@@ -272,6 +276,23 @@ class Conversions:
         has_rewritten = any(upgrade in self._reporters(each, name) for each in tables for name in each.rewritten_by)
         newest_event = event_log.newest(tx, site_no) if site_no else None
         return not has_rewritten or (newest_event or ZERO) > change.after
+
+    def _lacks_replacements(self, workspace: Workspace, since: Hlc) -> bool:
+        """Return whether members have compacted events since a clock, and the writes that replaced them are to come.
+
+        If 5 euros became 500 cents and then 0, the 500 may be gone. The 5 must not show as converted before the 0.
+        """
+        tx, context = workspace.tx, workspace.context
+        for entry in (context.tables.numbered(tx, no) for no in self._tables):
+            gaps = (each for each in history_gaps.of_table(tx, entry) if each.reason == history_gaps.NOT_SENT)
+            authors = (author for each in gaps if each.until_ms >= since.physical for author in each.expected or ())
+            for author in (each for each in authors if each.site != self._site and each.site not in self._retired):
+                site_no = context.sites.find(tx, author.site)
+                group = watermarks.load(tx, site_no, entry.no) if site_no else None
+                is_behind = group is None or group.applied < author.newest
+                if is_behind and context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class):
+                    return True
+        return False
 
 
 def _inputs(workspace: Workspace, state: FileState) -> object:
