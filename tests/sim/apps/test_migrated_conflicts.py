@@ -6,6 +6,7 @@ import pytest
 
 from meshnode.errors import UsageError
 from sim.apps.commands import choose
+from sim.apps.profiles import Profile
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -269,3 +270,19 @@ def test_an_edit_of_a_hidden_row_outlives_a_rename_that_missed_it(edit_is_later)
 
     schema = Schema([Table("text", ("t0", "t0"), uniques=("(u)",))] * 2, [("rename", "t0")])
     assert play(script, "migrations", schema=schema).findings == []
+
+
+def test_a_cell_that_is_cleared_around_a_migration_is_signed_in_a_row_that_has_taken_over_an_id():
+    async def script(mesh):
+        a, b = mesh.members
+        await act(mesh, a, "cut")
+        for device, values in ((b, "'v1', 'v2'"), (a, "'v3', 'v4'")):
+            await mesh.execute(device, f"INSERT INTO t0 (id, tag, b) VALUES (1, {values})")
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        await act(mesh, b, "migrate", "sync")  # a now waits for a pause before it reads a write
+        await mesh.execute(a, "UPDATE t0 SET b = NULL WHERE id = 1")
+        await act(mesh, a, "migrate")
+
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("add", "t1")], profile=Profile(dense=("t0", "t1")))
+    assert play(script, "migrations", "profile", schema=schema).findings == []

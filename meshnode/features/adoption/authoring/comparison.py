@@ -273,7 +273,8 @@ class Comparison:
             is_needed = rank and (self._is_shown(former, rank) or self._provenance.order(rank) is not Order.OLDER)
             return Source.EDITED if is_needed else Source.GENERATED
         is_unset = value is None and name not in self._table.checks.defaults and name not in self._binding.renamed
-        is_filler = name not in self._base.values and (is_unset or self._provenance.fills(name, value))
+        is_new = name not in self._base.values and name not in unsigned.cleared
+        is_filler = is_new and (is_unset or self._provenance.fills(name, value))
         return Source.GENERATED if is_filler and not self._is_default_from_edit(name, value) else Source.MIGRATED
 
     def _is_default_from_edit(self, name: str, value: Any) -> bool:
