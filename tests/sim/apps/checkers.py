@@ -131,10 +131,19 @@ async def nothing_returns(state: State) -> Findings:
         missed = state.mesh.history.in_conflicts(each for each in about_rows if key_of(each.key) != cell.row.key)
         if missed.issuperset(removals[-1]):
             state.excuse("the row was renumbered without the edit, which is in a conflict about its old key")
+        elif _have_lost_around_a_migration(state, removals[-1]):
+            state.excuse("an edit around a migration has lost, and is listed with an equal value that had lost before")
         elif any(each.at_risk for each in edits):
             state.excuse("replaced on a lost disk")
         else:
             yield Finding(f"{edits[-1]}, is shown in {cell.row} although {removals[-1][0]}, replaced it")
+
+
+def _have_lost_around_a_migration(state: State, writes: list[Write]) -> bool:
+    """Return whether these writes may count as a migration's, and their values are in open conflicts of their cells."""
+    about_cells = (each for each in state.every_conflict if each.status == "open" and each.column is not None)
+    listed = state.mesh.history.in_conflicts(about_cells)
+    return listed.intersection(state.mesh.writes_around_migrations()).issuperset(writes)
 
 
 async def references_hold(state: State) -> Findings:

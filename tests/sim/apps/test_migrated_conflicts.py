@@ -272,17 +272,26 @@ def test_an_edit_of_a_hidden_row_outlives_a_rename_that_missed_it(edit_is_later)
     assert play(script, "migrations", schema=schema).findings == []
 
 
-def test_a_cell_that_is_cleared_around_a_migration_is_signed_in_a_row_that_has_taken_over_an_id():
+@pytest.mark.parametrize("has_lost_before", [False, True])
+def test_a_cell_that_is_cleared_around_a_migration_is_kept_in_a_row_that_has_taken_over_an_id(has_lost_before):
     async def script(mesh):
-        a, b = mesh.members
+        a, b, c = mesh.members
         await act(mesh, a, "cut")
         for device, values in ((b, "'v1', 'v2'"), (a, "'v3', 'v4'")):
             await mesh.execute(device, f"INSERT INTO t0 (id, tag, b) VALUES (1, {values})")
             await asyncio.sleep(1)
         await act(mesh, a, "sync")
+        if has_lost_before:  # the conflict of b's null then stands for a's too
+            await act(mesh, c, "cut")
+            for device, value in ((b, "NULL"), (c, "'v5'")):
+                await mesh.execute(device, f"UPDATE t0 SET b = {value} WHERE id = 1")
+                await asyncio.sleep(1)
+            await act(mesh, a, "sync")
+            await mesh.execute(b, "UPDATE t0 SET b = 'v6' WHERE id = 1")
+            await act(mesh, a, "sync")
         await act(mesh, b, "migrate", "sync")  # a now waits for a pause before it reads a write
         await mesh.execute(a, "UPDATE t0 SET b = NULL WHERE id = 1")
         await act(mesh, a, "migrate")
 
     schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("add", "t1")], profile=Profile(dense=("t0", "t1")))
-    assert play(script, "migrations", "profile", schema=schema).findings == []
+    assert play(script, "migrations", "profile", schema=schema, devices=3).findings == []

@@ -31,6 +31,7 @@ EVERYDAY_EXCUSES = {
     "only the whole history shows that a migration's result was deleted knowingly",
     "an edit around an undeclared migration has made its column seem converted",
     "a value that a user may have set back is replaced by an edit around a migration",
+    "an edit around a migration has lost, and is listed with an equal value that had lost before",
     "a device that skips a version cannot say which step has converted a column",
     "two edits of a table's only row look like a migration whose version came late",
     "the rest of the transaction has not arrived in 24 hours",
