@@ -283,12 +283,13 @@ class Conversions:
         If 5 euros became 500 cents and then 0, the 500 may be gone. The 5 must not show as converted before the 0.
         """
         tx, context = workspace.tx, workspace.context
-        for entry in (context.tables.numbered(tx, no) for no in self._tables):
+        for table_no in self._tables:
+            entry = context.tables.numbered(tx, table_no)
             gaps = (each for each in history_gaps.of_table(tx, entry) if each.reason == history_gaps.NOT_SENT)
             authors = (author for each in gaps if each.until_ms >= since.physical for author in each.expected or ())
             for author in (each for each in authors if each.site != self._site and each.site not in self._retired):
                 site_no = context.sites.find(tx, author.site)
-                group = watermarks.load(tx, site_no, entry.no) if site_no else None
+                group = watermarks.load(tx, site_no, table_no) if site_no else None
                 is_behind = group is None or group.applied < author.newest
                 if is_behind and context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class):
                     return True
