@@ -177,6 +177,8 @@ async def conflicts_are_concurrent(state: State) -> Findings:
                 continue
             if _was_restored(state, conflict):
                 state.excuse("a node wrote the values again to restore their row")
+            elif _was_replaced_by_a_merge(state, conflict):
+                state.excuse("a command has made a duplicate, whose merge replaced the value")
             elif _had_contested_id(state, conflict):
                 state.excuse("the write may be meant for the row that had this id on its device")
             elif _may_pass_for_a_migration(state, conflict):
@@ -210,6 +212,16 @@ def _was_restored(state: State, conflict: ConflictView) -> bool:
         for each in state.every_conflict
         for kept, delete in permutations((each.ours, each.theirs))
     )
+
+
+def _was_replaced_by_a_merge(state: State, conflict: ConflictView) -> bool:
+    """Return whether the row has absorbed a duplicate, and only a command's side effect has replaced the lost value."""
+    duplicates = (each for each in state.every_conflict if (each.kind, each.table) == ("duplicate", conflict.table))
+    if not any(key_of(side.value) == key_of(conflict.key) for each in duplicates for side in (each.ours, each.theirs)):
+        return False
+    lost = state.mesh.history.on_side(conflict, conflict.theirs if conflict.shown == "ours" else conflict.ours)
+    replacing = [each for write in lost for each in state.replaced.certain[write]]
+    return bool(replacing) and all(x.kind is Kind.IMPLIED and x.cell.value is not Missing.ROW for x in replacing)
 
 
 def _may_be_set_back(state: State, conflict: ConflictView) -> bool:

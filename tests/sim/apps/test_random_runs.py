@@ -23,6 +23,7 @@ ACCIDENT_PLANS = [plan_of(seed, tier=ACCIDENTS) for seed in (2, 7, 9, 12)]
 EVERYDAY_EXCUSES = {
     "a node wrote the values again to restore their row",
     "the write may be meant for the row that had this id on its device",
+    "a command has made a duplicate, whose merge replaced the value",
     "several rows may be the orphan's parent",
     "another conflict hides the chosen side",
     "the parent's conflict comes first",

@@ -14,8 +14,8 @@ from meshnode.merge.heads import RowHeads
 from meshnode.store.tables import pending_rows, skipped_versions
 from sim.apps import faults
 from sim.apps.actions import send_bundle
-from sim.apps.commands import choose
-from sim.apps.profiles import Profile
+from sim.apps.commands import choose, revert
+from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table, TypedSchema
 from sim.watch import EXCUSE
@@ -413,3 +413,28 @@ def test_a_chosen_value_may_go_to_the_row_that_took_over_its_id_in_one_transacti
     assert play(edit_of_a_row_whose_id_is_reused_in_one_transaction).findings == []
     with faults.resolving_writes_nothing():
         assert play(edit_of_a_row_whose_id_is_reused_in_one_transaction).failed == {"conflicts_resolve"}
+
+
+def revert_into_a_duplicate(*, unique):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, f"INSERT INTO t0 (id, a, u) VALUES ('f', 'v1', '{unique}')")
+        await asyncio.sleep(2)
+        before = mesh.now_ms
+        await asyncio.sleep(2)
+        await mesh.execute(a, "UPDATE t0 SET a = 'v2', u = NULL", "INSERT INTO t0 (id, a, u) VALUES ('e', 'v3', 'x')")
+        await act(mesh, a, "sync")
+        assert await revert(mesh, a, table="t0", key={"id": "f"}, to_ms=before)
+        await act(mesh, a, "sync")
+        await mesh.execute(b, "UPDATE t0 SET a = 'v4' WHERE id = 'e'")
+
+    profile = Profile({"t0": Rule(("u",), "merge")})
+    return play(script, "profile", schema=Schema([Table("text", ("t0", "t0"))] * 2, [], profile=profile))
+
+
+def test_a_value_may_stay_listed_if_only_the_merge_of_a_reverted_row_has_replaced_it():
+    outcome = revert_into_a_duplicate(unique="x")
+    assert outcome.findings == []
+    assert excuses(outcome) == {"a command has made a duplicate, whose merge replaced the value"}
+    with faults.seen_values_conflict():
+        assert revert_into_a_duplicate(unique="y").failed == {"conflicts_are_concurrent"}
