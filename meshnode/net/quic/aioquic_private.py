@@ -9,6 +9,7 @@ aioquic has no public API for the following:
   windows of the connection and of side streams advance as bytes are consumed.
 - The round trip and the bytes in flight, from which the windows of side streams are sized.
 - Prompt close detection. `ConnectionTerminated` is emitted three probe timeouts after the close.
+- An idle timeout that holds when the process wakes from a long sleep.
 - Restarting path MTU discovery after a local network change.
 - Delayed acks and pacing. aioquic sends an ack in its own datagram after 1 ms, even if a reply could soon carry it. Its
   bursts are so small that the event loop's 1 ms timer resolution limits LAN throughput.
@@ -258,10 +259,19 @@ class MutualConnection(QuicConnection):
         """Handle a deadline slightly after `now`, because rounding can make aioquic miss one that is exactly now."""
         super().handle_timer(now + _TICK_S)
 
+    def _has_timed_out(self, now: float) -> bool:
+        """Return whether the idle timeout has passed, as after a sleep, although its timer has yet to fire.
+
+        Any datagram would restart it. The sleep would then count as a round trip, and delay retransmissions for hours.
+        """
+        return self._close_at is not None and now >= self._close_at
+
     # --- Acknowledgements.
 
     def receive_datagram(self, data: bytes, addr: NetworkAddress, now: float) -> None:
         """Receive a datagram, delaying its ack until enough packets arrive or outgoing data can carry it."""
+        if self._has_timed_out(now):
+            return
         space = self._spaces[Epoch.ONE_RTT] if self._handshake_confirmed else None
         before = -1 if space is None else space.largest_received_packet
         if space is not None:
@@ -280,6 +290,8 @@ class MutualConnection(QuicConnection):
 
     def datagrams_to_send(self, now: float) -> list[tuple[bytes, NetworkAddress]]:
         """Return the pending datagrams, with a delayed ack if they can carry it, and update `unanswered_since`."""
+        if self._has_timed_out(now):
+            return []
         if not self._handshake_confirmed:
             return super().datagrams_to_send(now)
         space = self._spaces[Epoch.ONE_RTT]

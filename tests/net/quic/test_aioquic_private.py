@@ -65,6 +65,7 @@ def test_the_private_attributes_exist() -> None:
         assert hasattr(made, name), name
     for name in ("_network_paths", "_streams_queue", "_queue_stream", "_promote_network_path", "_max_datagram_size"):
         assert hasattr(made, name), name
+    assert made._close_at is None
     assert hasattr(QuicStream().sender, "_buffer")
     assert hasattr(QuicStream().sender, "_buffer_stop")
     assert made._loss._rtt_smoothed == 0

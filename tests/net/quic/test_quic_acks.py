@@ -105,3 +105,22 @@ def test_the_ack_delay_is_below_the_advertised_maximum() -> None:
     wire = quiet()
     assert wire.client.quic._loss.max_ack_delay > 2 * _ACK_S
     assert aioquic_private._TICK_S < _ACK_S
+
+
+@pytest.mark.parametrize("pings_first", [False, True])
+@pytest.mark.parametrize(("paused_s", "has_ended"), [(20, False), (86_400, True)])
+def test_an_ack_does_not_revive_a_connection_that_timed_out_during_a_pause(paused_s, has_ended, pings_first) -> None:
+    wire = quiet()
+    wire.send(wire.client, 100)
+    wire.run(DELAY_S / 2)
+    wire.send(wire.server, 100)
+    wire.send(wire.client, 100)
+    wire.until(lambda: wire.client.received == 100)
+    wire.send(wire.server, 100)  # it carries the acks
+    assert owed(wire) == 200
+    wire.now += paused_s
+    if pings_first:
+        wire.ping(wire.client)
+    wire.run(1.0)
+    assert (wire.client.quic.ending is not None) == has_ended
+    assert wire.client.quic._loss.get_probe_timeout() < 30
