@@ -1,6 +1,8 @@
 """Histories after which every device must list the same conflicts, and be able to resolve them."""
 
 import asyncio
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -519,3 +521,24 @@ def test_a_file_that_has_missed_a_reinsert_lists_the_same_conflicts_with_the_nex
         await asyncio.sleep(5)
 
     assert play(script, devices=3, schema=TEXT_KEYS).findings == []
+
+
+def test_a_lost_value_is_listed_once_its_column_exists_although_no_write_has_had_that_column():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(b, DELETE)
+        await asyncio.sleep(1)
+        await mesh.execute(a, EDIT)
+        await asyncio.sleep(5)
+        with closing(sqlite3.connect(a.file, isolation_level=None)) as lock:  # so that the file keeps the row
+            lock.execute("BEGIN IMMEDIATE")
+            await mesh.connect([a, b])
+            await asyncio.sleep(3)
+        await mesh.migrate(a)
+        await asyncio.sleep(10)
+        assert "label" in (await a.node.conflicts())[0].ours.value
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")])
+    assert play(script, "migrations", schema=schema).findings == []
