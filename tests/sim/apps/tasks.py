@@ -25,6 +25,8 @@ CREATE TABLE task0 (id TEXT PRIMARY KEY, title TEXT, a INT, b INT, c INT, d INT,
 CREATE TABLE task1 (id TEXT PRIMARY KEY, title TEXT NOT NULL, a INT, b INT, c INT, d INT, e INT)"""
 QUERY: Final = " UNION ALL ".join(f"SELECT id, title, a, b, c, d, e FROM {table}" for table in TABLES)
 TITLE: Final = "Water the beans"  # only an insert writes it
+# Smaller numbers could all be ids of another table, and the file would pause to ask whether they are references.
+FIRST_NUMBER: Final = 1000
 RECENT: Final = 6  # most edits go to this many of the newest tasks
 
 
@@ -67,7 +69,7 @@ class Tasks:
         self.is_typed = self.exist and mesh.has("typed")
         self._mesh = mesh
         self._origins: dict[str, Origin] = {}
-        self._transactions: list[Transaction] = []
+        self._transactions: dict[int, Transaction] = {}
         self._deleted: set[str] = set()
 
     async def create_typed(self, device: Device) -> None:
@@ -106,11 +108,11 @@ class Tasks:
         """Run one transaction, and return the keys that it inserted."""
         version, now_s = self._mesh.version(device), self._mesh.sandbox.loop.now_s
         transaction = Transaction(device.name, version, now_s, [], list(edited), list(deleted))
-        for number in range(len(self._origins), len(self._origins) + inserts):
-            transaction.inserted.append(key := f"k{number:03}")
-            self._origins[key] = Origin(TABLES[number % 2], device.name, len(self._transactions), is_private)
-        number = len(self._transactions)
-        self._transactions.append(transaction)
+        number = FIRST_NUMBER + len(self._transactions)
+        for at in range(len(self._origins), len(self._origins) + inserts):
+            transaction.inserted.append(key := f"k{at:03}")
+            self._origins[key] = Origin(TABLES[at % 2], device.name, number, is_private)
+        self._transactions[number] = transaction
         self._deleted.update(deleted)
         if self.is_typed:
             await self._write_typed(device, transaction, number)
@@ -154,7 +156,7 @@ class Tasks:
 
     def missing(self, shown: list[Task]) -> Iterator[tuple[Transaction, list[str]]]:
         """Like `torn`, but also yield the transactions that are not shown at all."""
-        return self._incomplete(range(len(self._transactions)), shown)
+        return self._incomplete(self._transactions, shown)
 
     def insert_of(self, key: str) -> Transaction:
         return self._transactions[self._origins[key].transaction]
@@ -171,7 +173,7 @@ class Tasks:
         return authors.count(device.name) > 1 and column != device.name and column in authors
 
     def writing(self, key: str) -> list[Transaction]:
-        return [each for each in self._transactions if key in (*each.inserted, *each.edited, *each.deleted)]
+        return [x for x in self._transactions.values() if key in (*x.inserted, *x.edited, *x.deleted)]
 
     def _incomplete(self, numbers: Iterable[int], shown: list[Task]) -> Iterator[tuple[Transaction, list[str]]]:
         by_key = {task.id: task for task in shown}

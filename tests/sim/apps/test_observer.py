@@ -9,6 +9,7 @@ from meshnode.store.blobs import waiting_rows
 from sim.apps import faults
 from sim.apps.scenarios import SCHEMA, act, play
 from sim.apps.schema import TypedSchema
+from sim.apps.tasks import FIRST_NUMBER
 
 pytestmark = pytest.mark.slow
 
@@ -148,7 +149,8 @@ async def compacted_transaction_and_a_large_value(mesh):
     for inserts in (1, 0):
         await mesh.tasks.write(a, inserts=inserts, edited=keys)
         await asyncio.sleep(3)
-    await mesh.execute(a, "INSERT INTO t0 (id, tag, b) VALUES (1, 'v1', zeroblob(7000))", "UPDATE task0 SET b = 0")
+    edit = f"UPDATE task0 SET b = {FIRST_NUMBER}"
+    await mesh.execute(a, "INSERT INTO t0 (id, tag, b) VALUES (1, 'v1', zeroblob(7000))", edit)
     await asyncio.sleep(3)
     await b.stop()
     await a.node.compact()
@@ -223,3 +225,16 @@ def test_an_edit_without_its_insert_is_caught():
 
     assert observe(script, ()).findings == []
     assert verdicts == [False, True]
+
+
+def test_the_numbers_of_transactions_are_not_taken_for_references_to_a_renumbered_row():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1'), (2, 'v2')")
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v3')")
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (3, 'v4')")
+        for _ in range(4):
+            await mesh.tasks.write(b, inserts=2)
+
+    assert observe(script, ("tasks",)).findings == []
