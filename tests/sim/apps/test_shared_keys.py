@@ -238,3 +238,35 @@ def test_a_child_of_a_deleted_parent_and_one_of_the_next_row_with_its_id_are_a_c
         assert "x" in [each.column for each in await mesh.members[order[0]].node.conflicts("j")]
 
     assert play(script).findings == []
+
+
+@pytest.mark.parametrize("tag", [None, "v1"])
+@pytest.mark.parametrize("with_parent", [False, True])
+@pytest.mark.parametrize("links_first", [False, True])
+@pytest.mark.parametrize("deleter", [0, 1])
+def test_deleting_a_child_leaves_that_of_another_parent_with_the_same_id(deleter, links_first, with_parent, tag):
+    async def script(mesh):
+        deleting, other = mesh.members[deleter], mesh.members[1 - deleter]
+        await create_parents(mesh)
+        for device in (deleting, other) if links_first else (other, deleting):
+            await link(mesh, device, tag if device is other else tag and "v2")
+        await mesh.execute(deleting, "DELETE FROM j", *["DELETE FROM t0 WHERE id = 1"] * with_parent)
+        await act(mesh, other, "sync")
+        assert links(mesh) == {f"of {other.name}": tag}
+        assert await other.node.conflicts() == []
+
+    assert play(script).findings == []
+
+
+def test_deleting_a_link_deletes_an_equal_one_with_the_same_parents():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES (1)", "INSERT INTO t1 (id) VALUES (4)")
+        await act(mesh, a, "sync", "cut")
+        for device in (a, b):
+            await link(mesh, device, None)
+        await write(mesh, b, "DELETE FROM j")
+        await act(mesh, a, "sync")
+        assert links(mesh) == {}
+
+    assert play(script).findings == []

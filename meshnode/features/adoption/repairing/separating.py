@@ -2,6 +2,8 @@
 
 The row is copied to its new key, and the cells that it wrote under the old key get another contender's values. Each
 author does so for its own row, in any order. Until then, a row that has lost the key is a conflict on its device.
+
+Deleting one contender removes them all from the store, so the others' authors insert theirs again.
 """
 
 from __future__ import annotations
@@ -55,7 +57,22 @@ def repair(
         for each in () if row in changes else shared_keys.inseparable(workspace, row, stored):
             if each.insert.site == workspace.context.site:
                 _list_if_lost(workspace, row, stored, each)
+        for each in shared_keys.deleted_in_error(workspace, row, stored):
+            if each.insert.site == workspace.context.site:
+                changes.update(_insert_again(workspace, row, stored, each))
     return changes
+
+
+def _insert_again(workspace: Workspace, row: RowId, stored: StoreRow, own: Contender) -> dict[RowId, list[LocalChange]]:
+    """Return the changes that bring this device's row back. If it cannot, the row is a conflict."""
+    table, values = workspace.tables[row.table_no], own.values | own.new_key
+    if not (may_write(workspace.context) and _has_plain_values(workspace, table, own)):
+        if not without_internal(own.ranks):  # a mere link has no value that would conflict with the delete
+            _list_if_lost(workspace, row, stored, own)
+        return {}
+    file_conflicts.end(workspace.tx, row, VALUE, _parents(workspace, table, own.values))
+    insert = create_row(workspace, table, None if own.new_key else stored, values, cells_of(table, values))
+    return {RowId(table.no, table.encode_key(values)): insert}
 
 
 def _possibly_shared(
@@ -64,7 +81,7 @@ def _possibly_shared(
     """Yield the rows whose history is worth reading: with concurrent writes, another parent, or one that is gone."""
     in_key = {no: shared_keys.references_in_key(workspace, table) for no, table in workspace.tables.items()}
     parent_tables = {workspace.parent_table(each).no for references in in_key.values() for each in references}
-    for table_no, keys in by_table(row for row in verdicts if in_key[row.table_no]).items():
+    for table_no, keys in by_table(row for row in before if in_key[row.table_no]).items():
         yield from (RowId(table_no, key) for key in row_heads.load(workspace.tx, table_no, keys))
     for row, old in before.items() if parent_tables else ():
         if old is None:
@@ -106,15 +123,18 @@ def _can_separate(workspace: Workspace, row: RowId, stored: StoreRow, contenders
     if any(child for claim in base.claims for child in base_rows.linked(tx, table.no, claim, Role.CHILD)):
         return False  # its own children do not say which contender they mean
     writes = {write for each in contenders for write in each.ranks.items()}
-    provenance = workspace.provenance(table)
-    # A migration or a merge rule may have computed a value from the merged row.
-    plain_cells = set(table.cells) - {*provenance.rewritten, *workspace.merge_rules(table)}
     return (
         writes.issuperset(stored.state.columns.items())
-        and all(name in plain_cells for name, _ in writes)
-        and provenance.waiting_cells(stored.state) == []
-        and not any(LargeValue in map(type, each.values.values()) for each in contenders)
+        and workspace.provenance(table).waiting_cells(stored.state) == []
+        and all(_has_plain_values(workspace, table, each) for each in contenders)
     )
+
+
+def _has_plain_values(workspace: Workspace, table: BoundTable, contender: Contender) -> bool:
+    """Return whether a contender's values can be written again as they are."""
+    # A migration or a merge rule may have computed a value from the merged row.
+    plain_cells = set(table.cells) - {*workspace.provenance(table).rewritten, *workspace.merge_rules(table)}
+    return plain_cells.issuperset(contender.ranks) and LargeValue not in map(type, contender.values.values())
 
 
 def _separate(

@@ -71,6 +71,28 @@ def inseparable(workspace: Workspace, row: RowId, stored: StoreRow) -> list[Cont
     return current if has_orphan and len(current) > 1 else []
 
 
+def deleted_in_error(workspace: Workspace, row: RowId, stored: StoreRow) -> list[Contender]:
+    """Return the rows that a delete has removed from a shared key, although it was meant for another parent's child."""
+    table, state = workspace.tables[row.table_no], stored.state
+    if state.exists or state.tombstone is None or (heads := workspace.heads(row, state)) is None:
+        return []
+    in_key, delete = references_in_key(workspace, table), next(x for x in heads.writes if x.rank == state.tombstone)
+    parent_cells = {each.cell for each in in_key}
+    deleted = [each.payload for each in heads.writes if parent_cells <= each.payload.keys() and _has_seen(delete, each)]
+    found = []
+    for contender in _replay(workspace, row, heads.writes[::-1], in_key):
+        # A delete of a child with the same parents was meant for this one too.
+        if contender.is_replaced or not any(differing(contender.values, dict(x), parent_cells) for x in deleted):
+            continue
+        if _has_starter_parents(workspace, in_key, contender.values):
+            continue  # `starter_folding` unites the children of starter rows
+        if (new_key := _follow_parents(workspace, table, contender.values)) is not None:
+            contender.new_key = new_key
+            if not (new_key and row_states.get(workspace.tx, table.no, table.encode_key(contender.values | new_key))):
+                found.append(contender)
+    return found
+
+
 def _logged(workspace: Workspace, row: RowId, stored: StoreRow) -> list[Contender]:
     """Return the rows that the log shows under a key, if there are several."""
     in_key = references_in_key(workspace, workspace.tables[row.table_no])
