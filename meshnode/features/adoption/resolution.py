@@ -17,6 +17,7 @@ from meshnode.features.adoption.repairing import moves, renumbering, repairs
 from meshnode.features.adoption.repairing.repairs import (
     MissingValuesError,
     last_valid_version,
+    outdated_copies,
     require_migrated,
     restore_row,
 )
@@ -54,6 +55,7 @@ __all__ = [
     "keep_former_values",
     "last_valid_version",
     "mark_key_change",
+    "outdated_copies",
     "renumbered",
     "require_column",
     "require_migrated",
@@ -119,12 +121,13 @@ def close(tx: Tx, conflict: Conflict, *, wants_row: bool) -> None:
         conflict_store.set_status(tx, conflict.id, Status.RESOLVED)
 
 
-def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Values) -> None:
+def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Values, written: Values) -> None:
     """Record a conflict in a renamed column if the row will not show the value chosen under its former name.
 
     Suppose that `name` became `title`. Choosing `{name: "a", title: "b"}` shows "b", so "a" is kept as a conflict in
     `title`. So is the "a" of `{name: "a"}`, if only other members know the rename and `title` has another value.
-    `cells` is the version of the row that the user chose, and `chosen` is its rank.
+    `cells` is the version of the row that the user chose, and `chosen` is its rank. `written` has the cells that the
+    whole decision writes, which may come from several conflicts.
     """
     table = workspace.tables[row.table_no]
     followed, stored = workspace.former_names(table), store_rows.load(workspace.tx, table, row.key)
@@ -133,7 +136,7 @@ def keep_former_values(workspace: Workspace, row: RowId, chosen: Rank, cells: Va
         # A former name that the table uses again belongs to another column.
         if former in table.app.columns or former not in cells:
             continue
-        shown = cells.get(name, cells[former] if name in followed else current.get(name))
+        shown = (cells | written).get(name, cells[former] if name in followed else current.get(name))
         if not (same_value(shown, cells[former]) or _was_carried_over(workspace.tx, row, name, former, cells[former])):
             old, new = Version(chosen, cells[former]), Version(chosen, shown)
             file_conflicts.keep_value(workspace.tx, row, name, old, new, workspace.now_ms)

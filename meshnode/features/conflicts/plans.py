@@ -265,8 +265,8 @@ class Plan:
                 unchanged[entry.row] += filter(None, [entry.column])
             if entry.between_events:
                 if workspace is not None and isinstance(choice, Side):  # the file may have dropped a chosen column
-                    cells = resolution.chosen_cells(context, tx, entry, choice) or {}
-                    file_resolution.keep_former_values(workspace, self._present(entry.row), choice.rank, cells)
+                    row, cells = self._present(entry.row), self._logged_cells(Pick(entry, choice)) or {}
+                    file_resolution.keep_former_values(workspace, row, choice.rank, cells, self._written_cells(row))
                 resolution.mark_resolved(tx, entry, choice)
                 settled_ids[entry.row] |= resolution.settled_with(tx, entry)
             elif entry.kind is Kind.ORIGIN:  # this choice stays on the device
@@ -284,15 +284,14 @@ class Plan:
 
         The user has not chosen between the two, so its conflict is not closed.
         """
-        context, _, workspace, _ = self._scope
-        row = self._present(pick.entry.row)
+        workspace, row = self._scope.workspace, self._present(pick.entry.row)
         if pick not in self._kept_edits[pick.entry.row]:
             return False
         if pick == self._picked[pick.entry.row][0]:
             return bool(self._lost_columns(pick))
-        cells = {name: value for each in self.changes.get(row, ()) for name, value in (each.columns or {}).items()}
+        cells = self._written_cells(row)
         planned = self._planned_values(workspace, row) if workspace is not None and cells else cells
-        chosen = resolution.chosen_cells(context, self._tx, *pick) or {}
+        chosen = self._logged_cells(pick) or {}
         return any(name in planned and not same_value(planned[name], value) for name, value in chosen.items())
 
     def _writes(self, entry: Conflict) -> bool:
@@ -340,7 +339,7 @@ class Plan:
         for entry, choice in together if pick in together else [pick]:
             # A conflict between events may have to read the value from the log. One that a file recorded has it.
             if entry.between_events:
-                chosen = resolution.chosen_cells(self._scope.context, self._tx, entry, choice)
+                chosen = self._logged_cells(Pick(entry, choice))
             else:
                 value: Any = None if isinstance(choice, dict) else choice.value
                 chosen = choice if isinstance(choice, dict) else {entry.column or "": value}
@@ -350,6 +349,20 @@ class Plan:
             chosen = {name: cell for name, cell in chosen.items() if not (name in lost or is_reference_of(name, lost))}
             cells = chosen | self._under_rule(entry, choice, chosen) | cells
         return cells
+
+    def _logged_cells(self, pick: Pick) -> Values | None:
+        """Return the chosen cells of a conflict between events. An outdated copy in a kept row is no user's edit."""
+        context, _, workspace, _ = self._scope
+        cells = resolution.chosen_cells(context, self._tx, *pick)
+        if not (cells and workspace and isinstance(pick.choice, Side) and pick in self._kept_edits[pick.entry.row]):
+            return cells
+        outdated, ranks = file_resolution.outdated_copies(workspace, pick.entry.row), pick.choice.cells or {}
+        provenance = workspace.provenance(workspace.tables[pick.entry.row.table_no])
+        copies = [name for name, rank in ranks.items() if name in outdated and provenance.came_with_migration(rank)]
+        return {name: cell for name, cell in cells.items() if name not in copies}
+
+    def _written_cells(self, row: RowId) -> Values:
+        return {name: value for each in self.changes.get(row, ()) for name, value in (each.columns or {}).items()}
 
     def _lost_columns(self, pick: Pick) -> list[str]:
         """Return the columns in which a deleted child's kept edit has also lost to another edit.

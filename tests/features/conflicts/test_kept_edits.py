@@ -20,6 +20,17 @@ async def listed(node):
     return [(x.column, sorted((x.ours.value, x.theirs.value), key=str)) for x in await node.conflicts()]
 
 
+def keep_row(device, conflicts):
+    def keep(workspace):
+        causes = Causes(workspace.tx, workspace.context.membership, thorough=True)
+        (groups,) = grouping.cards(causes, conflicts)
+        return card_for(Scope(workspace.context, causes, workspace), groups).settle("keep")
+
+    device.time.now_ms += 60_000
+    receipt = device.copy.session.run(keep)
+    assert receipt.settled, receipt.text
+
+
 async def test_keep_restores_the_edits_of_every_device(tmp_path):
     async with kitchen(tmp_path, NOTES, NOTE, THREE) as k:
         await k.apart(
@@ -72,14 +83,44 @@ def test_keep_restores_a_child_with_an_edit_that_was_signed_after_the_delete_arr
     a.settle()
     b.receive(a)  # the edit is now signed as a lost value
     (conflict,) = working_copies.listed(devices)
-
-    def keep(workspace):
-        causes = Causes(workspace.tx, workspace.context.membership, thorough=True)
-        (groups,) = grouping.cards(causes, [conflict])
-        return card_for(Scope(workspace.context, causes, workspace), groups).settle("keep")
-
-    b.time.now_ms += 60_000
-    receipt = b.copy.session.run(keep)
-    assert receipt.settled, receipt.text
+    keep_row(b, [conflict])
     assert working_copies.agreed(devices, "SELECT name FROM c") == [("new",)]
     assert working_copies.listed(devices) == []
+
+
+def rename_apart(tmp_path, *, deleter_has_edit=False, after_rename=None):
+    """One device edits the title, one renames its column, and one deletes the row. Then all sync and upgrade."""
+    devices = editor, renamer, deleter = working_copies.with_profile(tmp_path, NOTES, None, NOTE, 3)
+    rename = "ALTER TABLE notes RENAME title TO heading"
+    editor.do("UPDATE notes SET title = 'new'")
+    editor.settle()
+    if deleter_has_edit:
+        deleter.receive(editor)
+    deleter.do("DELETE FROM notes")
+    deleter.settle()
+    working_copies.migrate(renamer, rename)
+    if after_rename:
+        renamer.time.now_ms += 60_000
+        renamer.do(after_rename)
+        renamer.settle()
+    for device in (editor, deleter):
+        working_copies.sync(*devices, strict=False)
+        working_copies.migrate(device, rename)
+    return devices
+
+
+@pytest.mark.parametrize("deleter_has_edit", [False, True])
+@pytest.mark.parametrize("order", [1, -1])
+def test_keep_restores_an_edit_instead_of_a_migrations_copy_of_the_earlier_value(tmp_path, order, deleter_has_edit):
+    devices = rename_apart(tmp_path, deleter_has_edit=deleter_has_edit)
+    keep_row(devices[0], working_copies.listed(devices)[::order])
+    assert working_copies.agreed(devices, "SELECT heading, body FROM notes") == [("new", "old")]
+    assert working_copies.listed(devices) == []
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("other", ["other", None])
+def test_keep_leaves_two_edits_of_one_cell_in_conflict_under_two_names(tmp_path, order, other):
+    devices = rename_apart(tmp_path, after_rename=f"UPDATE notes SET heading = {other!r}".replace("None", "NULL"))
+    keep_row(devices[0], working_copies.listed(devices)[::order])
+    assert working_copies.contested(devices) == {"new", other}

@@ -544,6 +544,25 @@ def missing_cells(workspace: Workspace, table: BoundTable, key: bytes) -> Values
     return cells
 
 
+def outdated_copies(workspace: Workspace, row: RowId) -> dict[str, str]:
+    """Return the renamed columns, with their former names, whose last value is a migration's copy of a replaced one.
+
+    `desk` renames `name` to `title` and so copies A, while `lap` changes `name` from A to B. The row's title is B.
+    """
+    table = workspace.tables[row.table_no]
+    renamed = {name: old for name, old in workspace.known_renames(table).items() if old not in table.app.columns}
+    events = whole_rows.history(workspace.tx, *row) if renamed else []
+    last = {name: (each.rank, value) for each in events for name, value in (each.columns or {}).items()}
+    outdated = {}
+    for name in renamed.keys() & last.keys():
+        rank, copy = last[name]
+        former = renamed[name]
+        matches = [same_value(x.columns[former], copy) for x in events if x.columns and former in x.columns]
+        if any(matches) and not matches[-1] and workspace.provenance(table).came_with_migration(rank):
+            outdated[name] = former
+    return outdated
+
+
 def _not_arrived(table: BoundTable) -> MissingValuesError:
     return MissingValuesError(
         f"a large value of this row of table {table.app.name!r} has not arrived: try again after syncing"
@@ -566,6 +585,8 @@ def restore_row(
     require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
     renamed = workspace.known_renames(table)
     carried = store_rows.carry_over(tx, table, stored, renamed)
+    outdated = outdated_copies(workspace, RowId(table.no, key))
+    carried |= {name: logged[former] for name, former in outdated.items() if former in logged}
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}
     for name, former in renamed.items():
         if former in values and former not in table.app.columns:  # the row was deleted before the column was renamed
