@@ -199,11 +199,12 @@ def sign_now(workspace: Workspace, changes: list[LocalChange]) -> Event | None:
 
 
 def write_version(
-    workspace: Workspace, row: RowId, cells: Values | None, deleted_row: Values | None = None
+    workspace: Workspace, row: RowId, cells: Values | None, deleted_row: Values | None = None, *, confirms: bool = False
 ) -> list[LocalChange]:
     """Return the changes that give a row these cells, bringing all of it back if it is deleted, or that delete it.
 
-    `cells` is None for a delete. `deleted_row` is the row as the file last had it.
+    `cells` is None for a delete. `deleted_row` is the row as the file last had it. `confirms` says that the user has
+    chosen these very values, not just their row, and so vouches for any that a migration has not converted.
     """
     table = workspace.tables[row.table_no]
     stored = store_rows.load(workspace.tx, table, row.key)
@@ -227,7 +228,7 @@ def write_version(
         return restore_row(workspace, table, row.key, base, cells)
     # The file shows an `outdated` column's value only once it is written again, even if the store has it already.
     # Writing an `unconverted` one confirms it.
-    names = {*differing(cells, stored.values, cells), *(base.outdated + base.unconverted if base else ())}
+    names = {*differing(cells, stored.values, cells), *(base.outdated + base.unconverted if base and confirms else ())}
     names.update(differing(cells, workspace.current_values(table, stored, base), cells))  # such as null over a default
     changed = {name: value for name, value in cells.items() if name in names}
     writes = [(stored.values, changed)]

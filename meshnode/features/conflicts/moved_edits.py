@@ -80,7 +80,7 @@ def write_cell(workspace: Workspace, entry: Conflict, cells: Values | None, move
     # The decision must travel in an event of the old key, so that key is deleted again. `mark` pairs the delete with
     # the write, so that other devices still see a key change.
     delete = workspace.tables[moved.table_no].change(queries.key_of(entry.row.key), None)
-    return mark_key_change(workspace, moved, delete, write_version(workspace, moved, cells))
+    return mark_key_change(workspace, moved, delete, write_version(workspace, moved, cells, confirms=True))
 
 
 def _is_signed_edit(entry: Conflict) -> bool:

@@ -329,7 +329,7 @@ class Plan:
         if workspace is None or entry.kind is Kind.ORIGIN:
             return []
         if isinstance(choice, dict):  # the user's own value
-            return file_resolution.write_version(workspace, entry.row, choice, entry.detail.deleted_row)
+            return file_resolution.write_version(workspace, entry.row, choice, entry.detail.deleted_row, confirms=True)
         return file_resolution.changes_for(workspace, entry, prefer_first=choice is entry.sides[0])
 
     def _chosen_cells(self, pick: Pick) -> Values | None:
@@ -397,7 +397,8 @@ class Plan:
         if moved := moved_edits.find_cell(workspace, causes, entry):
             self._moved[entry.row] = moved
             return moved_edits.write_cell(workspace, entry, cells, moved)
-        return file_resolution.write_version(workspace, entry.row, cells, entry.detail.deleted_row)
+        is_cell = entry.kind is Kind.CELL
+        return file_resolution.write_version(workspace, entry.row, cells, entry.detail.deleted_row, confirms=is_cell)
 
     def _check_version(self, pick: Pick) -> None:
         """Raise UsageError if the file must be migrated before it can take the chosen side."""

@@ -58,6 +58,25 @@ def test_each_column_is_confirmed_by_itself(tmp_path):
     assert (agreed(members, TEA), listed(members)) == ([(5,)], [])
 
 
+def test_keeping_a_row_does_not_confirm_its_unconverted_value(tmp_path):
+    members = a, b, c = with_profile(tmp_path, SHOP, None, f"{ROWS}, ('tea', 3, 1, 1)", 3)
+    migrate(a, TO_CENTS)
+    a.time.now_ms += 60_000
+    a.do("DELETE FROM product WHERE id = 'tea'")
+    sync(*members, strict=False)  # the delete waits for b's upgrade, so b's edit is signed as a whole row
+    c.do("INSERT INTO product VALUES ('rival', 7, 4, 4)")
+    b.do("UPDATE product SET code = 7, price = 5 WHERE id = 'tea'")
+    sync(*members, strict=False)
+    for device in (b, c):
+        migrate(device, TO_CENTS)
+        sync(*members, strict=False)
+    a.do(SHOW_TEA)
+    assert missed(members) == [("price", 5)]
+    (with_delete,) = (each for each in listed((b, a, c)) if each.column is None)
+    b.resolve(with_delete, first=with_delete.write is with_delete.sides[0])
+    assert (agreed(members, TEA), missed(members)) == ([(5,)], [("price", 5)])
+
+
 def card_of(members):
     conflicts = listed(members)
 
