@@ -200,9 +200,11 @@ def _offers_same_row(tx: Tx, conflict: Conflict, cells: Mapping[str, Any] | None
 
     Other values that only this file had, from before the row was inserted again, do not count. They differ by device.
     """
-    shared = {*whole_rows.undeleted(whole_rows.history(tx, *conflict.row)), *(cells or ())}
-    offered = conflict.detail.first.value
-    return same_value(cells, {name: each for name, each in offered.items() if name in shared and each is not None})
+    if cells is None:
+        return False
+    shared = {*whole_rows.undeleted(whole_rows.history(tx, *conflict.row)), *cells}
+    offered = {name: each for name, each in conflict.detail.first.value.items() if name in shared}
+    return _has_cells(offered, cells) and _has_cells(cells, offered)
 
 
 def _has_cells(row: Mapping[str, Any], cells: Any) -> bool:

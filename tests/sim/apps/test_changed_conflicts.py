@@ -222,3 +222,22 @@ def test_a_cleared_cell_stays_listed_when_another_edit_of_its_author_outlives_a_
         assert conflict.ours.value == {"a": "v4", "b": None}
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_two_edits_that_bring_back_the_same_row_are_listed_once_although_one_has_cleared_a_cell():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a, b, w) VALUES ('k', 'v1', 'v2', 1)")
+        await act(mesh, a, "sync", "cut")
+        await act(mesh, b, "cut")
+        for device, statement in [
+            (a, "UPDATE t0 SET a = 'v3', b = NULL, lo = 1, hi = 2"),
+            (b, "DELETE FROM t0"),
+            (c, "UPDATE t0 SET w = NULL"),
+        ]:
+            await mesh.execute(device, statement)
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        assert len(await a.node.conflicts()) == 1
+
+    assert play(script, devices=3, schema=TEXT_KEYS).findings == []
