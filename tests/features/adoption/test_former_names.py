@@ -71,3 +71,17 @@ def test_a_restored_row_does_not_fill_a_new_column_that_has_a_former_name(tmp_pa
     do(a, "DELETE FROM t")
     do(b, "INSERT INTO child VALUES (1, '1')")
     assert agreed(devices, "SELECT title, a FROM t") == [("v2", None)]
+
+
+@pytest.mark.parametrize("other_migrates_first", [False, True])
+def test_a_cleared_cell_syncs_although_too_many_have_changed_to_recognize_the_rename(tmp_path, other_migrates_first):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, ROW)
+    if other_migrates_first:
+        migrate(b, RENAME)
+    do(a, "INSERT INTO t VALUES (2, 'v3', 0)")
+    sync(*devices, strict=False)
+    migrate(a, RENAME, stopped=True, then="UPDATE t SET title = CASE id WHEN 1 THEN 'v4' END")
+    sync(*devices, strict=False)
+    if not other_migrates_first:
+        migrate(b, RENAME)
+    assert agreed(devices, "SELECT title FROM t WHERE id = 2") == [(None,)]

@@ -40,7 +40,8 @@ def changed_cells(
     renamed = change.workspace.bindings[change.table.no].renamed
     carried = (name for name, former in renamed.items() if change.base.values.get(former) is not None)
     computed = _computed_from_own_edit(change, unsigned, stored)
-    without_event = {*unsigned.written, *change.table.checks.defaults, *carried, *computed} - stored.values.keys()
+    explicit = {*computed, *(unsigned.cleared if unsigned.action is Action.UPDATE else ())}
+    without_event = {*unsigned.written, *change.table.checks.defaults, *carried, *explicit} - stored.values.keys()
     to_merge = _edits_to_merge(change, unsigned, stored)
     changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
     changed.update(unsigned.written if unsigned.may_be_other_row else ())
@@ -57,7 +58,7 @@ def changed_cells(
         value, is_unproven = own.get(name), name in unsigned.unproven
         if name not in changed or (value is None and _is_unset_null(change, unsigned, stored, name)):
             continue
-        may_omit = is_unproven and name not in computed and name not in stored.state.columns
+        may_omit = is_unproven and name not in explicit and name not in stored.state.columns
         if may_omit and _shows_default(change, name, value):
             defaults.append(name)
         elif is_unproven and change.comparison.must_wait(name) and _may_wait(change):
