@@ -270,3 +270,19 @@ def test_deleting_a_link_deletes_an_equal_one_with_the_same_parents():
         assert links(mesh) == {}
 
     assert play(script).findings == []
+
+
+def test_a_deleted_child_stays_deleted_although_it_has_got_another_parent_meanwhile():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')", "INSERT INTO t1 (id) VALUES ('k')")
+        await write(mesh, a, "INSERT INTO j (x, y, tag) VALUES (1, 'k', 'v2')")
+        await act(mesh, a, "sync", "cut")
+        await write(mesh, a, "DELETE FROM t0")
+        await write(mesh, a, "INSERT INTO t0 (id, tag) VALUES (1, 'v3')")
+        await write(mesh, b, "DELETE FROM j")
+        await act(mesh, a, "sync")
+        assert links(mesh) == {}
+
+    schema = Schema([Table("rowid", ("t0", "t0")), Table("text", ("t0", "t0"))], [])
+    assert play(script, "dangling", schema=schema).findings == []

@@ -36,6 +36,7 @@ class Contender:
     new_key: Values = field(default_factory=dict)  # the cells that lead to its renumbered parents, if it has any
     has_free_key: bool = False  # whether those give it a key that no row has had
     is_replaced: bool = False  # a write that had seen it has named other parents
+    has_changed_parent: bool = False  # its `insert` has only given other parents to an existing row
 
 
 def references_in_key(workspace: Workspace, table: BoundTable) -> list[Reference]:
@@ -81,9 +82,10 @@ def deleted_in_error(workspace: Workspace, row: RowId, stored: StoreRow) -> list
     deleted = [each.payload for each in heads.writes if parent_cells <= each.payload.keys() and _has_seen(delete, each)]
     found = []
     for contender in _replay(workspace, row, heads.writes[::-1], in_key):
-        # A delete of a child with the same parents was meant for this one too.
-        if contender.is_replaced or not any(differing(contender.values, dict(x), parent_cells) for x in deleted):
-            continue
+        if contender.is_replaced or contender.has_changed_parent:
+            continue  # the deleter may have seen this very row, under other parents
+        if not any(differing(contender.values, dict(each), parent_cells) for each in deleted):
+            continue  # a delete of a child with the same parents was meant for this one too
         if _has_starter_parents(workspace, in_key, contender.values):
             continue  # `starter_folding` unites the children of starter rows
         if (new_key := _follow_parents(workspace, table, contender.values)) is not None:
@@ -127,7 +129,8 @@ def _replay(workspace: Workspace, row: RowId, writes: list[Write], in_key: list[
             parents = inserts[write] = repr([write.payload[name] for name in parent_cells])
             for each in live.values():
                 each.is_replaced |= _has_seen(write, each.insert)
-            live.setdefault(parents, Contender(write, dict(shown.values if shown else key))).is_replaced = False
+            new = Contender(write, dict(shown.values if shown else key), has_changed_parent=shown is not None)
+            live.setdefault(parents, new).is_replaced = False
         if parents in live:
             live[parents].values.update(write.payload)
             live[parents].ranks.update(dict.fromkeys(write.payload, write.rank))
