@@ -94,9 +94,14 @@ async def test_a_node_killed_during_replacement_leaves_the_old_file_or_the_new_o
             assert query(b.path, "PRAGMA integrity_check") == [("ok",)]
             assert notes(b.path) in (expected, [*expected, str(turn)])
             expected.append(str(turn))
-            if notes(b.path) == expected:  # the application carries on before the node has recorded the new file
+            if has_carried_on := notes(b.path) == expected:  # the node may not have recorded the new file
                 b.add("b"), expected.append("b")
             async with Process.on_loopback(b.home, *ports[::-1]) as restarted:
+                # If it has not, it cannot tell which version the application has changed, so that is a conflict.
+                if has_carried_on and not (await restarted.client.wait(timeout_s=30)).complete:
+                    assert (notes(a.path), notes(b.path)) == (expected[:-1], expected)
+                    (conflict,) = await restarted.client.conflicts()
+                    await restarted.client.resolve_conflict(conflict.id, prefer="b")
                 assert (await restarted.client.wait(timeout_s=30)).complete
                 await waiting
                 await eventually(lambda: notes(a.path) == notes(b.path) == expected)
