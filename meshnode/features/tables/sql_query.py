@@ -41,6 +41,7 @@ from meshnode.store.tables.queries import presentable
 LIVE_ROWS: Final = 100_000  # limit per result, which stays in memory while the query runs
 RESULT_VALUES: Final = 5_000_000  # under a size limit, which counts only text and blobs
 _SHOWN_CHARACTERS: Final = 80
+_INTERRUPT_S: Final = 0.01  # between the interrupts of a query that is past its time limit
 _GAP: Final = rf"(?:;|{sql_tokens.GAP})*+"
 # The start of a SELECT, up to where a common table expression can be added.
 _START: Final = re.compile(
@@ -266,8 +267,10 @@ def time_limit(tx: Tx, seconds: float) -> Iterator[None]:
         nonlocal late
         late = True
         tx.interrupt()
+        while not timer.finished.wait(_INTERRUPT_S):  # SQLite ignores an interrupt that comes between two statements
+            tx.interrupt()
 
-    # SQLite asks `is_late` after many steps, and a step can be slow. The timer alone would miss later statements.
+    # SQLite asks `is_late` after many steps, and a step can be slow. The timer alone could miss short statements.
     timer = threading.Timer(seconds, stop)
     timer.start()
     try:

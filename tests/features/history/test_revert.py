@@ -1,11 +1,13 @@
 """History, past rows and reverts of ordinary tables."""
 
 import random
+import time
 
 import pytest
 
 from meshnode import NotFoundError, UsageError
 from meshnode.features.history import service
+from meshnode.features.tables.sql_query import time_limit
 
 pytestmark = pytest.mark.slow
 
@@ -245,3 +247,14 @@ async def test_a_query_of_few_but_slow_steps_is_stopped(devices, clock):
     slow = " + ".join(["length(randomblob(20000000))"] * 3)
     with pytest.raises(UsageError, match="time limit"):
         await a.run_query(f"WITH n(i) AS (VALUES (1), (2), (3)) SELECT max({slow}) FROM n", timeout_s=0.01)
+
+
+async def test_a_query_of_few_but_slow_steps_is_stopped_if_it_starts_after_its_time_limit(devices, clock):
+    def run_late(tx):
+        with time_limit(tx, 0.01):
+            time.sleep(0.1)
+            tx.execute("WITH n(i) AS (VALUES (1), (2), (3), (4)) SELECT max(length(randomblob(50000000))) FROM n")
+
+    (a,) = await start(devices, clock)
+    with pytest.raises(UsageError, match="time limit"):
+        await a.storage.read(run_late, slow=True)
