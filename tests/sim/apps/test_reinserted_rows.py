@@ -169,7 +169,7 @@ def test_a_side_does_not_count_as_shown_if_a_delete_has_cleared_one_of_its_value
 
 @pytest.mark.parametrize("value", [None, "v3"])
 @pytest.mark.parametrize("arrives_first", [False, True])
-def test_restoring_a_parent_conflicts_with_an_edit_under_a_former_column_name(arrives_first, value):
+def test_restoring_a_parent_shows_or_lists_an_edit_under_a_former_column_name(arrives_first, value):
     async def script(mesh):
         a, b, c = mesh.members
         await mesh.execute(a, ROWS)
@@ -184,7 +184,11 @@ def test_restoring_a_parent_conflicts_with_an_edit_under_a_former_column_name(ar
         for device in (c, a) if arrives_first else (a, c):  # b restores the row once it has a's delete
             await send_bundle(mesh, device, b)
             await asyncio.sleep(5)
-        assert {"v1", value} in [{x.ours.value, x.theirs.value} for x in await b.node.conflicts() if x.column]
+        listed = [{x.ours.value, x.theirs.value} for x in await b.node.conflicts() if x.column]
+        if arrives_first:  # the row comes back with the edit
+            assert ([row["title"] for row in mesh.rows(b)["t0"] if row["id"] == "k"], listed) == ([value], [])
+        else:
+            assert {"v1", value} in listed
 
     assert play(script, "migrations", schema=RENAMING, devices=3).findings == []
 
