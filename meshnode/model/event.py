@@ -29,7 +29,7 @@ from meshnode.model.blobs import (
 )
 from meshnode.model.hlc import U64_MAX, Hlc, Rank, rank_bytes
 from meshnode.model.site import SiteKey
-from meshnode.model.tokens import is_lost_value
+from meshnode.model.tokens import is_lost_value, with_lost_values
 
 CONTENT_TYPE: Final = "sovm/ssp-event-v1"
 UPSERT: Final = "upsert"
@@ -87,6 +87,11 @@ class Event(msgspec.Struct, frozen=True, gc=False):
         # The first byte of the ancestry cell is 1 for an annotation. Lost values travel under reserved column names.
         is_flagged = self.ancestry is not None and self.ancestry[:1] == b"\1"
         return is_flagged and all(map(is_lost_value, self.columns or ()))
+
+    @property
+    def written_or_lost(self) -> dict[str, Cell]:
+        """The cells that the event writes, or an annotation's lost values under their columns' names."""
+        return with_lost_values(self.columns or {}) if self.is_annotation else self.columns or {}
 
     def references(self) -> dict[str, LargeValue | Attachment]:
         """Return the large values and attachments that the event writes, by column."""

@@ -36,7 +36,7 @@ from meshnode.model.event import Cell, Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
 from meshnode.model.schema_records import MergeRule
-from meshnode.model.tokens import with_lost_values, without_internal
+from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import changes, changesets, held, notices
 from meshnode.store.log.changes import RowEffect
@@ -289,9 +289,8 @@ class Materializer:
         """Count the event's columns that the table does not take, for the `schema-drift` notice and a replay."""
         if self._replay:  # these events were counted when they arrived
             return
-        cells = event.columns or {}
-        if event.is_annotation:  # its losing values count too, so that they are listed once their columns exist
-            cells = with_lost_values(cells)
+        cells = event.written_or_lost
+        if event.is_annotation:  # its lost values count too, so that they are listed once their columns exist
             accepted = destination.accepted(cells)
         for name in cells:
             if destination.aliases.get(name, name) not in accepted:

@@ -27,7 +27,6 @@ from meshnode.limits import BATCH_EVENTS, RENAMES_PER_TABLE
 from meshnode.merge.rows import RowState
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import ZERO, hlc_of_rank
-from meshnode.model.tokens import with_lost_values
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -237,9 +236,7 @@ def _step_log(
         event = event_log.parse(each.event)
         if event.hlc < entry.horizon or not destination.takes(event):
             continue  # frozen history, or a key that does not fit the table
-        # An annotation carries a conflict's losing values, under marked column names.
-        cells = with_lost_values(event.columns or {}) if event.is_annotation else event.columns or {}
-        if names is None or not names.isdisjoint(destination.accepted(cells)):
+        if names is None or not names.isdisjoint(destination.accepted(event.written_or_lost)):
             materializer.add(entry, destination, event)
             resolved.append(each.position)
     materializer.write(context.env.wall_ms())

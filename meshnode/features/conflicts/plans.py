@@ -351,7 +351,10 @@ class Plan:
         return cells
 
     def _logged_cells(self, pick: Pick) -> Values | None:
-        """Return the chosen cells of a conflict between events. An outdated copy in a kept row is no user's edit."""
+        """Return the chosen cells of a conflict between events.
+
+        For a kept row, leave out a migration's copies of values that have been edited under the column's former name.
+        """
         context, _, workspace, _ = self._scope
         cells = resolution.chosen_cells(context, self._tx, *pick)
         if not (cells and workspace and isinstance(pick.choice, Side) and pick in self._kept_edits[pick.entry.row]):

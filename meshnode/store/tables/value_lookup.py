@@ -75,7 +75,7 @@ def _current_columns(tx: Tx, event: Event) -> Mapping[str, Cell]:
     """Return an event's columns under the names that its table has now."""
     entry = TableNumbers().entry(tx, event.schema, event.table)
     table_renames = renames.read(tx, entry.no)
-    columns = with_lost_values(event.columns or {}) if event.is_annotation else event.columns or {}
+    columns = event.written_or_lost
     if not table_renames:
         return columns
     names = {name for (name,) in tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (entry.text,))}

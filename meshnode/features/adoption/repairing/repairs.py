@@ -489,11 +489,16 @@ def _authors_of_checked(workspace: Workspace, row: RowId, stored: store_rows.Sto
     return authors
 
 
+def _unused_former_names(workspace: Workspace, table: BoundTable) -> dict[str, str]:
+    """Return each renamed column's former name, unless the table now uses that name for another column."""
+    return {name: old for name, old in workspace.known_renames(table).items() if old not in table.app.columns}
+
+
 def last_valid_version(workspace: Workspace, row: RowId, base: BaseRow) -> Values | None:
     """Return the latest logged cells that make an invalid row valid, or None."""
     events = whole_rows.history(workspace.tx, *row)
     table = workspace.tables[row.table_no]
-    renamed = {name: old for name, old in workspace.known_renames(table).items() if old not in table.app.columns}
+    renamed = _unused_former_names(workspace, table)
     # An insert omits its nulls. So if the log is whole, a cell that no event had written yet was null or a default.
     has_gaps = history_gaps.of_table(workspace.tx, workspace.context.tables.numbered(workspace.tx, table.no))
     names = () if has_gaps else whole_rows.undeleted(events).keys() & table.app.checked
@@ -550,7 +555,7 @@ def outdated_copies(workspace: Workspace, row: RowId) -> dict[str, str]:
     `desk` renames `name` to `title` and so copies A, while `lap` changes `name` from A to B. The row's title is B.
     """
     table = workspace.tables[row.table_no]
-    renamed = {name: old for name, old in workspace.known_renames(table).items() if old not in table.app.columns}
+    renamed = _unused_former_names(workspace, table)
     events = whole_rows.history(workspace.tx, *row) if renamed else []
     last = {name: (each.rank, value) for each in events for name, value in (each.columns or {}).items()}
     outdated = {}

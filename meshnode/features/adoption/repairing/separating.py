@@ -67,7 +67,7 @@ def _insert_again(workspace: Workspace, row: RowId, stored: StoreRow, own: Conte
     """Return the changes that bring this device's row back. If it cannot, the row is a conflict."""
     table, values = workspace.tables[row.table_no], own.values | own.new_key
     if not (may_write(workspace.context) and _has_plain_values(workspace, table, own)):
-        if not without_internal(own.ranks):  # a mere link has no value that would conflict with the delete
+        if not without_internal(own.ranks):  # it has only its key, so no value conflicts with the delete
             _list_if_lost(workspace, row, stored, own)
         return {}
     file_conflicts.end(workspace.tx, row, VALUE, _parents(workspace, table, own.values))
