@@ -287,3 +287,21 @@ def test_an_edit_that_is_chosen_over_a_reinsert_keeps_its_parent():
         assert ("t1", None) in [(each.table, each.column) for each in await b.node.conflicts()]
 
     assert play(script, schema=Schema([Table("rowid", ("t0", "t0")), Table("text", ("t0", "t0"))], [])).findings == []
+
+
+@pytest.mark.parametrize("order", ["ab", "ba"])
+def test_merged_rows_that_refer_to_two_parents_with_one_id_are_a_conflict(order):
+    async def script(mesh):
+        a, b = mesh.members
+        await act(mesh, a, "cut")
+        for device in (a, b):
+            await mesh.execute(device, f"INSERT INTO t1 (id, tag) VALUES (1, 'of {device.name}')")
+            await asyncio.sleep(1)
+        for at, device in enumerate((a, b) if order == "ab" else (b, a)):
+            await mesh.execute(device, f"INSERT INTO t0 (id, u, r1) VALUES ({at + 1}, 'x', 1)")
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        assert "r1" in [each.column for each in await a.node.conflicts("t0")]
+
+    schema = Schema(TABLES, [], profile=Profile({"t0": Rule(("u",), "merge")}, dense=("t1",)))
+    assert play(script, "profile", schema=schema).findings == []

@@ -32,7 +32,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.features.adoption.authoring.comparison import Comparison
-from meshnode.features.adoption.state import base_rows, store_rows
+from meshnode.features.adoption.state import base_rows, references, store_rows
 from meshnode.features.adoption.state.base_rows import BaseRow
 from meshnode.features.adoption.state.file_conflicts import Version
 from meshnode.features.adoption.state.initial_values import group_of, is_initial
@@ -98,6 +98,8 @@ class _Side:
 
     def has_had_version(self, other: _Side, group: list[str]) -> bool:
         """Return whether some columns have had the other row's values, all at once."""
+        if not self._has_had_parents(other.base.mesh_row, group):
+            return False
         if len(group) == 1:
             return self.has_had(group[0], other.base.mesh_row.get(group[0]))
         if is_initial(self._table, other.base.mesh_row, group[0]):  # every row starts with the defaults
@@ -105,6 +107,13 @@ class _Side:
         first, *later = self._writes or [self.base.mesh_row]
         versions = accumulate(later, or_, initial={**self._defaults, **first})  # the row after each write
         return any(not differing(each, other.base.mesh_row, group) for each in versions)
+
+    def _has_had_parents(self, row: Values, group: list[str]) -> bool:
+        """Return whether some columns have referred to the same rows as in `row`. Two parents may have had one id."""
+        within = (each for each in self._table.app.references if not set(group).isdisjoint(each.columns))
+        return all(
+            self.has_had(each.cell, row[each.cell]) for each in within if references.decode(each, row) is not None
+        )
 
 
 def shared_cells(table: AppTable, duplicate: BaseRow, written: Values) -> Values:
@@ -338,7 +347,7 @@ class RowMerge:
         if rule is MergeRule.LATEST or name not in shown.stored.values:
             # With `latest`, an earlier hidden value has been filtered out before. Otherwise it is the only value.
             return hidden_value
-        if not self._is_sum(name) and hidden.has_had(name, shown_value) and not shown.was_cleared(name):
+        if not self._is_sum(name) and hidden.has_had_version(shown, group) and not shown.was_cleared(name):
             return hidden_value  # it is an edit of the shown value
         return CONFLICT if rule is None else merge_values(rule, self._ancestor(name), hidden_value, shown_value)
 
