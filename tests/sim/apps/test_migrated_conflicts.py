@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 from meshnode.errors import UsageError
+from meshnode.features.adoption.row_identity import key_changes
+from sim.apps.actions import send_bundle
 from sim.apps.commands import choose
 from sim.apps.profiles import Profile
 from sim.apps.scenarios import TEXT_KEYS, act, play
@@ -295,3 +297,46 @@ def test_a_cell_that_is_cleared_around_a_migration_is_kept_in_a_row_that_has_tak
 
     schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("add", "t1")], profile=Profile(dense=("t0", "t1")))
     assert play(script, "migrations", "profile", schema=schema, devices=3).findings == []
+
+
+async def send(mesh, sender, receiver):
+    await asyncio.sleep(5)
+    await send_bundle(mesh, sender, receiver)
+    await asyncio.sleep(5)
+
+
+@pytest.mark.parametrize(("is_deleted", "is_marked"), [(False, True), (True, True), (False, False)])
+def test_a_migrations_write_to_a_renumbered_rows_old_id_neither_deletes_nor_keeps_it(
+    is_deleted, is_marked, monkeypatch
+):
+    if not is_marked:  # the row must also survive a repeated delete that does not say that it was a key change
+        monkeypatch.setattr(key_changes, "mark_like", lambda _workspace, _row, delete, _earlier: [delete])
+
+    async def script(mesh):
+        a, b, c, d = mesh.members
+        await act(mesh, a, "sync")
+        for device in mesh.members:
+            await act(mesh, device, "cut")
+        for device, values in ((b, "'v1', 'v2'"), (c, "'v3', 'v4'")):
+            await mesh.execute(device, f"INSERT INTO t0 (id, tag, a) VALUES (1, {values})")
+            await asyncio.sleep(1)
+        await send(mesh, c, a)
+        await send(mesh, c, d)
+        if is_deleted:
+            await mesh.execute(d, "DELETE FROM t0")
+        await send(mesh, b, c)  # which renumbers its row
+        await send(mesh, c, b)
+        await mesh.execute(a, "INSERT INTO t1 (id) VALUES (1)")  # so that its migration is dated after the renumbering
+        await act(mesh, a, "migrate")
+        await act(mesh, c, "migrate")
+        await send(mesh, a, c)  # which deletes the old id again
+        if is_deleted:
+            await act(mesh, d, "migrate")
+            await send(mesh, c, d)
+            assert [row["tag"] for row in mesh.rows(d)["t0"]] == ["v1"]
+        await send(mesh, b, a)  # which repeats the migration's write under the new id
+        await act(mesh, a, "sync")
+        assert [row["title"] for row in mesh.rows(a)["t0"]] == (["v2"] if is_deleted else ["v2", "v4"])
+
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("rename", "t0")], profile=Profile(dense=("t0",)))
+    assert play(script, "migrations", "profile", "database", devices=4, schema=schema).findings == []

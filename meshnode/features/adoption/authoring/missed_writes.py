@@ -50,7 +50,8 @@ def repeat(workspace: Workspace, row: RowId) -> dict[RowId, list[LocalChange]]:
         _list_missed_deletes(workspace, row, heads.heads(None))
         return {}
     move = _Move(workspace, row, heads, old, new)
-    delete = next((each for each in new_keys if each.site == context.site and not new_keys[each]), None)
+    deletes = (each for each in new_keys if each.site == context.site and not new_keys[each])
+    delete = next((each for each in deletes if not move.was_known_to(each)), None)
     changes = move.repeat_edits() if delete is None else move.repeat_delete(delete)
     # The empty entry makes the caller decide again how the file shows the row under the new key.
     return {row: changes, RowId(table.no, key): []} if changes else {}
@@ -121,6 +122,20 @@ class _Move:
                 if name in self._payloads.get(write.rank, {}):
                     cells[name] = self._payloads[write.rank][name]
         return cells
+
+    def was_known_to(self, delete: Write) -> bool:
+        """Return whether a delete's author knew that the row had left the old key, and so only removed a remainder."""
+        writers = set[bytes]()
+        for write in (each for each in self._heads.writes if each.rank < delete.rank):  # latest first
+            if write.kind is Kind.UPSERT:
+                writers.add(write.site)
+            elif write.kind is Kind.DELETE:
+                if write.site in writers:  # the row was inserted again
+                    return False
+                is_seen = write.site == delete.site or write.rank in delete.included(None)
+                if is_seen and key_changes.renumbered(self._workspace, self._table, self._row.key, write.rank):
+                    return True
+        return False
 
     def repeat_delete(self, delete: Write) -> list[LocalChange]:
         """Return the changes that delete the new key too. Values that the first delete missed become conflicts."""

@@ -28,6 +28,7 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.features.adoption.authoring.cells import Source, decide
 from meshnode.features.adoption.authoring.migration_results import Results, has_latest_input
+from meshnode.features.adoption.row_identity import key_changes
 from meshnode.features.adoption.showing import unique_choices
 from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.features.adoption.state.base_rows import BaseRow
@@ -139,7 +140,8 @@ def _decide_again(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
         if column is None and (loser.is_write or _has_other_writes(workspace, conflict, stored, winner)):
             return []
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
-        return [table.change(stored.values, None if column is None else {column: loser.value}, read=EVERYTHING)]
+        change = table.change(stored.values, None if column is None else {column: loser.value}, read=EVERYTHING)
+        return key_changes.mark_like(workspace, row, change, loser.rank) if column is None else [change]
     if column is None or column not in table.app.columns:
         return []
     # Do not write euros again once this file has cents. Nor write a value from the row's insert, which is no edit.
