@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from meshnode.codec.digest import blake3_256
 from meshnode.features.definitions.versions import AppVersion, Order, Period, Versions
+from meshnode.model.conflict import same_value
+from meshnode.model.event import Cell
 from meshnode.model.hlc import ZERO, Rank, hlc_of_rank, split_clock
 from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefinition
 from meshnode.model.tokens import plain_name
@@ -99,6 +101,15 @@ class MeshTable:
         """Return whether an event was captured together with a migration. It may still be something a user typed."""
         period = self.period(rank)
         return period is not None and period.starts_with(hlc_of_rank(rank))
+
+    def is_outdated_copy(self, rank: Rank, copy: Cell, originals: Iterable[Cell]) -> bool:
+        """Return whether a write to a renamed column is a migration's copy of a value that has been replaced.
+
+        `originals` are the values under the former name, oldest first. If `desk` renames `name` to `title` and so
+        copies A, while `lap` changes `name` from A to B, then the row's title is B.
+        """
+        matches = [same_value(each, copy) for each in originals]
+        return any(matches) and not matches[-1] and self.came_with_migration(rank)
 
     def created_with(self, rank: Rank) -> set[str]:
         """Return the tables that were created in the capture that produced an event, if its author still has them."""

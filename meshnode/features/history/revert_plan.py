@@ -167,7 +167,7 @@ class RevertPlan:
         if key_bytes in history.waiting:  # a write would go ahead of the waiting events, and undo only some of them
             return step.skipped(WAITING)
         current = history.current(key, state)
-        past = history.past(key_bytes, state, current, cutoff)
+        past = self._unwritten.with_missed_edits(history.past(key_bytes, state, current, cutoff))
         # The label uses past values too, so that a deleted row still has a name.
         known = without_internal({**past.values, **current})
         label = row_name(view.key, {name: known[name] for name in history.table.columns if name in known})
@@ -206,9 +206,7 @@ class RevertPlan:
         if not past.state.exists:
             return _Write("delete") if state.exists else None
         if not state.exists or self.history.whole_rows.is_incomplete(past.key_bytes, state):
-            values = self._past_values(past)
-            is_missed = state.tombstone is not None and self._converted.lacks_computed(values, state.tombstone)
-            return _Write("restore", values, _MIGRATED if is_missed else "")
+            return self._restore(past, state)
         cells = self._changed_cells(past, state, current)
         cells = {name: cells[name] for name in cells if name not in merged.values} | _inverted_cells(merged, current)
         if not cells:
@@ -233,10 +231,12 @@ class RevertPlan:
                 copies[new] = value
         return _Write("update", {**cells, **copies})
 
-    def _past_values(self, past: PastRow) -> Values:
-        """Return all of a past row's values, including those that it had under a column's former name."""
+    def _restore(self, past: PastRow, state: RowState) -> _Write:
+        """Return the write of all of a past row's values, including those that it had under a column's former name."""
         values = {**self._unwritten.renamed(past.values), **past.values}
-        return {name: values[name] for name in self.history.table.columns if name in values}
+        cells = {name: values[name] for name in self.history.table.columns if name in values}
+        is_missed = state.tombstone is not None and self._converted.lacks_computed(cells, state.tombstone)
+        return _Write("restore", cells, _MIGRATED if is_missed else "")
 
     def _changed_cells(self, past: PastRow, state: RowState, current: Values) -> Values:
         """Return the past values of the cells that have since been written with another value."""
@@ -334,7 +334,10 @@ class UndoPlan(RevertPlan):
             if full_revert.action != "restore":
                 return refused
             # An edit that missed the delete is all that is left of the row, and it stays.
-            return _Write("restore", {**(full_revert.cells or {}), **current})
+            ranks = {**past.state.columns, **state.columns}
+            both = past._replace(state=replace(past.state, columns=ranks), values={**past.values, **current})
+            both = self._unwritten.with_missed_edits(both)
+            return self._restore(both, state) if both.certain else _Write("restore", obstacle=_MIGRATED)
         if full_revert.action == "restore":  # a later change deleted it
             return refused
         changed_later = self._changed_cells(after, state, current)
@@ -356,7 +359,8 @@ class UndoPlan(RevertPlan):
         cells = [(rank, {name: before.values.get(name)}) for name, rank in before.state.columns.items()]
         written = self.history.events_in(before.key_bytes, self._transaction)
         row = self.history.replay(merge_events(None, cells), written)
-        return before._replace(state=row.state, values=large_values.load_available(self.history.tx, row.values))
+        values = large_values.load_available(self.history.tx, row.values)
+        return self._unwritten.with_missed_edits(before._replace(state=row.state, values=values))
 
 
 def _inverted_cells(merged: CellReverts, current: Values) -> Values:

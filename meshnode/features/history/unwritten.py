@@ -5,11 +5,13 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from meshnode.api.views.common import Values
 from meshnode.features.definitions.mesh_schema import MeshSchema, MeshTable
 from meshnode.features.history.table_history import PastRow, TableHistory
 from meshnode.model.conflict import same_value
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, whole_rows
 
 if TYPE_CHECKING:
     from meshnode.features.adoption.rows import Binding
@@ -36,6 +38,25 @@ class UnwrittenCells:
             if earlier in values:
                 found[name] = values[earlier]
         return found
+
+    def with_missed_edits(self, past: PastRow) -> PastRow:
+        """Return a row in which each edit under a column's former name has replaced a migration's outdated copy."""
+        values, ranks, certain = dict(past.values), dict(past.state.columns), past.certain
+        renames = [(name, former) for name, former in self._known_renames.items() if {name, former} <= values.keys()]
+        events = whole_rows.history(self._history.tx, self._history.table.no, past.key_bytes) if renames else []
+        names = {name: [name] for pair in renames for name in pair}  # each column's own and former names
+        # A column that was renamed twice passes the edit on, so start with the oldest copy.
+        for name, former in sorted(renames, key=lambda pair: ranks[pair[0]]):
+            names[name] += names[former]
+            if same_value(values[name], values[former]):
+                continue
+            written = (each.columns or {} for each in events if each.rank <= ranks[former])
+            originals = [cells[each] for cells in written for each in names[former] if each in cells]
+            if self._mesh_table.is_outdated_copy(ranks[name], values[name], [*originals, values[former]]):
+                values[name], ranks[name] = values[former], ranks[former]
+            elif ranks[name] < ranks[former] and self._mesh_table.came_with_migration(ranks[name]):
+                certain = False  # the value that it may have copied has left the log
+        return past._replace(state=replace(past.state, columns=ranks), values=values, certain=certain)
 
     def successors(self, column: str) -> list[str] | None:
         """Return the names that a column was renamed to: [] if the file still has it, and None if it was dropped."""
@@ -89,6 +110,15 @@ class UnwrittenCells:
     def _renames(self) -> dict[str, str]:
         """The former name of each renamed column, by its new name."""
         return {} if self._binding is None else self._binding.once_renamed | self._binding.renamed
+
+    @cached_property
+    def _known_renames(self) -> dict[str, str]:
+        """`_renames` and those that members report, except where a file has both names for different columns."""
+        if self._binding is None:
+            return {}
+        files = [{column.name for column in each.columns} for each in self._history.definitions if each.file]
+        renames = dict(self._mesh_table.renames()) | self._renames
+        return {name: former for name, former in renames.items() if not any({name, former} <= each for each in files)}
 
     @cached_property
     def _defaults(self) -> Values:

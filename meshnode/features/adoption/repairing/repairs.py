@@ -550,20 +550,16 @@ def missing_cells(workspace: Workspace, table: BoundTable, key: bytes) -> Values
 
 
 def outdated_copies(workspace: Workspace, row: RowId) -> dict[str, str]:
-    """Return the renamed columns, with their former names, whose last value is a migration's copy of a replaced one.
-
-    `desk` renames `name` to `title` and so copies A, while `lap` changes `name` from A to B. The row's title is B.
-    """
+    """Return the renamed columns, with their former names, whose last value is a migration's copy of a replaced one."""
     table = workspace.tables[row.table_no]
     renamed = _unused_former_names(workspace, table)
     events = whole_rows.history(workspace.tx, *row) if renamed else []
     last = {name: (each.rank, value) for each in events for name, value in (each.columns or {}).items()}
     outdated = {}
     for name in renamed.keys() & last.keys():
-        rank, copy = last[name]
         former = renamed[name]
-        matches = [same_value(x.columns[former], copy) for x in events if x.columns and former in x.columns]
-        if any(matches) and not matches[-1] and workspace.provenance(table).came_with_migration(rank):
+        originals = (each.columns[former] for each in events if each.columns and former in each.columns)
+        if workspace.mesh.table(table.schema, table.name).is_outdated_copy(*last[name], originals):
             outdated[name] = former
     return outdated
 
