@@ -240,6 +240,7 @@ class FileState(msgspec.Struct, kw_only=True):
     schema_generation: int = 0  # of the members' schema records, when those rows were last tried
     schema_digest: bytes = b""  # `MeshSchema.digest` at that time
     seen_conflict: int = 0  # the last change to the engine's conflicts that was searched for migrated values
+    lacked_history: list[int] = []  # the tables in which that search found conflicts while events were missing
     missing: Missing = Missing.ASK
     released: bool = False  # `release` has ended its adoption
     released_ms: int = 0

@@ -52,6 +52,19 @@ def test_a_device_that_has_compacted_may_keep_a_conflict_with_a_migrations_resul
         assert play(*history, schema=DERIVE).failed == {"same_conflicts"}
 
 
+def test_a_conflict_with_a_migrations_result_ends_when_the_device_has_the_whole_history_again():
+    async def script(mesh):
+        await delete_of_a_migrated_row_that_is_compacted(mesh)
+        _, b = mesh.members
+        await act(mesh, b, "sync")
+        assert None in [each.column for each in await b.node.conflicts()]
+        await b.node.rehydrate("t0")
+        await act(mesh, b, "sync")
+
+    outcome = play(script, "database", "migrations", "compaction", schema=DERIVE)
+    assert (outcome.findings, excuses(outcome)) == ([], set())
+
+
 def edit_before_a_migration(seconds, *, is_behind=False):
     async def script(mesh):
         a, b, *_ = mesh.members

@@ -103,9 +103,13 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
     tx = workspace.tx
     if workspace.context.env.writes_paused() or not workspace.mesh.versions.has_migrations:
         return
+    if workspace.any_whole_history(state.lacked_history):  # it may now show that a side is expendable
+        state.seen_conflict, state.lacked_history = 0, []
     while page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE):
         state.seen_conflict = page[-1].change
-        conflicts = (each for each in page if each.table_no in workspace.tables and each.status is Status.OPEN)
+        conflicts = [each for each in page if each.table_no in workspace.tables and each.status is Status.OPEN]
+        lacking = (each.table_no for each in conflicts if workspace.open_cuts(workspace.tables[each.table_no]))
+        state.lacked_history = sorted({*state.lacked_history, *lacking})
         workspace.sign([change for each in conflicts for change in _decide_again(workspace, each)])
 
 
