@@ -286,3 +286,24 @@ def test_a_deleted_child_stays_deleted_although_it_has_got_another_parent_meanwh
 
     schema = Schema([Table("rowid", ("t0", "t0")), Table("text", ("t0", "t0"))], [])
     assert play(script, "dangling", schema=schema).findings == []
+
+
+def test_a_key_whose_child_outlives_its_parent_twice_is_no_conflict():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t1 (id) VALUES ('k')")
+        for device, statement in (
+            (a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')"),
+            (b, "INSERT INTO j (x, y, tag) VALUES (1, 'k', 'v2')"),
+            (a, "DELETE FROM t0"),
+            (b, "DELETE FROM j"),
+            (a, "INSERT INTO t0 (id, tag) VALUES (1, 'v3')"),
+            (a, "INSERT INTO j (x, y, tag) VALUES (1, 'k', 'v4')"),
+            (c, "DELETE FROM t0"),
+        ):
+            await write(mesh, device, statement)
+            await act(mesh, device, "sync")
+        assert await conflicts(mesh) == []
+
+    schema = Schema([Table("rowid", ("t0", "t0")), Table("text", ("t0", "t0"))], [])
+    assert play(script, "dangling", devices=3, schema=schema).findings == []

@@ -112,12 +112,10 @@ def _replay(workspace: Workspace, row: RowId, writes: list[Write], in_key: list[
     live: dict[str, Contender] = {}  # by their parents
     inserts: dict[Write, str] = {}  # the writes that name parents, with those
     for write in writes:
-        # Of the inserts that a device had, its file showed the latest.
-        parents = next((inserts[each] for each in reversed(inserts) if _has_seen(write, each)), "")
         loses_parent = _loses_parent(key, write, in_key)
-        if loses_parent and not parents:  # it replaces no value, so its ancestry only names the insert
-            named = _named_by(workspace, write)
-            parents = next((inserts[each] for each in inserts if each.rank[:CLOCK_BYTES] in named), "")
+        named = _named_by(workspace, write) if loses_parent else []  # it replaces no value, so it only names the insert
+        known = (each for each in reversed(inserts) if _has_seen(write, each) or each.rank[:CLOCK_BYTES] in named)
+        parents = next((inserts[each] for each in known), "")  # its author's file showed the latest
         if write.kind is Kind.DELETE:
             live.pop(parents, None)
         if write.kind is not Kind.UPSERT:
