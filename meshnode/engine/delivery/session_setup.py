@@ -106,6 +106,11 @@ def outstanding_requests(context: Context, peer: bytes, path: str) -> tuple[byte
         return inbound.requests(tx, stream_of(context, tx, peer, path))
 
 
+def has_own_event(context: Context, hlc: Hlc) -> bool:
+    with context.transaction() as tx:
+        return event_log.has_clock(tx, context.sites.number(tx, context.site), hlc)
+
+
 def request_own_history(context: Context, peer: bytes, path: str, *, everything: bool = False) -> tuple[bytes, ...]:
     """Request this site's own events from a peer after a restore. Return all pending requests to that peer.
 

@@ -35,6 +35,7 @@ from meshnode.limits import HANDSHAKE_S, UNCOMMITTED_BYTES
 from meshnode.model.site import short_text
 from meshnode.net.transport.interface import PEER_FULL, TOO_MANY_PEERS
 from meshnode.net.transport.link import Link
+from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import Storage
 from meshnode.store.delivery.backlog import backlog
 from meshnode.store.sqlite.database import Tx
@@ -315,15 +316,19 @@ class SessionDriver:
 
     async def _request_own_history(self, job: RolledBack) -> None:
         """Ask the peer for the events that this node lost by being restored from an old copy (protocol §8.8)."""
-        if job.claimed is not None:  # the peer knows of an event of ours that we lack, so local writes must wait
+
+        def request(engine: Engine) -> tuple[bytes, ...] | None:
+            # The session knows our events as of its start. A later one may have reached the peer through a relay.
+            if job.claimed is not None and session_setup.has_own_event(engine.context, job.claimed):
+                return None
+            # `everything` asks for other authors' events too: the peer will not offer those that we once said we had.
+            return session_setup.request_own_history(engine.context, self.peer, PATH, everything=job.everything)
+
+        if (requests := await self._storage.write(request, self.peer)) is None:
+            return
+        # The peer has an event of ours that we lack, so local writes wait for its answer.
+        if job.claimed is not None and not self.link.closed:
             self._hooks.on_rollback(self)
-        # `everything` asks for other authors' events too: the peer will not offer those that we once said we had.
-        requests = await self._storage.write(
-            lambda engine: session_setup.request_own_history(
-                engine.context, self.peer, PATH, everything=job.everything
-            ),
-            self.peer,
-        )
         self.send_requests(requests)
 
     async def _commit(self, job: Commit, pending: dict[int, PendingResults]) -> None:

@@ -5,11 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, pair_of_homes, until
 
 from meshnode import Node, backup, join, restore
+from meshnode.engine.delivery import session_setup
 from meshnode.engine.delivery.session_setup import request_own_history
 from meshnode.errors import BusyError
+from meshnode.model.hlc import ZERO
 from meshnode.wire.stream_state import PATH
 
 
@@ -71,6 +74,27 @@ async def test_only_the_answer_with_its_own_events_ends_history_recovery(tmp_pat
         await a.storage.write(lambda engine: request_own_history(engine.context, peer, PATH))
         await exchange()
         await a.put(TABLE, {"id": "n1"}, {"title": "now"})
+
+
+@pytest.mark.slow
+async def test_a_write_that_reaches_the_peer_before_its_hello_is_no_sign_of_a_restore(tmp_path, monkeypatch) -> None:
+    def as_before_the_write(context, *args, open_link=session_setup.open_link):
+        """A connection's state is read before the hello arrives. A third device may relay a write in between."""
+        state = open_link(context, *args)
+        return replace(state, own_newest=ZERO, max_hlc=()) if context is a.storage.engine.context else state
+
+    ports = free_port(), free_port()
+    homes = await pair_of_homes(tmp_path, ports)
+    async with Node(homes[0], config=loopback(port=ports[0])) as a, Node(homes[1], config=loopback(ports[0])) as b:
+        await add_notes(a)
+        await a.put(TABLE, {"id": "n1"}, {"title": "relayed"})
+        await a.wait_synced(timeout_s=PATIENCE_S)
+        await b.set_online(False)
+        monkeypatch.setattr(session_setup, "open_link", as_before_the_write)
+        await b.set_online(True)
+        await linked(b, a)
+        await a.wait_synced(timeout_s=PATIENCE_S)
+        assert "rolled-back" not in [each.kind for each in await a.notices()]
 
 
 @pytest.mark.slow
