@@ -437,6 +437,8 @@ async def listed_once(state: State) -> Findings:
                 continue
             if one.kind == other.kind == "write" and _cleared(one) != _cleared(other):
                 continue  # two devices have cleared different cells of a row that a third has deleted
+            if _keeps_another_edit(one, other) or _keeps_another_edit(other, one):
+                continue  # both rows look empty, but they are two devices' edits against two devices' deletes
             if len(_parents_meant(state, one) | _parents_meant(state, other)) > 1:
                 continue  # the references are equal, but lead to two rows that had one id
             twins = (x for x in state.conflicts[device] if x.kind == "duplicate" and x.ours.value == x.theirs.value)
@@ -453,6 +455,13 @@ def _is_another_delete(device: str, own: ConflictView, other: ConflictView) -> b
     """Return whether `own` is a delete that only this device lists, and `other` has another device's delete."""
     deleters = [{side.name for side in (each.ours, each.theirs) if side.value is None} for each in (own, other)]
     return own.kind == "value" and own.column is None and deleters[0] == {device} and device not in deleters[1]
+
+
+def _keeps_another_edit(kept: ConflictView, other: ConflictView) -> bool:
+    """Return whether `kept` has only a migrated row's key, and shares neither author with a conflict over a null."""
+    sides = [sorted((each.ours, each.theirs), key=lambda side: side.value is None) for each in (kept, other)]
+    has_only_key = kept.kind == "value" and [side.value for side in sides[0]] == [kept.key, None]
+    return has_only_key and bool(_cleared(other)) and all(x.site != y.site for x, y in zip(*sides, strict=True))
 
 
 def _cleared(conflict: ConflictView) -> set[str]:
