@@ -75,6 +75,7 @@ class Projection:
             raise
         self._stored = self.at
         self._pruner: SnapshotPruner | None = None
+        self._rewrite_failed = False
         self.erase_traces()
 
     def apply(self, *pages: ProjectionPage) -> bool:
@@ -107,7 +108,7 @@ class Projection:
             raise
         self.at = self._stored = position
         if ends_erasure:
-            self.has_traces = True
+            self.has_traces, self._rewrite_failed = True, False
             self.erase_traces()
         return continues
 
@@ -116,7 +117,7 @@ class Projection:
         if not self.has_traces:
             return
         with suppress(StoreError):
-            if self._transact(erasure.erasure_due) == erasure.REWRITE:
+            if not self._rewrite_failed and self._transact(erasure.erasure_due) == erasure.REWRITE:
                 self._rewrite()
             self._database.empty_wal(wait_ms=0)
             if self._transact(erasure.erasure_due) == erasure.EMPTY_WAL:
@@ -124,13 +125,14 @@ class Projection:
             self.has_traces = False
 
     def _rewrite(self) -> None:
-        """Rewrite the file, or leave that to the next start, as when the disk is full. Raises BusyError."""
+        """Rewrite the file, or leave that to the next erasure or start, as when the disk is full. Raises BusyError."""
         try:
             vacuum(self._database, self._transact)
             self._transact(lambda tx: erasure.record_erasure(tx, erasure.EMPTY_WAL))
         except BusyError:
             raise
         except StoreError as error:
+            self._rewrite_failed = True
             log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="erasing a row", reason=str(error))
 
     def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:

@@ -459,6 +459,24 @@ async def test_a_copy_that_cannot_be_rewritten_is_reported_once_and_its_wal_empt
     assert caplog.text.count("erasing a row") == 1
 
 
+async def test_a_reader_does_not_make_a_failed_rewrite_repeat(node, tmp_path, caplog):
+    with closing(sqlite3.connect(tmp_path / "notes.db")) as reader:
+        async with attached(tmp_path, node.home.path) as app:
+            items = await app.table("items", Item).create(key="id")
+            await items.upsert(Item("a", "secret-title"), Item("b"))
+            reader.create_collation("own", lambda one, other: (one > other) - (one < other))
+            reader.executescript("CREATE TABLE own (x TEXT); CREATE INDEX i ON own (x COLLATE own)")
+            reader.executescript("BEGIN; SELECT * FROM items")
+            await node.forget("notes.items", {"id": "a"})
+            await shows(app, lambda found: found.keys() == {"b"})
+            await app.caught_up()
+            reader.rollback()
+        assert files_with(b"secret-title", tmp_path) == []
+        assert caplog.text.count("erasing a row") == 1
+        async with attached(tmp_path, node.home.path):
+            assert caplog.text.count("erasing a row") == 2  # the next start tries again
+
+
 async def test_erasure_preserves_the_rowids_and_schema_of_app_tables(node: Node, tmp_path: Path) -> None:
     file, schema = tmp_path / "notes.db", "SELECT name, sql FROM sqlite_master ORDER BY name"
     async with attached(tmp_path, node.home.path) as app:
