@@ -154,6 +154,11 @@ class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     raw: bool = False  # the table's class at the signer; `publish` fills it in
     issued: Hlc = ZERO
 
+    @property
+    def column_names(self) -> set[str]:
+        """The names of the columns outside the key."""
+        return {each.name for each in self.columns}
+
 
 class FileVersion(msgspec.Struct, frozen=True):
     """The migrations that have run on a file."""

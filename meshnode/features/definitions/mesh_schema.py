@@ -88,7 +88,7 @@ class MeshTable:
 
     def is_added(self, column: str) -> bool:
         """Return whether some rows may predate a column, because a migration has added it or a file lacks it."""
-        lacking = (all(each.name != column for each in definition.columns) for _, definition, _ in self.in_files())
+        lacking = (column not in definition.column_names for _, definition, _ in self.in_files())
         return column in self.fillers or any(lacking)
 
     def period(self, rank: Rank) -> Period | None:
@@ -184,6 +184,6 @@ def is_behind(mesh: MeshSchema, definition: TableDefinition, site: bytes, other:
         return order is Order.OLDER
     # Many applications add columns without recording a version. Then `site` is behind if only `other` has ever
     # migrated, and has more columns.
-    columns = {member: {column.name for column in each.columns} for member, each, _ in table.in_files()}
+    columns = {member: each.column_names for member, each, _ in table.in_files()}
     migrated = {member for member, _, file in table.in_files() if versions.has_migrated(member, file.file)}
     return other in migrated and site in columns.keys() - migrated and columns[site] < columns[other]

@@ -23,6 +23,7 @@ class UnwrittenCells:
     def __init__(self, history: TableHistory) -> None:
         self._history = history
         self._file_columns = [column for each in history.definitions if each.file for column in each.columns]
+        self._names_by_file = [each.column_names for each in history.definitions if each.file]
 
     def renamed(self, values: Values) -> Values:
         """Map each renamed column to the value that the row has under a former name.
@@ -71,8 +72,7 @@ class UnwrittenCells:
 
         That member may have renamed it, and this device cannot tell to what.
         """
-        files = [{column.name for column in each.columns} for each in self._history.definitions if each.file]
-        lost = {name for name in values for names in files if name not in names}
+        lost = {name for name in values for names in self._names_by_file if name not in names}
         return bool(lost - {*self._renames.values(), *(self._binding.once_dropped if self._binding else ())})
 
     def clears_migrated(self, past: PastRow, cells: Values) -> bool:
@@ -116,8 +116,7 @@ class UnwrittenCells:
         """`_renames` and those that members report, except where a file has both names for different columns."""
         if self._binding is None:
             return {}
-        files = [{column.name for column in each.columns} for each in self._history.definitions if each.file]
-        renames = dict(self._mesh_table.renames()) | self._renames
+        renames, files = dict(self._mesh_table.renames()) | self._renames, self._names_by_file
         return {name: former for name, former in renames.items() if not any({name, former} <= each for each in files)}
 
     @cached_property

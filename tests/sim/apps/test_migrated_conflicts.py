@@ -310,7 +310,7 @@ def test_a_migrations_write_to_a_renumbered_rows_old_id_neither_deletes_nor_keep
     is_deleted, is_marked, monkeypatch
 ):
     if not is_marked:  # the row must also survive a repeated delete that does not say that it was a key change
-        monkeypatch.setattr(key_changes, "mark_like", lambda _workspace, _row, delete, _earlier: [delete])
+        monkeypatch.setattr(key_changes, "mark_if_key_change", lambda _workspace, _row, delete, _earlier: [delete])
 
     async def script(mesh):
         a, b, c, d = mesh.members

@@ -103,7 +103,7 @@ def restore_edits(workspace: Workspace, state: FileState) -> None:
     tx = workspace.tx
     if workspace.context.env.writes_paused() or not workspace.mesh.versions.has_migrations:
         return
-    if workspace.any_whole_history(state.lacked_history):  # it may now show that a side is expendable
+    if workspace.has_whole_history_of_any(state.lacked_history):  # it may now show that a side is expendable
         state.seen_conflict, state.lacked_history = 0, []
     while page := conflict_store.changed_after(tx, state.seen_conflict, _PAGE):
         state.seen_conflict = page[-1].change
@@ -145,7 +145,7 @@ def _decide_again(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
             return []
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
         change = table.change(stored.values, None if column is None else {column: loser.value}, read=EVERYTHING)
-        return key_changes.mark_like(workspace, row, change, loser.rank) if column is None else [change]
+        return key_changes.mark_if_key_change(workspace, row, change, loser.rank) if column is None else [change]
     if column is None or column not in table.app.columns:
         return []
     # Do not write euros again once this file has cents. Nor write a value from the row's insert, which is no edit.

@@ -619,7 +619,7 @@ def _under_former_names(workspace: Workspace, table: BoundTable, cells: Values) 
     restored row has a value under the same name.
     """
     definitions = workspace.mesh.table(table.schema, table.name).in_files()
-    files = [{*table.app.columns}, *({each.name for each in x.columns} for _, x, _ in definitions)]
+    files = [{*table.app.columns}, *(each.column_names for _, each, _ in definitions)]
     repeated = Values()
     for name, former in workspace.known_renames(table).items():
         with_former = [columns for columns in files if former in columns]

@@ -83,7 +83,7 @@ def mark(workspace: Workspace, row: RowId, delete: LocalChange, writes: list[Loc
     return [delete, *writes] if at is None else [*writes[:at], delete, writes[at], delete, *writes[at + 1 :]]
 
 
-def mark_like(workspace: Workspace, row: RowId, delete: LocalChange, earlier: Rank) -> list[LocalChange]:
+def mark_if_key_change(workspace: Workspace, row: RowId, delete: LocalChange, earlier: Rank) -> list[LocalChange]:
     """Return a `delete` that repeats an `earlier` one of a row, marked as a key change if that was one."""
     new_key = trace(workspace, workspace.tables[row.table_no], row.key, earlier)
     return mark(workspace, RowId(row.table_no, new_key), delete, []) if isinstance(new_key, bytes) else [delete]
