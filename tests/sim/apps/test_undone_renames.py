@@ -6,7 +6,7 @@ import pytest
 
 from sim.apps.commands import revert
 from sim.apps.scenarios import act, play
-from sim.apps.schema import Schema, Table
+from sim.apps.schema import Schema, Table, version_of
 
 pytestmark = pytest.mark.slow
 
@@ -52,3 +52,41 @@ def test_a_revert_restores_an_edit_that_the_migration_had_not_seen(renames, reve
         assert [row["title"] for row in mesh.rows(editor)["t0"]] == ["v4" if is_refused else "v3"]
 
     assert play(script, "migrations", "undo", schema=RENAME).findings == []
+
+
+class RenamedTwice(Schema):
+    """The column `a` of t0 becomes `title`, and then `extra`."""
+
+    def __init__(self):
+        super().__init__([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")] * 2)
+        self.columns["extra"] = "a"
+
+    def migration(self, db):
+        script = super().migration(db)
+        return script.replace("a TO title", "title TO extra") if version_of(db) == 1 else script
+
+
+@pytest.mark.parametrize("how", ["undo", "go back"])
+@pytest.mark.parametrize("reverter", ["renamer", "editor", "migrated editor"])
+def test_a_revert_restores_an_edit_that_two_renames_had_not_seen(reverter, how):
+    async def script(mesh):
+        renamer, editor = mesh.members
+        await write(mesh, renamer, "INSERT INTO t0 (id, tag, a) VALUES ('k', 'v1', 'v2')")
+        await act(mesh, renamer, "sync", "cut")
+        await write(mesh, editor, "UPDATE t0 SET a = 'v3'")
+        for key in ("k1", "k2"):
+            await write(mesh, renamer, f"INSERT INTO t1 (id) VALUES ('{key}')")  # the copy is dated after this
+            await act(mesh, renamer, "migrate")
+        await asyncio.sleep(5)
+        before = mesh.now_ms
+        await write(mesh, editor, "DELETE FROM t0")
+        (latest,) = (await editor.node.activity(limit=1)).transactions
+        await act(mesh, editor, "sync", *["migrate", "sync"] * 2 * (reverter == "migrated editor"))
+        await asyncio.sleep(5)
+        selection = {"transaction": latest.id} if how == "undo" else {"table": "t0", "to_ms": before}
+        assert await revert(mesh, renamer if reverter == "renamer" else editor, **selection)
+        await asyncio.sleep(5)
+        await act(mesh, editor, "sync", *["migrate", "sync"] * 2)
+        assert [row["extra"] for device in mesh.members for row in mesh.rows(device)["t0"]] == ["v3", "v3"]
+
+    assert play(script, "migrations", "undo", schema=RenamedTwice()).findings == []
