@@ -77,7 +77,7 @@ class JointCard(Card):
             yield (f"In {self._causes.phrase(group.row)}, " if names_row else "") + self._causes.summary(group.lead)
         if len(self._groups) > _DESCRIBED:
             yield f"The same changes led to {pluralize(len(self._groups) - _DESCRIBED, 'more conflict')}."
-        yield "Each device made its changes together, so one choice decides them all."
+        yield "Each device's changes were recorded as one transaction, so one choice decides them all."
 
     def _sides(self) -> list[CardSide]:
         return [transaction_side(self._causes, self._groups, each) for each in self._authors.values()]

@@ -416,5 +416,5 @@ class FileRouter:
         if is_own or version_table.read(tx, schema).active_devices(self._runtime.membership(tx)):
             raise RegistrationError(
                 f"a database syncs whole under the name {quoted(schema)}: add --whole if this is the same one, and "
-                "otherwise choose another name with --schema"
+                "otherwise choose another name with --schema; to switch to rows, first release it on every device"
             )

@@ -274,6 +274,25 @@ async def test_a_device_that_forgot_whole_is_told_so(mesh, tmp_path):
     await sync(a, b)
 
 
+async def test_switching_to_rows_needs_a_release_on_every_device(mesh, tmp_path):
+    a, b = await sharing(mesh, tmp_path, "CREATE TABLE note(id INTEGER PRIMARY KEY, body)")
+    a.do("INSERT INTO note VALUES (1, 'x'), (2, 'y')")
+    await sync(a, b)
+    await a.node.release_file()
+    with pytest.raises(RegistrationError, match="to switch to rows, first release it on every device"):
+        await a.node.adopt_file(a.path)
+    await b.node.release_file()
+    await mesh.wait_synced()
+    await a.node.adopt_file(a.path)
+    await mesh.wait_synced()
+    await b.node.adopt_file(b.path, existing="copy")
+    a.do("UPDATE note SET body = 'a' WHERE id = 1")
+    b.do("UPDATE note SET body = 'b' WHERE id = 2")
+    for device in (a, b, a):
+        assert (await device.node.wait(timeout_s=30)).complete
+    assert query(a.path, "SELECT * FROM note") == query(b.path, "SELECT * FROM note") == [(1, "a"), (2, "b")]
+
+
 async def test_a_moved_file_must_be_released_first(pair):
     a, _ = pair
     old, a.path = a.path, a.path.rename(a.path.with_name("moved.db"))
