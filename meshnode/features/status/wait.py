@@ -189,7 +189,8 @@ class WaitService:
             is_last = (row_check.is_final and not result.complete) or loop.time() >= deadline
             if result.complete or is_last:  # at the end, the verdicts explain why rows were not compared
                 awaited = [view for view in views if view.linked or not live_only]
-                result = with_verdicts(result, await self._status(), awaited)
+                status = await self._status()
+                result = _with_newly_connected(with_verdicts(result, status, awaited), status, views)
             if result.complete and (merges_before is None or merges_before != await self._merge_count()):
                 result = _with_reasons(result, "concurrent edits are being merged")
             if result.complete and not live_only and (reason := await self._deleted_rows_reason(views)):
@@ -281,6 +282,14 @@ def with_verdicts(result: WaitResult, status: Status, awaited: Sequence[PeerView
         versions=[f"{file.database}: {line}" for file in status.files for line in file.versions],
         waits_for={file.database: file.waits_for for file in status.files if file.waits_for and not complete},
     )
+
+
+def _with_newly_connected(result: WaitResult, status: Status, checked: Sequence[PeerView]) -> WaitResult:
+    """Make the result incomplete if a member has connected since the check. It is neither compared nor `unreached`."""
+    absent = {peer.site for peer in checked if not (peer.linked or peer.retired)}
+    connected = [peer for peer in status.peers if peer.linked and peer.site in absent]
+    behind = [_behind_view(peer, "it has just connected") for peer in connected]
+    return replace(result, complete=False, behind=behind) if result.complete and behind else result
 
 
 def _behind_view(peer: PeerView, reason: str) -> BehindView:

@@ -7,13 +7,13 @@ import pytest
 from support.adopted_homes import select
 from support.blobs import eventually, later_than
 from support.damage import execute
-from support.nodes import PATIENCE_S, TABLE, add_notes, note
+from support.nodes import PATIENCE_S, TABLE, add_notes, linked, note
 
 from meshnode import BehindError
 from meshnode.errors import CloseCode
 from meshnode.features.replication import network
 from meshnode.features.retention.erasure import remove_row
-from meshnode.features.status.wait import CHANGING_ROUNDS
+from meshnode.features.status.wait import CHANGING_ROUNDS, RowCheck
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.log import event_log, removed_ranges
 from meshnode.store.tables import row_checksums
@@ -75,6 +75,28 @@ async def test_equal_tables_are_compared_without_reading_their_rows(mesh, scans)
     await mesh.restart(a)
     await mesh.wait_synced()
     assert scans == []
+
+
+async def test_a_member_that_connects_during_the_check_is_compared_too(mesh, monkeypatch):
+    a, b = mesh
+    await b.put(TABLE, KEY, {"title": "one"})
+    await mesh.wait_synced()
+    await lose_last_write(a)
+    await mesh.partition()
+    monkeypatch.setattr("meshnode.features.status.wait.DIAL_S", 0)
+    add_to = RowCheck.add_to
+
+    async def connects_afterwards(check, result, peers):
+        result = await add_to(check, result, peers)
+        if result.complete and not peers[0].linked:
+            await mesh.heal()
+            await linked(a, b)
+        return result
+
+    monkeypatch.setattr(RowCheck, "add_to", connects_afterwards)
+    result = await wait(a)
+    assert (result.complete, result.unreached) == (True, [])
+    assert await a.get(TABLE, KEY) is not None
 
 
 @pytest.mark.parametrize("loser", [0, 1], ids=["its author", "its receiver"])
