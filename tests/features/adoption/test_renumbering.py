@@ -258,6 +258,17 @@ def test_missed_write_conflicts_with_an_edit_of_the_moved_row(three, sql):
     assert [len(open_conflicts(each)) for each in three] == [1, 1, 1]
 
 
+@pytest.mark.parametrize("sql", ["UPDATE run SET name = 'c'", "DELETE FROM run"])
+def test_missed_write_conflicts_with_an_edit_back_to_the_value_that_it_saw(three, sql):
+    a, b, c = three
+    a.do(start("a")), b.do("INSERT INTO run (name) VALUES ('b')"), sync(b, c), sync(a, b)
+    for name in ("other", "b"):
+        a.do(f"UPDATE run SET name = '{name}' WHERE id = 3"), a.settle()
+    c.do(f"{sql} WHERE id = 2")
+    sync(*three)
+    assert [len(open_conflicts(each)) for each in three] == [1, 1, 1]
+
+
 @pytest.mark.parametrize("order", [("wing", "room"), ("room", "wing")], ids="-".join)
 def test_missed_edits_of_a_composite_reference_keep_the_latest_reference_cell(tmp_path, order):
     schema = """CREATE TABLE place (wing INT, room INT, PRIMARY KEY (wing, room));

@@ -12,7 +12,8 @@ After any other key change it is not certain that the row is still the same, so 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import permutations
+from functools import cached_property
+from itertools import permutations, takewhile
 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store
@@ -148,10 +149,22 @@ class _Move:
         return [each for each in own if each.kind is Kind.UPSERT and name in each.cells]
 
     def _has_seen(self, write: Write, name: str) -> bool:
-        """Return whether the new key has no value in a column, or one that this write to the old key had seen."""
-        included, values = write.included(name), self._new.values
-        seen = (cells[name] for rank, cells in self._payloads.items() if name in cells and rank in included)
-        return name not in values or any(same_value(values[name], each) for each in seen)
+        """Return whether the new key has no value in a column, or has only had values that this write had seen.
+
+        The earlier values count because an edit back to a seen value is still an edit that the write has missed.
+        """
+        if name not in self._new.values:
+            return True
+        included = write.included(name)
+        seen = [cells[name] for rank, cells in self._payloads.items() if name in cells and rank in included]
+        values = [self._new.values[name], *(cells[name] for cells in self._new_payloads if name in cells)]
+        return all(any(same_value(value, each) for each in seen) for value in values)
+
+    @cached_property
+    def _new_payloads(self) -> list[Values]:
+        """The cells of each write to the new key since its last delete."""
+        events = whole_rows.history(self._workspace.tx, self._table.no, self._table.encode_key(self._new.values))
+        return [each.columns or {} for each in takewhile(lambda each: each.columns is not None, reversed(events))]
 
     def _delete_again(self, repeated: Iterable[Write]) -> LocalChange:
         """Return another delete of the old key, which replaces the `repeated` edits so that none is repeated twice.
