@@ -19,7 +19,7 @@ from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.rows import base_of
-from meshnode.features.conflicts import moved_edits
+from meshnode.features.conflicts import moved_edits, resolution
 from meshnode.features.conflicts.causes import DELETED, Group
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
 from meshnode.features.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
@@ -346,7 +346,7 @@ class Card:
         # `gone` means that the application does not see the row. That also holds for a hidden orphan of an unknown
         # parent (`_lacks_parent`), which has not been deleted yet.
         gone = is_gone(causes, self._group)
-        deletes = (each for each in entries if each.row == row and each.kind is Kind.DELETE)
+        deletes = [each for each in entries if each.row == row and each.kind is Kind.DELETE]
         edits = [each.write for each in deletes if not each.is_suspected_delete]
         edits = [side for side in edits if any(side.event_id)]  # a value that only a file had has a zero ID
         # A row comes back with the edits of all devices, so where they overlap the latest should decide.
@@ -358,6 +358,9 @@ class Card:
         if self._new_key:
             keep_label, delete_label = "Apply the edit", "Discard the edit"
             keep = delete = f"Keeps {self._phrase} under its new key"
+        elif resolution.discarding_cells(self._scope.context, causes.tx, deletes) is not None:
+            keep_label, delete_label = "Apply the edit", "Discard the edit"
+            keep = delete = f"Keeps {self._phrase}, which was created again,"
         elif self._removal is not DELETED:  # but the new key cannot take the edit
             keep_label, delete_label = "Keep the old key", "Give up the old key"
             keep = f"Shows {self._phrase} as a separate row under its old key"

@@ -234,7 +234,8 @@ class Plan:
                 unread += file_resolution.unseen_by_user(workspace, row, self.changes.get(row, ()), decided)
             change = change.marked(read=AllExcept(unread))
         # A chosen delete is marked as deliberate, so that a concurrent decision to keep the row conflicts with it.
-        deliberate = [None] if any(each.is_delete for each in picks) else [*self._undoes[row]]
+        is_chosen_delete = change.columns is None and any(each.is_delete for each in picks)
+        deliberate = [None] if is_chosen_delete else [*self._undoes[row]]
         settles = frozenset(settled).union(change.view.settles if change.view else ())
         return change.marked(settles=settles, deliberate=deliberate, undoes=self._undoes[row])
 
@@ -324,6 +325,8 @@ class Plan:
         resolution.require_undecided(entry)
         if workspace is None and needs_file(context, self._tx, entry, own_value=isinstance(choice, dict)):
             raise UsageError(file_problem or "the row has just changed: try again")
+        if pick.is_delete and (cells := self._discarding_cells(entry.row)) is not None:
+            return self._write_cells(entry, cells) if cells else []
         if entry.kind is Kind.CELL or entry.between_events:
             return self._write_cells(entry, self._chosen_cells(pick))
         if workspace is None or entry.kind is Kind.ORIGIN:
@@ -331,6 +334,15 @@ class Plan:
         if isinstance(choice, dict):  # the user's own value
             return file_resolution.write_version(workspace, entry.row, choice, entry.detail.deleted_row, confirms=True)
         return file_resolution.changes_for(workspace, entry, prefer_first=choice is entry.sides[0])
+
+    def _discarding_cells(self, row: RowId) -> Values | None:
+        """Return what a chosen delete writes if its key has a new row, which must stay. Otherwise return None."""
+        context, _, workspace, _ = self._scope
+        cells = resolution.discarding_cells(context, self._tx, [x.entry for x in self._picked[row] if x.is_delete])
+        if not cells or workspace is None:
+            return cells
+        defaults = workspace.implied_defaults(workspace.tables[row.table_no])
+        return {name: defaults.get(name, value) for name, value in cells.items()}
 
     def _chosen_cells(self, pick: Pick) -> Values | None:
         """Return the cells that the picks in this one's row ask for, or None for a delete."""

@@ -7,7 +7,7 @@ values.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from meshnode.codec import cbor
@@ -22,7 +22,7 @@ from meshnode.features.app_files.limits import payloads
 from meshnode.features.tables.reinserts import insert_over
 from meshnode.merge.rows import RowState
 from meshnode.model.blobs import fits_reference
-from meshnode.model.conflict import Kind, Side, Status, same_value
+from meshnode.model.conflict import SITE_OF_RANK, Kind, Side, Status, same_value
 from meshnode.model.event import Cell
 from meshnode.model.site import short_text
 from meshnode.model.tokens import lost_name, parent_name
@@ -88,6 +88,29 @@ def chosen_cells(context: Context, tx: Tx, conflict: Conflict, choice: Choice) -
     # A foreign key comes with the cell that says which row it meant, because another may have that id by now.
     ranks = choice.cells or dict.fromkeys(cells, side.rank)
     return {**cells, **lookup_reference_cells(tx, context.sites, ranks)}
+
+
+def discarding_cells(context: Context, tx: Tx, conflicts: Sequence[Conflict]) -> dict[str, Cell] | None:
+    """Return the cells that take a row's edits out of a new row with its key, or None if there is no new row.
+
+    Suppose that `desk` deletes a tag and creates it again, while `lap` makes the old one red. Choosing the delete must
+    not remove `desk`'s new tag. It clears the color, if the new tag shows it.
+    """
+    edits = [each for each in conflicts if each.kind is Kind.DELETE and each.between_events]
+    state = row_states.get(tx, *edits[0].row) if edits else None
+    if state is None or not state.exists or state.tombstone is None:
+        return None
+    row = edits[0].row
+    is_edit_itself = any(each.write.site == state.tombstone[SITE_OF_RANK] for each in edits)
+    if is_edit_itself or conflict_store.hides_remainder(tx, row) or not whole_rows.was_reinserted(tx, *row, state):
+        return None
+    entry = context.tables.numbered(tx, row.table_no)
+    _, table = require_table(context, tx, entry.schema, entry.name)
+    ranks = {rank for each in edits for rank in (each.write.rank, *each.cells.values())}
+    shown = [table.columns[name] for name, rank in state.columns.items() if rank in ranks and name in table.columns]
+    if any(each.not_null and not each.shows_default for each in shown):
+        return None  # an insert would have written it, so the deleter has only edited a row that came back
+    return {x.name: tx.execute(f"SELECT {x.default}").fetchone()[0] if x.shows_default else None for x in shown}
 
 
 def mark_resolved(tx: Tx, conflict: Conflict, choice: Choice) -> None:

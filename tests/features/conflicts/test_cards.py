@@ -238,3 +238,38 @@ async def test_edit_of_a_deleted_row_is_marked_in_a_column_that_was_null(tmp_pat
         await k.apart(("DELETE FROM tasks", "UPDATE tasks SET due = 'Monday'"))
         _, edit = (await k.card("Dentist")).sides
         assert [each.column for each in edit.fields if each.clashes] == ["due"]
+
+
+@pytest.mark.parametrize("is_adopted", [False, True], ids=["own table", "adopted"])
+@pytest.mark.parametrize("order", [1, -1], ids=["edited first", "edited last"])
+@pytest.mark.parametrize(("prefer", "color"), [("a", None), ("b", "red")])
+async def test_preferring_a_deleter_keeps_the_row_that_it_inserted_again(tmp_path, is_adopted, order, prefer, color):
+    async def write(node, **cells):
+        await (node.put("tags", {"id": "k"}, cells) if cells else node.remove("tags", {"id": "k"}))
+        await asyncio.sleep(0.005)  # so that the writes rank in this order
+
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        for node, path in ((a, tmp_path / "a.db"), (b, tmp_path / "b.db")):
+            if is_adopted:
+                execute(path, "CREATE TABLE tags (id TEXT PRIMARY KEY, name TEXT, color TEXT)")
+                await node.adopt_file(path)
+            else:
+                await node.add_table("tags", {"id": "TEXT"}, {"name": "TEXT", "color": "TEXT"})
+        await write(a, name="old", color="blue")
+        await mesh.wait_synced()
+        await mesh.partition()
+        for node, writes in ((b, [{"color": "red"}]), (a, [{}, {"name": "new"}]))[::order]:
+            for cells in writes:
+                await write(node, **cells)
+        await mesh.heal()
+        await mesh.wait_synced()
+
+        (conflict,) = await a.conflicts()
+        (card,) = await a.explain_conflicts([conflict.id])
+        await a.resolve_conflict(conflict.id, prefer=prefer)
+        await mesh.wait_synced()
+        for node in mesh:
+            assert await node.query("SELECT name, color FROM tags") == [{"name": "new", "color": color}]
+            assert await node.conflicts() == []
+        assert [each.label for each in card.choices] == ["Apply the edit", "Discard the edit", "Dismiss"]
