@@ -77,14 +77,12 @@ def count_arrivals(
     for changeset, marked in by_changeset.items():
         last_mark = marked[-1][0]
         is_whole = peer is None or (last_mark.last and last_mark.place == len(marked) - 1)
-        # A catch-up sends history after the current rows, so the changeset's other events may be here already. An event
-        # that no longer changes its row is therefore neither counted nor queued.
-        if stage is Stage.HISTORY and (tx.adopted or not is_whole):
-            marked = [(mark, each) for mark, each in marked if _changes_row(tx, each)]
+        if stage is Stage.HISTORY and (tx.adopted or not is_whole) and _is_outdated(tx, changeset, marked):
+            continue
         if tx.adopted:
             rows = [RowId(table_no, event.key_bytes) for _, (_, _, table_no, _, event) in marked]
             pending_rows.add(tx, rows, changeset)
-        if marked and not is_whole:
+        if not is_whole:
             total = next((mark.place + 1 for mark, _ in marked if mark.last), None)
             newest = clock_bytes(*max((each[-1].hlc, each[-1].site) for _, each in marked))
             tally = changesets.add(tx, changeset, Tally(len(marked), total, newest, context.env.wall_ms(), sender))
@@ -95,9 +93,16 @@ def count_arrivals(
     return completed
 
 
-def _changes_row(tx: Tx, logged: NewEvent) -> bool:
-    _, _, table_no, _, event = logged
-    return merge_events(row_states.get(tx, table_no, event.key_bytes), [(event.rank, event.columns)]).touched
+def _is_outdated(tx: Tx, changeset: bytes, marked: _Marked) -> bool:
+    """Return whether some history of a changeset changes no row, and nothing waits for it.
+
+    A catch-up sends history after the current rows, so the rest may have been shown, and a new tally would never be
+    complete. Otherwise even a superseded event counts, because the write that has replaced it may be waiting.
+    """
+    return not changesets.exist(tx, changeset) and not any(
+        merge_events(row_states.get(tx, table_no, event.key_bytes), [(event.rank, event.columns)]).touched
+        for _, (_, _, table_no, _, event) in marked
+    )
 
 
 def closing_entries(tx: Tx, sent: Sequence[Watermark], reported: Sequence[WatermarkEntry]) -> list[WatermarkEntry]:

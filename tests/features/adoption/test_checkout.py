@@ -1,12 +1,14 @@
 """A checkout shows whole transactions, runs only local trigger statements, and survives a kill at any point."""
 
+from functools import partial
 from itertools import count
 
 import pytest
+from support import engines
 from support.working_copies import Killed, adopted, agreed, devices, sync
 
 from meshnode.engine.apply import deferred_merges
-from meshnode.engine.apply.changesets import GIVE_UP_MS
+from meshnode.engine.apply.changesets import GIVE_UP_MS, end_up_to
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.features.adoption.rounds.working_copy import WAIT_TEXTS
@@ -17,6 +19,7 @@ from meshnode.model.hlc import Hlc, observe, tick
 from meshnode.store.delivery import peer_watermarks
 from meshnode.store.delivery.peer_watermarks import PeerWatermarkRow
 from meshnode.store.tables.adopted_files import Wait
+from meshnode.wire.frames import Stage
 from meshnode.wire.stream_state import PeerWatermark
 
 TABLE = "CREATE TABLE t (id TEXT PRIMARY KEY, v)"
@@ -51,6 +54,21 @@ def test_a_changeset_is_shown_whole_in_any_order_and_delays_only_what_shares_its
     while b.query(IDS) == [("ef",)]:
         b.copy.step()
     assert (b.query(IDS), b.settle()) == ([("abcdef",)], "")
+
+
+@pytest.mark.parametrize("one_batch", [False, True])
+def test_a_superseded_event_of_a_relayed_history_keeps_its_changeset_together(tmp_path, monkeypatch, one_batch):
+    a, b = adopted(tmp_path, TABLE, "INSERT INTO t VALUES ('a', 0), ('b', 0), ('c', 0)")
+    first = commit(a, "UPDATE t SET v = 1 WHERE id IN ('a', 'b')")
+    second = commit(a, "UPDATE t SET v = 2 WHERE id IN ('b', 'c')")
+    monkeypatch.setattr(engines, "commit_events", partial(engines.commit_events, stage=Stage.HISTORY))
+    for events in ([second[0]], *([first] if one_batch else [first[:1], first[1:]])):
+        deliver(b, events)
+    b.transact(lambda _, tx: end_up_to(tx, first[-1].site, first[-1].hlc))
+    b.settle()
+    assert b.query("SELECT v FROM t ORDER BY id") == [(0,), (0,), (0,)]
+    deliver(b, [second[1]])
+    assert b.query("SELECT v FROM t ORDER BY id") == [(1,), (2,), (2,)]
 
 
 @pytest.mark.parametrize("before_adoption", [1, 2])
