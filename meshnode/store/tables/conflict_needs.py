@@ -11,7 +11,7 @@ An acknowledged conflict keeps its deleted rows, and the attachments that it des
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
@@ -49,15 +49,16 @@ class _Conflict(NamedTuple):
     has_values: bool = True  # the conflict store holds the values of both sides
     is_derived: bool = False
     hides_row: bool = False
+    cells: Mapping[str, Rank] = {}  # the event of each cell that conflicts with a delete
 
 
-def _cell_ranks(packed: bytes | None) -> list[Rank]:
-    """Return the events that wrote the cells of a conflict with a delete."""
+def _cell_ranks(packed: bytes | None) -> dict[str, Rank]:
+    """Return the event that wrote each cell of a conflict with a delete."""
     try:
         cells: Any = packed and cbor.decode_untrusted(packed)
     except CodecError:  # `check` reports a damaged conflict
-        return []
-    return list(cells.values()) if isinstance(cells, dict) else []
+        return {}
+    return cells if isinstance(cells, dict) else {}
 
 
 class ConflictNeeds:
@@ -126,7 +127,10 @@ class ConflictNeeds:
             events = self._logged_events(row)
             sides = {rank for each in on_row for rank in each.sides}
             sides |= row_heads.get(self._tx, *row)
-            values += [value for event in events if event.rank in sides for value in (event.columns or {}).values()]
+            # An event may be there for only one of its cells. Its author may have dropped a value that it replaced.
+            writes = [(each.site, each.columns or {}) for each in events if each.rank in sides]
+            values += {(site, name): value for site, cells in writes for name, value in cells.items()}.values()
+            values += [value for each in on_row for value in lookup_values(self._tx, self._sites, each.cells).values()]
             values += undeleted(each for each in events if not each.is_annotation).values()
         return blobs_in(values) | (self._attachments_by_row.get(row, set()) if conflicts else set())
 
@@ -152,7 +156,8 @@ class ConflictNeeds:
         for table_no, key, is_open, active, watched, column, *rest in self._tx.execute(_UNRESOLVED):
             ours, theirs, cells, has_values, derived = rest
             if watched:
-                found = _Conflict(is_open, column, (ours, theirs, *_cell_ranks(cells)), has_values, derived)
+                ranks = _cell_ranks(cells)
+                found = _Conflict(is_open, column, (ours, theirs, *ranks.values()), has_values, derived, cells=ranks)
             else:
                 found = _Conflict(is_open, hides_row=bool(active))
             by_row[RowId(table_no, key)].append(found)

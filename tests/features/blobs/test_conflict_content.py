@@ -13,6 +13,7 @@ from meshnode.features.retention import history_limit
 from meshnode.model.blobs import LargeValue, blob_of
 from meshnode.model.policy import DAY_MS
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.tables.conflict_needs import ConflictNeeds
 from meshnode.testing import LocalMesh
 from meshnode.wire.blob_frames import Holding
 
@@ -254,3 +255,20 @@ async def test_a_conflict_outlasts_a_delete_while_the_winner_waits_for_the_value
         delete = LocalChange("main", "notes", {"id": "1"}, None, view=CURRENT)  # as an application's, in SQL
         await b.storage.transact(lambda context, tx: write_changes(context, tx, [delete]))
         assert {"title": "lost"} in [side.value for each in await b.conflicts() for side in (each.ours, each.theirs)]
+
+
+async def test_a_conflict_with_a_delete_does_not_need_a_value_that_its_editor_has_replaced():
+    async with LocalMesh() as mesh:
+        a, b = mesh
+        await notes(a, b)
+        await a.put("notes", {"id": "1"}, {"title": "old"})
+        await mesh.wait_synced()
+        await mesh.partition()
+        await b.put("notes", {"id": "1"}, {"title": "edited", "data": data(1)})
+        await later_than(await b.put("notes", {"id": "1"}, {"data": data(2)}))
+        await a.remove("notes", {"id": "1"})
+        await mesh.heal()
+        await mesh.wait_synced()
+        for node in mesh:
+            needed = await node.storage.read(lambda tx: [*map(ConflictNeeds(tx).blobs, ConflictNeeds(tx).open_rows())])
+            assert needed == [{blob_of(LargeValue.of(data(2)))}]
