@@ -47,7 +47,7 @@ async def chosen_values_make_the_restored_row_invalid(mesh):
         await mesh.execute(b, sql)
         await act(mesh, a, "sync")
     (conflict,) = await b.node.conflicts()
-    await b.node.resolve_conflict(conflict.id, prefer="a")
+    await choose(mesh, b, conflict, "a")
     await act(mesh, a, "sync")
     for device in (a, b):  # the repair shows the row again, and lists the chosen value that it has displaced
         assert [(row["tag"], row["lo"], row["hi"]) for row in mesh.rows(device)["t0"]] == [("v1", 5, 9)]
