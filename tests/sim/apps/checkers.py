@@ -437,6 +437,8 @@ async def listed_once(state: State) -> Findings:
                 continue
             if one.kind == other.kind == "write" and _cleared(one) != _cleared(other):
                 continue  # two devices have cleared different cells of a row that a third has deleted
+            if {one.kind, other.kind} == {"write", "incomplete"} and _editors(one) != _editors(other):
+                continue  # an incomplete row is listed whole, with the cells of the other editor's conflict
             if _keeps_another_edit(one, other) or _keeps_another_edit(other, one):
                 continue  # both rows look empty, but they are two devices' edits against two devices' deletes
             if len(_parents_meant(state, one) | _parents_meant(state, other)) > 1:
@@ -462,6 +464,10 @@ def _keeps_another_edit(kept: ConflictView, other: ConflictView) -> bool:
     sides = [sorted((each.ours, each.theirs), key=lambda side: side.value is None) for each in (kept, other)]
     has_only_key = kept.kind == "value" and [side.value for side in sides[0]] == [kept.key, None]
     return has_only_key and bool(_cleared(other)) and all(x.site != y.site for x, y in zip(*sides, strict=True))
+
+
+def _editors(conflict: ConflictView) -> set[str]:
+    return {side.name for side in (conflict.ours, conflict.theirs) if side.value is not None}
 
 
 def _cleared(conflict: ConflictView) -> set[str]:

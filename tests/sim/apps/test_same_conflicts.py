@@ -542,3 +542,26 @@ def test_a_lost_value_is_listed_once_its_column_exists_although_no_write_has_had
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("derive", "t0")])
     assert play(script, "migrations", schema=schema).findings == []
+
+
+def test_two_editors_of_a_deleted_row_have_a_conflict_each_although_their_rows_are_equal():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a, b) VALUES ('k', 'v1', 'v2')")
+        await act(mesh, a, "sync")
+        mesh.cut(c)
+        for device, statement in (
+            (b, DELETE),
+            (b, "INSERT INTO t0 (id, a, b) VALUES ('k', 'v3', 'v4')"),
+            (c, DELETE),
+            (b, "UPDATE t0 SET a = 'v5'"),
+            (a, "UPDATE t0 SET b = NULL"),
+        ):
+            await mesh.execute(device, statement)
+            await asyncio.sleep(3)
+        await act(mesh, a, "sync")
+        listed = await a.node.conflicts()
+        assert sorted(sorted((each.ours.name, each.theirs.name)) for each in listed) == [["a", "c"], ["b", "c"]]
+        assert len({each.group for each in listed}) == 1
+
+    assert play(script, devices=3, schema=TEXT_KEYS).findings == []
