@@ -27,6 +27,7 @@ from meshnode.model.event import Cell
 from meshnode.model.site import short_text
 from meshnode.model.tokens import lost_name, parent_name
 from meshnode.store.blobs import large_values
+from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import queries, row_states, whole_rows
@@ -100,14 +101,18 @@ def discarding_cells(context: Context, tx: Tx, conflicts: Sequence[Conflict]) ->
     state = row_states.get(tx, *edits[0].row) if edits else None
     if state is None or not state.exists or state.tombstone is None:
         return None
-    row = edits[0].row
-    is_edit_itself = any(each.write.site == state.tombstone[SITE_OF_RANK] for each in edits)
-    if is_edit_itself or conflict_store.hides_remainder(tx, row) or not whole_rows.was_reinserted(tx, *row, state):
+    row, tombstone = edits[0].row, state.tombstone
+    inserter = tombstone[SITE_OF_RANK]
+    table = context.destination(tx, context.tables.numbered(tx, row.table_no))
+    if table is None or any(each.write.site == inserter for each in edits) or conflict_store.hides_remainder(tx, row):
         return None
-    entry = context.tables.numbered(tx, row.table_no)
-    _, table = require_table(context, tx, entry.schema, entry.name)
+    inserted = [each for _, each in event_log.of_row(tx, *row) if each.site == inserter and each.rank > tombstone]
+    if not inserted:
+        return None
+    # A column that the new row has a value for is in a conflict of its own.
+    unwritten = table.columns.keys() - {name for each in inserted for name in table.accepted(each.columns or {})}
     ranks = {rank for each in edits for rank in (each.write.rank, *each.cells.values())}
-    shown = [table.columns[name] for name, rank in state.columns.items() if rank in ranks and name in table.columns]
+    shown = [table.columns[name] for name, rank in state.columns.items() if rank in ranks and name in unwritten]
     if any(each.not_null and not each.shows_default for each in shown):
         return None  # an insert would have written it, so the deleter has only edited a row that came back
     return {x.name: tx.execute(f"SELECT {x.default}").fetchone()[0] if x.shows_default else None for x in shown}

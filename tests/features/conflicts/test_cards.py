@@ -259,17 +259,19 @@ async def test_preferring_a_deleter_keeps_the_row_that_it_inserted_again(tmp_pat
         await write(a, name="old", color="blue")
         await mesh.wait_synced()
         await mesh.partition()
-        for node, writes in ((b, [{"color": "red"}]), (a, [{}, {"name": "new"}]))[::order]:
+        for node, writes in ((b, [{"name": "edited", "color": "red"}]), (a, [{}, {"name": "new"}]))[::order]:
             for cells in writes:
                 await write(node, **cells)
         await mesh.heal()
         await mesh.wait_synced()
 
-        (conflict,) = await a.conflicts()
-        (card,) = await a.explain_conflicts([conflict.id])
-        await a.resolve_conflict(conflict.id, prefer=prefer)
-        await mesh.wait_synced()
+        (card,) = await a.explain_conflicts([each.id for each in await a.conflicts() if each.column is None])
+        assert all("which was created again" in each.effect for each in card.choices[:2])
+        for column_name, device in ((None, prefer), ("name", "a")):  # the name is a conflict with the new row's
+            (conflict,) = (each for each in await a.conflicts() if each.column == column_name)
+            await a.resolve_conflict(conflict.id, prefer=device)
+            await mesh.wait_synced()
+            assert await a.query("SELECT id FROM tags WHERE name NOT NULL") == [{"id": "k"}]
         for node in mesh:
             assert await node.query("SELECT name, color FROM tags") == [{"name": "new", "color": color}]
             assert await node.conflicts() == []
-        assert [each.label for each in card.choices] == ["Apply the edit", "Discard the edit", "Dismiss"]
