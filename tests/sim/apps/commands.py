@@ -70,6 +70,11 @@ async def _record_choice(
         history.identities.join_moved(row_of(conflict.table, conflict.key))
         history.reject_copies(kept, other.name)
         cells += history.deleted_with(row_of(conflict.table, conflict.key), other.name)
+    if conflict.kind == "orphan" and chosen.value is not None:  # its parents come back, but may await an upgrade
+        references = mesh.schema.parents[conflict.table].items()
+        parents = (row_of(table, {"id": chosen.value[name]}) for name, table in references if chosen.value.get(name))
+        deleted = (cell for parent in parents for cell in history.deleted_with(parent, other.name, alone=True))
+        cells += [cell for cell in deleted if cell not in file]
     for cell in cells:
         history.add(device.name, cell, Kind.IMPLIED, await _still_shown(device, file, conflict, chosen), file)
 

@@ -323,9 +323,13 @@ class History:
             writes = self.to_cell(row_of(conflict.table, conflict.key), column)
             yield from (each for each in writes if each.device == side.name)
 
-    def deleted_with(self, row: Row, device: str) -> list[Cell]:
-        """Return the cells that a device deleted in the same steps as a row. Restoring the row may restore them too."""
+    def deleted_with(self, row: Row, device: str, *, alone: bool = False) -> list[Cell]:
+        """Return the cells that a device deleted in the same steps as a row. Restoring the row may restore them too.
+
+        With `alone`, return only the row's own.
+        """
         deletes = [each for each in self.writes if each.device == device and each.cell.value is Missing.ROW]
+        deletes = [each for each in deletes if not alone or self.identities.may_be(each.cell.row, row)]
         steps = {each.step for each in deletes if self.identities.may_be(each.cell.row, row)}
         return [each.cell._replace(value=each.seen) for each in deletes if each.step in steps]
 
