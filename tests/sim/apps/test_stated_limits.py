@@ -71,6 +71,8 @@ def edit_before_a_migration(seconds, *, is_behind=False):
         if is_behind:
             await act(mesh, b, "migrate", "sync")
         await act(mesh, a, "cut")
+        await asyncio.sleep(120)  # a connection that survived would deliver the edit before the version change
+        assert not any(peer.linked for peer in await a.node.peers())
         keys = await mesh.tasks.write(a, inserts=2)
         await asyncio.sleep(5)
         await mesh.tasks.write(a, edited=keys[:1])
