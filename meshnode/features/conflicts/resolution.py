@@ -31,7 +31,7 @@ from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import queries, row_states, whole_rows
-from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.definition import ReplicatedTable, unwritten_values
 from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import load_side, lookup_reference_cells, lookup_values
@@ -113,9 +113,9 @@ def discarding_cells(context: Context, tx: Tx, conflicts: Sequence[Conflict]) ->
     unwritten = table.columns.keys() - {name for each in inserted for name in table.accepted(each.columns or {})}
     ranks = {rank for each in edits for rank in (each.write.rank, *each.cells.values())}
     shown = [table.columns[name] for name, rank in state.columns.items() if rank in ranks and name in unwritten]
-    if any(each.not_null and not each.shows_default for each in shown):
-        return None  # an insert would have written it, so the deleter has only edited a row that came back
-    return {x.name: tx.execute(f"SELECT {x.default}").fetchone()[0] if x.shows_default else None for x in shown}
+    cells = unwritten_values(tx, shown)
+    # An insert writes every NOT NULL column without a default. If one is left, the deleter only edited the row.
+    return cells if len(cells) == len(shown) else None
 
 
 def mark_resolved(tx: Tx, conflict: Conflict, choice: Choice) -> None:

@@ -12,6 +12,7 @@ from meshnode.features.definitions.mesh_schema import MeshSchema, MeshTable
 from meshnode.features.history.table_history import PastRow, TableHistory
 from meshnode.model.conflict import same_value
 from meshnode.store.tables import pending_rows, whole_rows
+from meshnode.store.tables.definition import unwritten_values
 
 if TYPE_CHECKING:
     from meshnode.features.adoption.rows import Binding
@@ -122,12 +123,8 @@ class UnwrittenCells:
     @cached_property
     def _defaults(self) -> Values:
         """The value that each column shows until it is written. NOT NULL columns that have none are left out."""
-        table, defaults = self._history.table, {}
-        for name, column in table.columns.items():
-            if column.shows_default:
-                defaults[name] = self._history.tx.execute(f"SELECT {column.default}").fetchone()[0]
-            elif not column.not_null:
-                defaults[name] = None
+        table = self._history.table
+        defaults = unwritten_values(self._history.tx, table.columns.values())
         for each in self._file_columns:
             # A filler is the value that a migration gave every existing row, so it overrides the default.
             # Otherwise an unwritten cell normally means null, because older nodes left nulls out of an insert. That

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 import msgspec
 
 from meshnode.model.event import Cell, Event, KeyValue
 from meshnode.model.origin_keys import ORIGIN, is_forged
 from meshnode.model.schema_records import MergeRule
+from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.affinity import Affinity, key_survives, strict_accepts
 from meshnode.store.tables.renames import with_current_names
 
@@ -26,6 +28,15 @@ class Column(msgspec.Struct, frozen=True):
     shows_default: bool  # NOT NULL with a default, which SQL shows while the column is unmaterialized
     default: str | None = None  # the DEFAULT expression
     former_names: tuple[str, ...] = ()
+
+
+def unwritten_values(tx: Tx, columns: Iterable[Column]) -> dict[str, Any]:
+    """Return the value that each column shows until it is written. NOT NULL columns without a default are left out."""
+    return {
+        each.name: tx.execute(f"SELECT {each.default}").fetchone()[0] if each.shows_default else None
+        for each in columns
+        if each.shows_default or not each.not_null
+    }
 
 
 class ReplicatedTable(msgspec.Struct, frozen=True):

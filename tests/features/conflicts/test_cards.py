@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from support.cookbook import CLASHES, Kitchen, column, execute, kitchen
+from support.waiting import moment
 
 from meshnode import UsageError
 from meshnode.runtime.storage import wall_ms
@@ -246,7 +247,7 @@ async def test_edit_of_a_deleted_row_is_marked_in_a_column_that_was_null(tmp_pat
 async def test_preferring_a_deleter_keeps_the_row_that_it_inserted_again(tmp_path, is_adopted, order, prefer, color):
     async def write(node, **cells):
         await (node.put("tags", {"id": "k"}, cells) if cells else node.remove("tags", {"id": "k"}))
-        await asyncio.sleep(0.005)  # so that the writes rank in this order
+        await moment()  # so that the writes rank in this order
 
     async with LocalMesh() as mesh:
         a, b = mesh
