@@ -94,10 +94,11 @@ def count_arrivals(
 
 
 def _is_outdated(tx: Tx, changeset: bytes, marked: _Marked) -> bool:
-    """Return whether some history of a changeset changes no row, and nothing waits for it.
+    """Return whether a changeset has no tally, and these events of it are all superseded.
 
-    A catch-up sends history after the current rows, so the rest may have been shown, and a new tally would never be
-    complete. Otherwise even a superseded event counts, because the write that has replaced it may be waiting.
+    A catch-up sends history after the current rows, so the changeset's other events may have been shown already, and a
+    new tally would never be complete. In any other case a superseded event counts, because the write that replaced it
+    may still be waiting.
     """
     return not changesets.exist(tx, changeset) and not any(
         merge_events(row_states.get(tx, table_no, event.key_bytes), [(event.rank, event.columns)]).touched

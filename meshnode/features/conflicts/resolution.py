@@ -92,10 +92,12 @@ def chosen_cells(context: Context, tx: Tx, conflict: Conflict, choice: Choice) -
 
 
 def discarding_cells(context: Context, tx: Tx, conflicts: Sequence[Conflict]) -> dict[str, Cell] | None:
-    """Return the cells that take a row's edits out of a new row with its key, or None if there is no new row.
+    """Return the cells that discard the edits of a deleted row whose deleter has inserted a new row with its key.
 
     Suppose that `desk` deletes a tag and creates it again, while `lap` makes the old one red. Choosing the delete must
     not remove `desk`'s new tag. It clears the color, if the new tag shows it.
+
+    Return None if the row is to be deleted: there is no new row, or the edit is the deleter's own.
     """
     edits = [each for each in conflicts if each.kind is Kind.DELETE and each.between_events]
     state = row_states.get(tx, *edits[0].row) if edits else None

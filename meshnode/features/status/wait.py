@@ -285,7 +285,7 @@ def with_verdicts(result: WaitResult, status: Status, awaited: Sequence[PeerView
 
 
 def _with_newly_connected(result: WaitResult, status: Status, checked: Sequence[PeerView]) -> WaitResult:
-    """Make the result incomplete if a member has connected since the check. It is neither compared nor `unreached`."""
+    """Make the result incomplete if a member has connected since the check, which did not compare its rows."""
     absent = {peer.site for peer in checked if not (peer.linked or peer.retired)}
     connected = [peer for peer in status.peers if peer.linked and peer.site in absent]
     behind = [_behind_view(peer, "it has just connected") for peer in connected]

@@ -127,7 +127,7 @@ class ConflictNeeds:
             events = self._logged_events(row)
             sides = {rank for each in on_row for rank in each.sides}
             sides |= row_heads.get(self._tx, *row)
-            # An event may be there for only one of its cells. Its author may have dropped a value that it replaced.
+            # Take only each author's latest value in a column, since the author may have dropped the earlier ones.
             writes = [(each.site, each.columns or {}) for each in events if each.rank in sides]
             values += {(site, name): value for site, cells in writes for name, value in cells.items()}.values()
             values += [value for each in on_row for value in lookup_values(self._tx, self._sites, each.cells).values()]
