@@ -21,7 +21,6 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import exchange_covering
-from meshnode.engine.delivery.session_setup import outstanding_requests
 from meshnode.errors import MeshError
 from meshnode.features.adoption.status import version_differences
 from meshnode.features.reconcile.table_negotiation import ReplicatedTables, key_shape
@@ -253,10 +252,8 @@ class ChecksumExchange:
     async def _resend(self, driver: SessionDriver, table: _Name) -> None:
         """Make both sides send each other the events that determine a table's current rows."""
         await self._storage.transact(lambda context, tx: exchange_covering(context, tx, driver.peer, *table))
-        driver.send_requests(
-            await self._storage.write(lambda engine: outstanding_requests(engine.context, driver.peer, PATH))
-        )
-        driver.log_grew()
+        await self._runtime.peers.ask()  # another connection may have replaced the driver's by now
+        self._runtime.peers.log_grew()
 
 
 def _correct(table_no: int, error: row_checksums.Checksums, _context: Context, tx: Tx) -> None:

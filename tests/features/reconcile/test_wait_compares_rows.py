@@ -11,6 +11,7 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, linked, note
 
 from meshnode import BehindError
 from meshnode.errors import CloseCode
+from meshnode.features.reconcile.checksum_exchange import ChecksumExchange
 from meshnode.features.replication import network
 from meshnode.features.retention.erasure import remove_row
 from meshnode.features.status.wait import CHANGING_ROUNDS, RowCheck
@@ -152,6 +153,24 @@ async def test_a_connection_that_closes_just_before_the_comparison_confirms_noth
     monkeypatch.setattr(deleted_rows, "fetch", replace_connection)
     await a.wait_synced(timeout_s=PATIENCE_S)
     assert await b.get(TABLE, KEY) is not None
+
+
+async def test_a_connection_that_is_replaced_just_before_the_repair_does_not_hold_it_up(mesh, monkeypatch):
+    a, b = mesh
+    await b.put(TABLE, KEY, {"title": "lost"})
+    await mesh.wait_synced()
+    await lose_last_write(a)
+    resend, drivers = ChecksumExchange._resend, a._network.open_drivers
+
+    async def resend_after_reconnecting(exchange, driver, table):
+        monkeypatch.undo()
+        driver.link.close(CloseCode.DUPLICATE, "replaced")
+        await eventually(lambda: any(each is not driver and each.session.hello for each in drivers()))
+        await resend(exchange, driver, table)
+
+    monkeypatch.setattr(ChecksumExchange, "_resend", resend_after_reconnecting)
+    await a.wait_synced(timeout_s=PATIENCE_S)
+    assert await a.get(TABLE, KEY) is not None
 
 
 async def test_a_forgotten_row_is_only_a_warning(mesh, scans):
