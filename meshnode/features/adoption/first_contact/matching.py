@@ -188,12 +188,28 @@ class Matcher:
         if base.mapped and len(table.app.key) == 1:  # the row's key in the mesh is not its key in the file
             self.moved.update(table.app.key_of(values))
         if stored is not None:
+            found.cleared += self._maybe_cleared(workspace, row, own, stored)
             note = self._unsigned_write(workspace, row, own, stored, note)
             self._classify_write(workspace, row, base, own, stored, note)
             if note is None or not (note.is_edit or note.inserted_ms):
                 self._yield_outdated(workspace, row, base, own, stored, note)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
+
+    def _maybe_cleared(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> list[str]:
+        """Return the columns in which the file has a null, and may have had the store's value before.
+
+        Such a null is kept as a conflict, like any other value. A copy that has never synced can only have had the
+        values that the row started with, and a separate database none.
+        """
+        table = self._table
+        names = [name for name in table.app.columns if own.get(name) is None and stored.values.get(name) is not None]
+        if not names or self._state.existing is Existing.MERGE:
+            return []
+        if workspace.context.site in workspace.mesh.table(table.schema, table.name).by_site:
+            return names
+        events = whole_rows.history(workspace.tx, *row)
+        return [name for name in names if not _has_had(events, name, None)]
 
     def _unsigned_write(
         self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow, note: Note | None

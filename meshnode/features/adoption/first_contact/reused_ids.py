@@ -44,7 +44,7 @@ def keep_if_unlike(workspace: Workspace, table: BoundTable, key: Values, inserte
     if stored is None or not any(may_identify(table, name, inserted[name]) for name in table.app.columns):
         return False
     likeness = Likeness(workspace.tx, table, [(table.encode_key(stored.values), BaseRow(stored.values))])
-    if likeness.is_same_row(stored.values, inserted):
+    if likeness.is_same_row(stored.values, inserted) and not likeness.is_in_doubt(stored.values, inserted):
         return False
     if stored.whole:  # there is no delete to offer if it is deleted already
         missed_deletes.add_conflict(workspace, table, stored, note.written_ms)

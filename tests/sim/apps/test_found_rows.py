@@ -1,0 +1,55 @@
+"""Histories in which a file is matched with the store again, because it was released or its base was lost."""
+
+import asyncio
+
+import pytest
+
+from sim.apps.actions import heal
+from sim.apps.scenarios import TEXT_KEYS, act, play
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("first", ["'v0'", "NULL"], ids=["inserted", "written later"])
+def test_a_cell_that_was_cleared_in_a_file_without_a_base_is_a_conflict(first):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, f"INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', {first})")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+        await act(mesh, b, "sync", "release", "rebuild")
+        await mesh.execute(b, "UPDATE t0 SET a = NULL")
+
+    assert play(script).findings == []
+
+
+def test_two_rows_with_one_id_and_one_equal_text_stay_apart_after_a_rebuild():
+    async def script(mesh):
+        a, b = mesh.members
+        mesh.sandbox.clock_errors_ms[b.home] = 120_000  # so that a's row seems older than b's last checkout
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v0')")
+        await act(mesh, b, "sync")
+        await b.stop()
+        await mesh.execute(a, "INSERT INTO t1 (id, tag, a, u) VALUES (2, 'v1', 'v2', 'X')")
+        await mesh.execute(b, "INSERT INTO t1 (id, tag, a, u) VALUES (2, 'v3', 'v4', 'X')")
+        await act(mesh, b, "rebuild")
+
+    assert play(script).findings == []
+
+
+def test_an_earlier_releases_write_that_arrives_while_the_file_is_released_is_a_conflict():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+        await act(mesh, b, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
+        await act(mesh, a, "release")
+        await mesh.connect([a, b])
+        await asyncio.sleep(70)  # longer than the dial backoff
+        await heal(mesh)
+        await act(mesh, a, "sync")
+        assert [(each.ours.value, each.theirs.value) for each in await a.node.conflicts()] == [("v2", "v3")]
+
+    assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
