@@ -631,6 +631,8 @@ async def _choose(state: State, device: Device, conflict: ConflictView, side: Si
     else:
         await device.node.resolve_conflict(conflict.id, prefer=side.site)
     mesh.happened["sides chosen"] += 1
+    if conflict.kind == "write" and conflict.column is None and side.value is not None:
+        history.identities.join_moved(row_of(conflict.table, conflict.key))  # a chosen edit follows a key change
     await device.flush()
     conflicts, shown = await mesh.conflicts(device, everything=True), mesh.shown(device)
     # An incomplete row's side also lists the cells that it did not edit, which may have changed under a new key.

@@ -241,3 +241,23 @@ def test_two_edits_that_bring_back_the_same_row_are_listed_once_although_one_has
         assert len(await a.node.conflicts()) == 1
 
     assert play(script, devices=3, schema=TEXT_KEYS).findings == []
+
+
+def test_the_oracle_follows_a_chosen_edit_to_a_new_key_at_which_another_tag_has_won():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('old', 'v1')")
+        await act(mesh, a, "sync", "cut")
+        for device, statement in [
+            (b, "UPDATE t0 SET a = 'v2'"),
+            (a, "UPDATE t0 SET tag = 'v3'"),
+            (a, "UPDATE t0 SET id = 'new'"),
+            (b, "INSERT INTO t0 (id, tag) VALUES ('new', 'v4')"),
+        ]:
+            await mesh.execute(device, statement)
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        assert [(row["id"], row["tag"]) for row in mesh.rows(a)["t0"]] == [("new", "v4")]
+        assert ({"id": "old"}, None) in [(each.key, each.column) for each in await a.node.conflicts()]
+
+    assert play(script, schema=TEXT_KEYS).findings == []
