@@ -636,12 +636,13 @@ async def _choose(state: State, device: Device, conflict: ConflictView, side: Si
     await device.flush()
     conflicts, shown = await mesh.conflicts(device, everything=True), mesh.shown(device)
     # An incomplete row's side also lists the cells that it did not edit, which may have changed under a new key.
-    if conflict.kind == "incomplete" and key_of(conflict.key) not in map(key_of, mesh.rows(device)[conflict.table]):
+    is_absent = key_of(conflict.key) not in map(key_of, mesh.rows(device)[conflict.table])
+    if conflict.kind == "incomplete" and is_absent:
         chosen = current
-    # A restored row may since have been merged into another, where users have edited its values.
+    # A restored row or an orphan may have been merged into another, where users have edited its values.
     merged = {(each.table, key_of(each.key)) for each in state.conflicts[device] if each.kind == "duplicate"}
-    is_kept = conflict.column is None and side is getattr(conflict, conflict.shown, None)
-    if conflict.kind == "write" and is_kept and (conflict.table, key_of(conflict.key)) in merged:
+    is_kept = conflict.kind == "write" and conflict.column is None and side is getattr(conflict, conflict.shown, None)
+    if (is_kept or (conflict.kind == "orphan" and is_absent)) and (conflict.table, key_of(conflict.key)) in merged:
         chosen = current
     missing = [writes for writes in chosen if writes.isdisjoint(shown)]
     # The cell's row may still be hidden, as a user has decided.

@@ -305,3 +305,24 @@ def test_merged_rows_that_refer_to_two_parents_with_one_id_are_a_conflict(order)
 
     schema = Schema(TABLES, [], profile=Profile({"t0": Rule(("u",), "merge")}, dense=("t1",)))
     assert play(script, "profile", schema=schema).findings == []
+
+
+def test_keeping_an_orphan_that_was_merged_leaves_later_edits_of_the_shown_row():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync", "cut")
+        for device, statement in [
+            (a, "INSERT INTO t0 (id, tag, u) VALUES (1, 'v2', 'x')"),
+            (b, "INSERT INTO t0 (id, u, a, r1) VALUES (2, 'x', 'v3', 1)"),
+        ]:
+            await mesh.execute(device, statement)
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        for statement in ("UPDATE t0 SET a = 'v4', r1 = NULL", "DELETE FROM t1"):
+            await mesh.execute(a, statement)
+            await act(mesh, a, "sync")
+        assert [(each.kind, each.key) for each in await a.node.conflicts()] == [("orphan", {"id": 2})]
+
+    tables = [Table("rowid", ("t0", "t1"), ("", "ON DELETE CASCADE"))] * 2
+    assert play(script, schema=Schema(tables, [], profile=MERGING.profile)).findings == []
