@@ -326,3 +326,25 @@ def test_keeping_an_orphan_that_was_merged_leaves_later_edits_of_the_shown_row()
 
     tables = [Table("rowid", ("t0", "t1"), ("", "ON DELETE CASCADE"))] * 2
     assert play(script, schema=Schema(tables, [], profile=MERGING.profile)).findings == []
+
+
+def test_a_reference_that_lost_before_it_was_signed_keeps_its_parent():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (1, 'v1')", "INSERT INTO t0 (id, tag) VALUES (1, 'v2')")
+        await act(mesh, c, "sync", "cut")
+        for device, tag in ((c, "v3"), (a, "v4")):
+            await mesh.execute(device, f"INSERT INTO t0 (id, tag) VALUES (2, '{tag}')")
+            await asyncio.sleep(2)
+        await act(mesh, a, "release")
+        for device, parent in ((a, 2), (b, 1)):
+            await mesh.execute(device, f"UPDATE t1 SET r0 = {parent}")
+            await asyncio.sleep(2)
+        await act(mesh, a, "release", "sync")
+        (conflict,) = await b.node.conflicts()
+        await choose(mesh, b, conflict, "a")
+        await act(mesh, a, "sync")
+        rows = mesh.rows(b)
+        assert [row["tag"] for row in rows["t0"] if row["id"] == rows["t1"][0]["r0"]] == ["v4"]
+
+    assert play(script, devices=3, schema=DENSE).findings == []

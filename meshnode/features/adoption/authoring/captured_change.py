@@ -10,6 +10,7 @@ from meshnode.features.adoption.state.base_rows import BaseRow
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import limits
+from meshnode.features.app_files.tables import Values
 from meshnode.store.tables.pending_rows import RowId
 
 
@@ -19,6 +20,7 @@ class Decision(msgspec.Struct):
     comparison: Comparison | None = None  # if the store has the row
     postponed: list[str] = []  # the columns to compare after a migration or a download
     uncertain: list[str] = []  # the `sum` columns that an insert or a migration set, and that may hold an increment
+    parent_cells: Values = {}  # the file's reference cells, if the row has conflicts
     lacks_content: bool = False  # some of the change is decided once a large value has arrived
     is_plain_insert: bool = False  # the row is signed exactly as the file has it
     is_current: bool = False  # no checkout is needed, unless another row wants one of its unique values

@@ -95,6 +95,9 @@ def _write(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> None
         _create(change, unsigned, parents)
     else:
         _edit(change, unsigned, stored, parents)
+    if stored is not None and change.comparison.conflicts:  # a foreign key that has lost must still name its parent
+        own = in_mesh_form(change, parents, change.table.app.columns)
+        parent_cells.add_to_insert(change, parents, own, change.decision.parent_cells)
 
 
 def _try_simple_insert(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> bool:

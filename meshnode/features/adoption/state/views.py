@@ -38,7 +38,7 @@ from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.schema_records import MergeRule
-from meshnode.model.tokens import lost_name
+from meshnode.model.tokens import is_reference_of, lost_name
 from meshnode.store.blobs import large_values
 from meshnode.store.log import event_log
 from meshnode.store.tables import whole_rows
@@ -88,6 +88,12 @@ class FileView:
             # Our row is restored over a delete. Later writes remove cells from the shared conflict, so a resolved
             # record here keeps the whole restored row.
             file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms, status=Status.RESOLVED)
+
+    def name_lost_parents(self, cells: Values) -> None:
+        """Add the reference `cells` of the lost foreign keys, whose ids may belong to other rows later."""
+        self._add_lost_values(
+            {name: each for name, each in cells.items() if each and is_reference_of(name, self._lost)}
+        )
 
     def keep_open_conflicts(self, migrated: Collection[str]) -> None:
         """Keep listing, on this device, the conflicts that signing a migration's values would end without a decision.
