@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from sim.apps.actions import heal
+from sim.apps.commands import put
 from sim.apps.scenarios import TEXT_KEYS, act, play
 
 pytestmark = pytest.mark.slow
@@ -35,6 +36,34 @@ def test_two_rows_with_one_id_and_one_equal_text_stay_apart_after_a_rebuild():
         await act(mesh, b, "rebuild")
 
     assert play(script).findings == []
+
+
+def test_a_row_whose_insert_was_lost_with_the_store_stays_apart_from_another_with_its_id():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v0')")
+        await act(mesh, b, "sync", "cut")
+        await mesh.execute(a, "INSERT INTO t1 (id, tag, a) VALUES (2, 'v1', 'v2')")
+        await mesh.execute(b, "INSERT INTO t1 (id, tag, a) VALUES (2, 'v3', 'v4')")
+        await put(mesh, b, "t0", 1, "a", mesh.history.issue("v5"))  # its checkout clears the note
+        await b.flush()
+        await act(mesh, b, "rebuild")
+
+    assert play(script).findings == []
+
+
+def test_a_restored_row_that_was_compacted_is_not_matched_with_a_later_one_under_its_id():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(b, "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')")
+        await act(mesh, a, "sync", "copy_file")
+        await mesh.execute(a, "DELETE FROM t0")
+        await act(mesh, a, "sync")
+        await mesh.execute(b, "INSERT INTO t0 (id, tag, b) VALUES (1, 'v3', 'v4')")
+        await act(mesh, a, "sync", "days_pass", "sync", "compact", "put_file_back", "sync")
+        assert [each.column for each in await a.node.conflicts() if each.column] == []
+
+    assert play(script, "compaction", "history_days").findings == []
 
 
 def test_an_earlier_releases_write_that_arrives_while_the_file_is_released_is_a_conflict():

@@ -387,7 +387,7 @@ class Matcher:
             match = None
         else:
             match = self._likely_match(workspace, own, unmatched, inserted_ms)
-            if match and note and self._keep_apart(workspace, own, match, note):
+            if match and self._keep_apart(workspace, own, match, note):
                 return {id_column: row_id, token_column: new_token}  # a checkout handles the clash
         return match or {id_column: self._new_id(workspace, row_id, is_taken=bool(same_id)), token_column: new_token}
 
@@ -446,13 +446,13 @@ class Matcher:
         same_insert_time = [key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms]
         return self._most_alike(workspace, own, same_insert_time or candidates) if candidates else None
 
-    def _keep_apart(self, workspace: Workspace, own: Values, key: Values, note: Note) -> bool:
+    def _keep_apart(self, workspace: Workspace, own: Values, key: Values, note: Note | None) -> bool:
         """Return whether an inserted row only shares its id with the store's row `key`.
 
         If so, and that row is live, it gets a conflict, because the application may have deleted it.
         """
-        table = self._table
-        if self._state.existing is not Existing.COPY or not reused_ids.may_be_new(workspace, table, key, note):
+        table, state, note = self._table, self._state, note or Note(self._state.modified_ms)
+        if state.existing is not Existing.COPY or not reused_ids.may_be_new(workspace, table, key, note, state):
             return False
         return not self._resembles(workspace, own, key) and reused_ids.keep_if_unlike(workspace, table, key, own, note)
 
@@ -511,7 +511,7 @@ class Matcher:
             inserted_ms = workspace.now_ms
         elif candidates:
             match = self._most_alike(workspace, own, candidates)
-            if not (table.app.renumbers_key and note and self._keep_apart(workspace, own, match, note)):
+            if not (table.app.renumbers_key and self._keep_apart(workspace, own, match, note)):
                 return match
         # The key identifies no stored row. The row is new, unless a merge finds it by a UNIQUE value.
         hashed = content_token({**own, **{each.cell: parent for each, parent in parents.items()}})
@@ -532,7 +532,14 @@ class Matcher:
 
     def _most_alike(self, workspace: Workspace, own: Values, keys: list[Values]) -> Values:
         """Return the first of the rows with one id that has had the most of these values. It may be a deleted one."""
-        return keys[0] if len(keys) == 1 else max(keys, key=lambda key: self._count_shared_values(workspace, own, key))
+
+        def likeness(key: Values) -> tuple[bool, int]:
+            # Compaction removes a deleted row's values, so one equal null must not speak for a row that came later.
+            may_have_shown = token_keys.born_ms(key[self._table.key_names[-1]]) <= self._synced_ms
+            is_plausible = may_have_shown or self._resembles(workspace, own, key)
+            return is_plausible, self._count_shared_values(workspace, own, key)
+
+        return keys[0] if len(keys) == 1 else max(keys, key=likeness)
 
     def _count_shared_values(self, workspace: Workspace, own: Values, key: Values) -> int:
         """Count the values of a row of the file that the store's row with this key has ever had."""

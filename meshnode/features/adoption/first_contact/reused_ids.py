@@ -3,6 +3,8 @@
 A note says that the application inserted row 7, and the store has an older row 7. The insert may have
 rewritten that row, as REPLACE does. But the file may also have deleted or never shown it, and references to it must
 then not lead to the new row. So if the values are unrelated both rows stay, and a conflict offers to delete the older.
+
+A file that was ahead of its store may also have inserted row 7 in events that are lost, and no longer has that note.
 """
 
 from __future__ import annotations
@@ -18,22 +20,25 @@ from meshnode.features.app_files.app_file import Note
 from meshnode.features.app_files.tables import Values
 from meshnode.store.log import event_log
 from meshnode.store.tables import token_keys
+from meshnode.store.tables.adopted_files import FileState
 
 
-def may_be_new(workspace: Workspace, table: BoundTable, key: Values, note: Note) -> bool:
-    """Return whether a noted insert may have created a new row, rather than rewritten the store's row `key`."""
+def may_be_new(workspace: Workspace, table: BoundTable, key: Values, note: Note, state: FileState) -> bool:
+    """Return whether an insert may have created a new row, rather than rewritten the store's row `key`."""
     born_ms = token_keys.born_ms(key[table.key_names[-1]])  # when the store's row was inserted
-    if note.inserted_ms is None or note.inserted_ms == born_ms:
-        return False  # there was no insert, or it created the store's row
+    if note.inserted_ms == born_ms or (note.inserted_ms is None and not state.was_ahead):
+        return False  # the insert created the store's row, or there was none
+    events = [event for _, event in event_log.of_row(workspace.tx, table.no, table.encode_key(key))]
+    # The id was not free if the file had the row. It did if the row predates adoption (`born_ms` is 0), or if an
+    # event or an earlier note shows that this device wrote it.
+    may_be_unseen = born_ms > 0 and all(each.site != workspace.context.site for each in events)
+    if note.inserted_ms is None:
+        return may_be_unseen
     if note.deleted_ms is not None and note.deleted_ms <= note.inserted_ms:
         return True  # the application deleted the id first
-    events = [event for _, event in event_log.of_row(workspace.tx, table.no, table.encode_key(key))]
     if events and events[-1].columns is None:
         return True  # the store's row is deleted
-    # The id was not free if the file had the row. It did if the row predates adoption (`born_ms` is 0), or if an
-    # earlier note or an event shows that this device wrote it.
-    was_written = note.first_ms != note.inserted_ms or any(each.site == workspace.context.site for each in events)
-    return born_ms > 0 and not was_written
+    return may_be_unseen and note.first_ms == note.inserted_ms
 
 
 def keep_if_unlike(workspace: Workspace, table: BoundTable, key: Values, inserted: Values, note: Note) -> bool:
