@@ -12,6 +12,7 @@ from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 from sim.apps.actions import heal
+from sim.apps.commands import choose
 from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play
 
 pytestmark = pytest.mark.slow
@@ -177,5 +178,27 @@ def test_a_home_that_is_copied_back_does_not_replace_its_lost_writes(tmp_path, l
             await b.node.resolve_conflict(conflict.id, prefer="a")
             await act(mesh, b, "sync")
             assert [(row["a"], row["b"]) for row in mesh.rows(a)["t0"]] == [("v4", "v2")]
+
+    assert play(script, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("chooser", [0, 1], ids=["on the deleter", "on the editor"])
+def test_a_row_without_a_base_that_loses_to_a_delete_is_restored_as_the_file_had_it(chooser):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a, b, w) VALUES ('k', 'v1', 'v2', 1)")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "UPDATE t0 SET w = 2")
+        await act(mesh, b, "sync", "cut")
+        await b.stop()
+        await mesh.execute(b, "UPDATE t0 SET a = 'v3', b = NULL, w = 1")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "DELETE FROM t0")
+        await act(mesh, b, "rebuild", "sync")
+        device = mesh.members[chooser]
+        (conflict,) = await device.node.conflicts()
+        await choose(mesh, device, conflict, "b")
+        await act(mesh, b, "sync")
+        assert [(row["a"], row["b"], row["w"]) for row in mesh.rows(a)["t0"]] == [("v3", None, 1)]
 
     assert play(script, schema=TEXT_KEYS).findings == []

@@ -237,9 +237,10 @@ class FileView:
         # An event can only leave out the row's latest delete, and must not clear an edit that would then be lost.
         if delete != self._stored.state.tombstone or not all(map(self._can_share, self._remainder().values())):
             return False
-        return self._add_lost_values(
-            {name: each for name, each in row.items() if name in written_by_app or self._is_unlogged(name, each)}
-        )
+        edited = {name for name, each in row.items() if name in written_by_app or self._is_unlogged(name, each)}
+        if edited and self._base.unsigned:  # a null or an earlier value may be an edit too, which a restore would undo
+            edited.update(self._base.unsigned.unproven)
+        return self._add_lost_values({name: each for name, each in row.items() if name in edited})
 
     def _add_lost_values(self, cells: Values) -> bool:
         """Arrange for cells to be signed as lost values. Return False if no event can carry them, or no peer exists."""
