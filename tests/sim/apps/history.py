@@ -129,7 +129,7 @@ class History:
                     continue
                 if was and now and was["tag"] != now["tag"] and self._schema.is_numbered(table):
                     if kind is Kind.EDIT:
-                        self.identities.replace(row_of(table, was), row_of(table, now))
+                        self._record_replace(device, table, was, now, old_file)
                     else:  # a command has given the id to another row
                         self._record_row(device, table, was, None, old_file, new_file, kind)
                         was = None
@@ -140,6 +140,19 @@ class History:
             for earlier in self.unwatched.get(device, {}).get(table, ()):
                 if now := new.get(key_of(earlier)):
                     self.identities.join(row_of(table, earlier), row_of(table, now))
+
+    def _record_replace(
+        self, device: str, table: str, was: Mapping[str, Any], now: Mapping[str, Any], old_file: Snapshot
+    ) -> None:
+        """Record that a REPLACE has given a numbered row another tag.
+
+        Without triggers or a base, the node may take it for a new row, which has the unchanged cells too.
+        """
+        row = row_of(table, now)
+        self.identities.replace(row_of(table, was), row)
+        unchanged = {name: value for name, value in now.items() if value is not None and value == was.get(name)}
+        for cell in old_file.cells(row, unchanged) if device in self.unwatched else ():
+            self.add(device, cell, Kind.IMPLIED, Missing.UNKNOWN, old_file)
 
     def _record_new_parents(self, device: str, rows: list[Row], old_file: Snapshot) -> None:
         """Record that these rows take over the children which a delete earlier in the transaction left at their ids."""

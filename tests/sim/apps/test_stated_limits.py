@@ -236,6 +236,22 @@ def test_only_a_device_that_has_evicted_a_write_may_miss_its_conflict():
     assert edit_of_an_old_copy_around_a_full_eviction(records_eviction=False).failed == {"same_conflicts"}
 
 
+async def replace_of_a_deleted_row_in_a_released_file(mesh):
+    a, b = mesh.members
+    await mesh.execute(a, "INSERT INTO t1 (id, tag, a, w) VALUES (1, 'v1', 'v2', 3)")
+    await act(mesh, b, "sync", "release")
+    await mesh.execute(a, "DELETE FROM t1")
+    await asyncio.sleep(1)
+    await mesh.execute(b, "REPLACE INTO t1 (id, tag, b, w) VALUES (1, 'v3', 'v4', 3)")
+    await act(mesh, b, "release", "sync")
+    assert [(row["tag"], row["a"], row["b"], row["w"]) for row in mesh.rows(a)["t1"]] == [("v3", None, "v4", 3)]
+    assert await b.node.conflicts() == []
+
+
+def test_a_replace_in_a_released_file_may_count_as_a_new_row():
+    assert play(replace_of_a_deleted_row_in_a_released_file).findings == []
+
+
 def edits_in_turn_before_a_migration(rows, pause_s=5):
     async def script(mesh):
         a, b = mesh.members
