@@ -18,7 +18,7 @@ from sim.apps.checkers import QUICK, attachment_names
 from sim.apps.device import Device
 from sim.apps.history import Write
 from sim.apps.mesh import GLANCE_S, Finding, Mesh, describe
-from sim.apps.oracle import check
+from sim.apps.oracle import SETS_CLOCK_BACK, check
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.chance import Chance
 
@@ -204,9 +204,12 @@ async def end_turn(mesh: Mesh, action: str) -> None:
 async def set_clock(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Set a device's clock wrong or right again. Devices reject writes that are over five minutes ahead."""
     if len(mesh.members) == len(mesh.devices):  # a device whose clock went back refuses to invite another
-        error_s = chance.pick((0, 120, 20, -20, -120))
-        mesh.sandbox.clock_errors_ms[device.home] = 1000 * error_s
-        mesh.did(device, "sets its clock", f"{error_s} s ahead")
+        shift_clock(mesh, device, chance.pick((0, 120, 20, -20, -120)))
+
+
+def shift_clock(mesh: Mesh, device: Device, error_s: int) -> None:
+    mesh.sandbox.clock_errors_ms[device.home] = 1000 * error_s
+    mesh.did(device, SETS_CLOCK_BACK if error_s < 0 else "sets its clock ahead", f"by {abs(error_s)} s")
 
 
 async def restart(mesh: Mesh, device: Device, chance: Chance) -> None:

@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
+from itertools import product
+from typing import Final
 
 from sim.apps.checkers import COUNTED_AFTER_ACCIDENTS, Checker, State
 from sim.apps.mesh import Finding, Mesh, describe
+from sim.watch import EXCUSE
+
+SETS_CLOCK_BACK: Final = "sets its clock back"
 
 
 class Failed(Exception):
@@ -14,7 +20,7 @@ class Failed(Exception):
 
 async def check(mesh: Mesh, checkers: Iterable[Checker]) -> None:
     """Check that `wait` ends, that the files are then equal, and what the checkers require."""
-    for name, problem in (("wait_ends", await mesh.wait()), ("files_equal", mesh.difference())):
+    for name, problem in (("wait_ends", await _wait(mesh)), ("files_equal", mesh.difference())):
         if problem:
             mesh.report(Finding(problem, checker=name))
             raise Failed  # the other checkers need equal files
@@ -27,3 +33,17 @@ async def check(mesh: Mesh, checkers: Iterable[Checker]) -> None:
                 mesh.happened[f"after an accident: {checker.__name__}"] += 1
             else:
                 mesh.report(finding._replace(checker=checker.__name__))
+
+
+async def _wait(mesh: Mesh) -> str:
+    """Wait, and follow the advice to rehydrate a table if a slow clock explains it (docs/reference/retention.md)."""
+    rehydrated = set[str]()
+    while (problem := await mesh.wait()) and mesh.happened[SETS_CLOCK_BACK]:
+        tables = set(re.findall(r"`meshnode rehydrate (\w+)`", problem)) - rehydrated
+        if not tables:
+            break
+        mesh.happened[EXCUSE + "a slow clock has dated a write before a horizon"] += 1
+        rehydrated |= tables
+        for device, table in product(mesh.members, sorted(tables)):
+            await device.node.rehydrate(table)
+    return problem

@@ -13,7 +13,7 @@ from meshnode.features.replication.network import Network
 from meshnode.merge.heads import RowHeads
 from meshnode.store.tables import pending_rows, skipped_versions
 from sim.apps import faults
-from sim.apps.actions import send_bundle
+from sim.apps.actions import send_bundle, shift_clock
 from sim.apps.commands import choose, revert
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import act, play
@@ -234,6 +234,29 @@ def test_only_a_device_that_has_evicted_a_write_may_miss_its_conflict():
     assert outcome.findings == []
     assert excuses(outcome) == {"a device that has evicted a write cannot find its conflicts"}
     assert edit_of_an_old_copy_around_a_full_eviction(records_eviction=False).failed == {"same_conflicts"}
+
+
+def edit_that_is_dated_before_a_horizon(*, has_slow_clock):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync")
+        await asyncio.sleep(5)
+        await act(mesh, a, "sync", "cut")
+        if has_slow_clock:
+            shift_clock(mesh, a, -20)
+        await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+        await asyncio.sleep(1)
+        await b.node.evict("t0", before_ms=mesh.synced_ms if has_slow_clock else mesh.now_ms)
+
+    return play(script, "clocks", "eviction")
+
+
+def test_only_a_slow_clock_may_make_a_table_need_rehydrating():
+    outcome = edit_that_is_dated_before_a_horizon(has_slow_clock=True)
+    assert outcome.findings == []
+    assert excuses(outcome) == {"a slow clock has dated a write before a horizon"}
+    assert edit_that_is_dated_before_a_horizon(has_slow_clock=False).failed == {"wait_ends"}
 
 
 async def replace_of_a_deleted_row_in_a_released_file(mesh):
