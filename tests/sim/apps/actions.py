@@ -370,7 +370,8 @@ async def restore(mesh: Mesh, device: Device, chance: Chance) -> None:
     await asyncio.to_thread(meshnode.restore, device.backup, device.home)
     device.is_full = Home(device.home).config.blob_quota_mib > 0
     action = "restores home and file" if loses_file else "restores its home"
-    _lost_disk(mesh, device, action, device.backup_step, mesh.shown(device))
+    # The backup's file has none of the later writes, even if it has an earlier row under the same key.
+    _lost_disk(mesh, device, action, device.backup_step, set() if loses_file else mesh.shown(device))
     await device.start()
 
 
