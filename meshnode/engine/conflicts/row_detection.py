@@ -31,7 +31,7 @@ from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables.value_lookup import lookup_side, lookup_values
+from meshnode.store.tables.value_lookup import lookup_reference_cells, lookup_side, lookup_values
 
 Columns: TypeAlias = Mapping[str, Cell]
 Applied: TypeAlias = Sequence[tuple[Rank, Columns | None]]
@@ -166,8 +166,16 @@ class RowConflicts:
                 position = self._evidence.position(candidates[name])
             if relation is not None and position is not None:
                 mine, theirs = Side(candidates[name], value), Side(rank, columns[name])
-                agreed = same_value(value, theirs.value)
+                agreed = self._agree(name, mine, theirs)
                 self._record_unless_history(DetectedConflict(name, mine, position, theirs, relation, agreed))
+
+    def _agree(self, column: str | None, ours: Side, theirs: Side) -> bool:
+        """Return whether two writes say the same. Equal foreign keys may mean two rows that have had one id."""
+        is_equal = same_value(ours.value, theirs.value)
+        if column is None or not is_equal:
+            return is_equal
+        one, other = (lookup_reference_cells(self._tx, self._context.sites, {column: x.rank}) for x in (ours, theirs))
+        return all(one[name] == other[name] for name in one.keys() & other.keys() if one[name] and other[name])
 
     def _record_unless_history(self, found: DetectedConflict) -> None:
         """Record a conflict, unless their write had been replaced before it arrived."""
@@ -282,8 +290,9 @@ class RowConflicts:
             assert not isinstance(ours.value, dict)
             ours = replace(ours, value={column: ours.value}, cells={column: ours.rank})
             column = None
-        agreed = ours.kept and same_value(ours.value, value)
-        self._record(DetectedConflict(column, ours, pair.position, Side(rank, value), relation, agreed))
+        theirs = Side(rank, value)
+        agreed = ours.kept and self._agree(column, ours, theirs)
+        self._record(DetectedConflict(column, ours, pair.position, theirs, relation, agreed))
         self._end(pair, AGREED if agreed else CONTINUED)
 
     def _write_after_delete(self, pair: _Pair, rank: Rank, columns: Columns, relation: Relation) -> None:
@@ -298,7 +307,7 @@ class RowConflicts:
             # `relation` holds for the write that met the delete. The other author may have seen an earlier one.
             is_alike = mine.rank == pair.ours.rank or self._evidence.relation(self._entry, mine.rank, rank) is relation
             of_cell = relation if is_alike else Relation.UNKNOWN
-            self._record(DetectedConflict(name, mine, position, theirs, of_cell, same_value(mine.value, theirs.value)))
+            self._record(DetectedConflict(name, mine, position, theirs, of_cell, self._agree(name, mine, theirs)))
         if pair.ours.kept and written.keys() <= columns.keys():
             self._end(pair, CONTINUED)
 

@@ -348,3 +348,20 @@ def test_a_reference_that_lost_before_it_was_signed_keeps_its_parent():
         assert [row["tag"] for row in rows["t0"] if row["id"] == rows["t1"][0]["r0"]] == ["v4"]
 
     assert play(script, devices=3, schema=DENSE).findings == []
+
+
+@pytest.mark.parametrize("accident", ["cut", "release"])
+def test_an_equal_reference_to_another_row_is_a_conflict_without_ancestry(accident):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, b, "sync", accident)
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v2')", "UPDATE t1 SET r0 = 3")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (3, 'v3')", "UPDATE t1 SET r0 = 3")
+        await asyncio.sleep(1)
+        await heal(mesh)
+        await act(mesh, b, "sync")
+        assert "r0" in [each.column for each in await b.node.conflicts()]
+
+    assert play(script, "upgrade").findings == []

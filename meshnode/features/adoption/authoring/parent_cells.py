@@ -76,6 +76,8 @@ def add_to_edit(
             # Sign the reference cell even if it is unchanged, so that it wins or loses together with the columns.
             if references.decode(reference, {**row, reference.cell: stored.values.get(reference.cell)}) is not None:
                 payload.setdefault(reference.cell, stored.values[reference.cell])
+            if not differing(stored.values, row, reference.columns):
+                _contest_parent(change, unsigned, stored, reference, payload.get(reference.cell))
         # An unchanged id may now mean another row, for example if the parent was deleted and its id used again.
         elif _may_change_parent(change, unsigned, stored, reference, parent, row):
             known = change.base.values if unsigned.action is Action.UPDATE else stored.values
