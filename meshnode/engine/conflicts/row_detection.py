@@ -3,7 +3,8 @@
 - Two upserts with different values for a column conflict on that column.
 - A delete and an upsert conflict once, on the whole row (column None). The upsert's value is its columns, and the
   delete's is None.
-- A later event by the other author, still concurrent with ours, replaces that author's earlier event.
+- A later event by the other author, still concurrent with ours, replaces that author's earlier event, if it deletes
+  the row or writes the same columns.
 - An event whose author had seen both sides closes the conflict. This includes every local write.
 - But an application has only seen the winner. If its write may be SQL in an adopted file, that must restore the loser.
 - An event that arrives after the write that replaced it is history, and does not conflict.
@@ -239,7 +240,7 @@ class RowConflicts:
         if relation is Relation.SEQUENTIAL:
             if rank > max(pair.ours.rank, pair.theirs.rank):
                 self._close_if_seen(pair, columns, OVERWRITTEN)
-        elif relation is Relation.UNKNOWN and self._may_be_sql and pair.column and pair.theirs.rank < pair.ours.rank:
+        elif relation is Relation.UNKNOWN and self._may_be_sql and pair.theirs.rank < pair.ours.rank:
             return  # their file may have shown our value by then, and theirs would be lost unseen
         elif relation is not None and site == pair.theirs.site:
             self._replace_their_side(pair, rank, columns, relation)
@@ -293,7 +294,10 @@ class RowConflicts:
         theirs = Side(rank, value)
         agreed = ours.kept and self._agree(column, ours, theirs)
         self._record(DetectedConflict(column, ours, pair.position, theirs, relation, agreed))
-        self._end(pair, AGREED if agreed else CONTINUED)
+        earlier = lookup_side(self._tx, self._context.sites, pair.theirs, pair.column).value
+        # An edit of other columns does not replace the earlier one, whose values only this conflict lists.
+        if columns is None or not isinstance(earlier, dict) or earlier.keys() <= columns.keys():
+            self._end(pair, AGREED if agreed else CONTINUED)
 
     def _write_after_delete(self, pair: _Pair, rank: Rank, columns: Columns, relation: Relation) -> None:
         """Compare columns after the other author recreated the row. Close the row conflict if it wrote all of ours."""

@@ -261,3 +261,19 @@ def test_the_oracle_follows_a_chosen_edit_to_a_new_key_at_which_another_tag_has_
         assert ({"id": "old"}, None) in [(each.key, each.column) for each in await a.node.conflicts()]
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_without_ancestry_a_delete_is_in_conflict_with_each_edit_of_other_columns():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+        await act(mesh, b, "sync", "cut")
+        for edit in ("a = 'v2'", "b = 'v3'"):
+            await mesh.execute(b, f"UPDATE t0 SET {edit}")
+            await b.flush()
+        await asyncio.sleep(1)
+        await mesh.execute(a, "DELETE FROM t0")
+        await act(mesh, a, "sync")
+        assert {value for each in await a.node.conflicts() for value in each.theirs.value.values()} == {"v2", "v3"}
+
+    assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
