@@ -82,3 +82,19 @@ def test_an_earlier_releases_write_that_arrives_while_the_file_is_released_is_a_
         assert [(each.ours.value, each.theirs.value) for each in await a.node.conflicts()] == [("v2", "v3")]
 
     assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
+
+
+def test_an_edit_of_a_restored_file_is_signed_although_a_newer_version_has_written_the_cell_later():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, a, "sync", "copy_file", "migrate")
+        await act(mesh, b, "migrate", "sync")
+        await mesh.execute(b, "UPDATE t0 SET a = 'v2'")
+        await act(mesh, a, "sync")
+        mesh.sandbox.clock_errors_ms[a.home] = -120_000
+        await act(mesh, a, "put_file_back")
+        await mesh.execute(a, "UPDATE t0 SET a = 'v3'")
+        await act(mesh, a, "put_file_back", "pause", "migrate")
+
+    assert play(script).findings == []

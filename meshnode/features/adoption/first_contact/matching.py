@@ -133,7 +133,7 @@ class Matcher:
     def _mark_edits(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow, note: Note) -> None:
         """Record which differing cells of a written row are edits. Its note does not say, and the rest may be outdated.
 
-        An edit is a value that the cell has never had, and that the mesh has not changed since.
+        An edit is a value that the cell has never had.
         """
         tx, own, unsigned = workspace.tx, workspace.in_mesh(self._table, base.file_row), base.unsigned
         assert unsigned is not None
@@ -143,9 +143,9 @@ class Matcher:
         lacks_history = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
         lacks_history = lacks_history or gaps.has_declined_history(tx) or history_gaps.is_arriving(tx)
         is_migrated = note.seq < self.first_edit  # then its values are as old as their input
-        cutoff_ms = self._synced_ms if lacks_history or is_migrated else note.written_ms
-        unchanged = (name for name in changed if written_ms(stored.newest([name])) <= cutoff_ms)
-        unsigned.written = [name for name in unchanged if not _has_had(events, name, own.get(name))]
+        unchanged = (name for name in changed if written_ms(stored.newest([name])) <= self._synced_ms)
+        candidates = unchanged if lacks_history or is_migrated else changed
+        unsigned.written = [name for name in candidates if not _has_had(events, name, own.get(name))]
         unsigned.unproven = [name for name in unsigned.unproven if name not in unsigned.written]
         unsigned.cleared = [name for name in changed if own.get(name) is None]
         base.kept.update({name: base.mesh_row.get(name) for name in unsigned.written})
