@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from sim.apps.actions import send_bundle
 from sim.apps.commands import choose
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import TEXT_KEYS, act, play
@@ -275,5 +276,23 @@ def test_without_ancestry_a_delete_is_in_conflict_with_each_edit_of_other_column
         await mesh.execute(a, "DELETE FROM t0")
         await act(mesh, a, "sync")
         assert {value for each in await a.node.conflicts() for value in each.theirs.value.values()} == {"v2", "v3"}
+
+    assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
+
+
+def test_without_ancestry_inserting_a_key_again_keeps_the_edit_that_lost_to_its_delete():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+        await act(mesh, b, "sync", "cut")
+        await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "DELETE FROM t0")
+        await asyncio.sleep(1)
+        await send_bundle(mesh, b, a)  # without an ack, b cannot tell whether a has seen the delete
+        await a.flush()
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v3')")
+        await act(mesh, a, "sync")
+        assert {"a": "v2"} in [each.theirs.value for each in await b.node.conflicts()]
 
     assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
