@@ -17,7 +17,7 @@ from meshnode.features.adoption.state.base_rows import BaseRow
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.app_file import Note
-from meshnode.features.app_files.tables import Values
+from meshnode.features.app_files.tables import Values, differing
 from meshnode.store.log import event_log
 from meshnode.store.tables import token_keys
 from meshnode.store.tables.adopted_files import FileState
@@ -48,9 +48,16 @@ def keep_if_unlike(workspace: Workspace, table: BoundTable, key: Values, inserte
     # Without a distinctive value, such as a text, nothing shows that the rows are unrelated.
     if stored is None or not any(may_identify(table, name, inserted[name]) for name in table.app.columns):
         return False
-    likeness = Likeness(workspace.tx, table, [(table.encode_key(stored.values), BaseRow(stored.values))])
-    if likeness.is_same_row(stored.values, inserted) and not likeness.is_in_doubt(stored.values, inserted):
+    if _are_alike(workspace, table, stored.values, inserted):
         return False
     if stored.whole:  # there is no delete to offer if it is deleted already
         missed_deletes.add_conflict(workspace, table, stored, note.written_ms)
     return True
+
+
+def _are_alike(workspace: Workspace, table: BoundTable, old: Values, new: Values) -> bool:
+    """Return whether `new` is a version of `old`. One equal text among several unrelated ones may be chance."""
+    likeness = Likeness(workspace.tx, table, [(table.encode_key(old), BaseRow(old))])
+    replaced = [name for name in differing(old, new, table.app.columns) if may_identify(table, name, old.get(name))]
+    is_mostly_new = len(replaced) > likeness.shared(old, new) and likeness.is_in_doubt(old, new)
+    return likeness.is_same_row(old, new) and not is_mostly_new
