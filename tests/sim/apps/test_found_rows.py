@@ -7,6 +7,7 @@ import pytest
 from sim.apps.actions import heal
 from sim.apps.commands import put
 from sim.apps.scenarios import TEXT_KEYS, act, play
+from sim.apps.schema import Schema, Table
 
 pytestmark = pytest.mark.slow
 
@@ -98,3 +99,16 @@ def test_an_edit_of_a_restored_file_is_signed_although_a_newer_version_has_writt
         await act(mesh, a, "put_file_back", "pause", "migrate")
 
     assert play(script).findings == []
+
+
+def test_a_file_that_goes_back_before_a_rename_keeps_an_edit_under_the_former_name():
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(b, "INSERT INTO t0 (id, tag, a) VALUES ('k', 'v1', 'v2')")
+        await act(mesh, b, "sync", "migrate", "copy_file", "migrate")
+        await mesh.execute(a, "UPDATE t0 SET a = 'v3'")
+        await asyncio.sleep(1)
+        await act(mesh, b, "put_file_back")
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("add", "t1"), ("rename", "t0")])
+    assert play(script, "migrations", schema=schema).findings == []

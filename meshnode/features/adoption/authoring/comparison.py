@@ -241,8 +241,8 @@ class Comparison:
         if name not in self._stored.values:
             return Source.EDITED  # by a delete
         value, shown = self._stored.values[name], self._base.values
-        if name not in shown and name in self._binding.once_dropped and provenance.order(rank) is Order.OLDER:
-            return Source.SHOWN  # it belongs to a dropped column that had this name
+        if name not in shown and self._is_of_dropped_column(name, rank):
+            return Source.SHOWN
         is_migrated = provenance.came_with_migration(rank)
         # If the file shows 5, and a migration or this node's own repair has written 5 again, no user has chosen that.
         # But a later version's 5 may have another unit, or belong to a row that has taken this one's id.
@@ -256,6 +256,16 @@ class Comparison:
             # conflict with it already. Otherwise a user may have typed A.
             return Source.GENERATED if self._writes_of(former, value) else Source.EDITED
         return Source.MIGRATED if is_migrated else Source.EDITED
+
+    def _is_of_dropped_column(self, name: str, rank: Rank) -> bool:
+        """Return whether a write belongs to a column that had this name, and that the file has dropped.
+
+        If `title` became `heading` and then `title` again, as in a restored file, an edit of `title` that never reached
+        `heading` belongs to today's column.
+        """
+        binding, ranks = self._binding, self._stored.state.columns
+        has_moved = all(ranks.get(new, b"") > rank for new, old in binding.once_renamed.items() if old == name)
+        return name in binding.once_dropped and self._provenance.order(rank) is Order.OLDER and has_moved
 
     def _our_source(self, unsigned: Unsigned, name: str, value: Any) -> Source:
         if name not in unsigned.unproven:
