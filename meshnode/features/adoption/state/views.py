@@ -239,8 +239,13 @@ class FileView:
             return False
         edited = {name for name, each in row.items() if name in written_by_app or self._is_unlogged(name, each)}
         if edited and self._base.unsigned:  # a null or an earlier value may be an edit too, which a restore would undo
-            edited.update(self._base.unsigned.unproven)
+            edited.update(set(self._base.unsigned.unproven) - self._outdated(row, delete))
         return self._add_lost_values({name: each for name, each in row.items() if name in edited})
+
+    def _outdated(self, row: Values, delete: Rank) -> set[str]:
+        """Return the columns in which the file has the deleted row's value, and another device has an edit of it."""
+        deleted = whole_rows.undeleted([each for each in self._history if each.rank <= delete])
+        return {name for name in row.keys() & self._stored.values.keys() if same_value(row[name], deleted.get(name))}
 
     def _add_lost_values(self, cells: Values) -> bool:
         """Arrange for cells to be signed as lost values. Return False if no event can carry them, or no peer exists."""
