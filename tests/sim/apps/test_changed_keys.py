@@ -6,8 +6,10 @@ from unittest.mock import patch
 import pytest
 
 from meshnode.features.conflicts.moved_edits import MovedRow
+from sim.apps.actions import send_bundle
 from sim.apps.cells import Identities, Row
 from sim.apps.commands import choose
+from sim.apps.profiles import Profile
 from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -176,3 +178,35 @@ def test_a_null_stays_listed_when_its_row_moves_and_another_takes_the_key():
             assert [(each.ours.value or each.theirs.value) for each in await device.node.conflicts()] == [{"b": None}]
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_edits_that_equal_an_absent_devices_are_not_repeated_on_the_renumbered_row_for_ever():
+    async def send(mesh, sender, receiver):
+        await sender.flush()
+        await send_bundle(mesh, sender, receiver)
+        await asyncio.sleep(2)
+
+    async def script(mesh):
+        a, b, c, d, e = mesh.members
+        await act(mesh, a, "sync")
+        for device in mesh.members:
+            await act(mesh, device, "cut")
+        for device, tag in ((b, "v1"), (c, "v2")):
+            await mesh.execute(device, f"INSERT INTO t0 (id, tag) VALUES (1, '{tag}')")
+            await asyncio.sleep(1)
+        for editor in (a, d, e):
+            await send(mesh, c, editor)
+            await mesh.execute(editor, "UPDATE t0 SET w = 3")
+        await send(mesh, a, d)
+        await send(mesh, b, c)  # which renumbers its row
+        await send(mesh, c, d)
+        await send(mesh, d, e)
+        await send(mesh, e, d)
+        events = (await d.node.status()).events
+        await send(mesh, d, e)
+        await send(mesh, e, d)
+        assert (await d.node.status()).events == events
+        assert ("v2", 3) in [(row["tag"], row["w"]) for row in mesh.rows(d)["t0"]]
+
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [], profile=Profile(dense=("t0",)))
+    assert play(script, "profile", devices=5, schema=schema).findings == []

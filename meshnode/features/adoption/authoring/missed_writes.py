@@ -101,6 +101,10 @@ class _Move:
         are_available = all(name in table.app.columns and each.is_logged for name, each in edits.items())
         if not repeated or not are_available:
             return []
+        delete = self._delete_again(repeated)
+        # An edit that equals another device's has no conflict of its own to end, so it is still there once repeated.
+        if not (delete.view.read or delete.view.settles) and self._has_deleted_since(repeated):
+            return []
         cells: Values = {name: self._payloads[each.rank][name] for name, each in edits.items()}
         if LargeValue in map(type, cells.values()):  # its content is not on this device
             return []
@@ -110,7 +114,11 @@ class _Move:
         key = table.encode_key(new.values)
         writes = [table.change(new.values, part, read=seen) for part in limits.payloads(cells, len(key))]
         # Sign it as a key change, or other devices would take the new delete of the old key for a real one.
-        return key_changes.mark(self._workspace, RowId(table.no, key), self._delete_again(repeated), writes)
+        return key_changes.mark(self._workspace, RowId(table.no, key), delete, writes)
+
+    def _has_deleted_since(self, edits: list[Write]) -> bool:
+        latest = max(each.rank for each in edits)
+        return any(x.kind is Kind.DELETE and x.site == self._site and x.rank > latest for x in self._heads.writes)
 
     def _internal_cells(self, edits: dict[str, Write], repeated: list[Write]) -> Values:
         """Return the bookkeeping cells of the repeated writes: parents' tokens, merge marks and rule exemptions."""
