@@ -53,6 +53,20 @@ def test_a_row_whose_insert_was_lost_with_the_store_stays_apart_from_another_wit
     assert play(script).findings == []
 
 
+def test_an_inserted_row_stays_apart_from_one_that_another_device_has_found_since():
+    async def script(mesh):
+        a, b, _ = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v0')")
+        await act(mesh, a, "sync", "release")
+        await act(mesh, b, "cut", "rebuild")
+        await mesh.execute(b, "INSERT INTO t1 (id, tag, a) VALUES (2, 'v3', 'v4')")
+        await mesh.execute(a, "INSERT INTO t1 (id, tag, a) VALUES (2, 'v1', 'v2')")
+        await act(mesh, a, "rebuild", "release")
+        await asyncio.sleep(70)  # longer than the dial backoff
+
+    assert play(script, devices=3).findings == []
+
+
 def test_a_restored_row_that_was_compacted_is_not_matched_with_a_later_one_under_its_id():
     async def script(mesh):
         a, b = mesh.members

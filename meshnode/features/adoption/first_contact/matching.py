@@ -452,7 +452,9 @@ class Matcher:
         If so, and that row is live, it gets a conflict, because the application may have deleted it.
         """
         table, state, note = self._table, self._state, note or Note(self._state.modified_ms)
-        if state.existing is not Existing.COPY or not reused_ids.may_be_new(workspace, table, key, note, state):
+        if state.existing is not Existing.COPY:
+            return False
+        if not reused_ids.may_be_new(workspace, table, key, note, synced_ms=self._synced_ms, was_ahead=state.was_ahead):
             return False
         return not self._resembles(workspace, own, key) and reused_ids.keep_if_unlike(workspace, table, key, own, note)
 

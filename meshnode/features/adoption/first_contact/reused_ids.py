@@ -20,18 +20,20 @@ from meshnode.features.app_files.app_file import Note
 from meshnode.features.app_files.tables import Values, differing
 from meshnode.store.log import event_log
 from meshnode.store.tables import token_keys
-from meshnode.store.tables.adopted_files import FileState
 
 
-def may_be_new(workspace: Workspace, table: BoundTable, key: Values, note: Note, state: FileState) -> bool:
+def may_be_new(
+    workspace: Workspace, table: BoundTable, key: Values, note: Note, *, synced_ms: int, was_ahead: bool
+) -> bool:
     """Return whether an insert may have created a new row, rather than rewritten the store's row `key`."""
     born_ms = token_keys.born_ms(key[table.key_names[-1]])  # when the store's row was inserted
-    if note.inserted_ms == born_ms or (note.inserted_ms is None and not state.was_ahead):
+    if note.inserted_ms == born_ms or (note.inserted_ms is None and not was_ahead):
         return False  # the insert created the store's row, or there was none
     events = [event for _, event in event_log.of_row(workspace.tx, table.no, table.encode_key(key))]
-    # The id was not free if the file had the row. It did if the row predates adoption (`born_ms` is 0), or if an
-    # event or an earlier note shows that this device wrote it.
-    may_be_unseen = born_ms > 0 and all(each.site != workspace.context.site for each in events)
+    # The id was not free if the file had the row. It did if a device found the row (`born_ms` is 0) before the file's
+    # last checkout, or if an event or an earlier note shows that this device wrote it.
+    was_found = born_ms == 0 and not (events and 0 < synced_ms < events[0].hlc.physical)
+    may_be_unseen = not was_found and all(each.site != workspace.context.site for each in events)
     if note.inserted_ms is None:
         return may_be_unseen
     if note.deleted_ms is not None and note.deleted_ms <= note.inserted_ms:
