@@ -103,7 +103,8 @@ class _Move:
             return []
         delete = self._delete_again(repeated)
         # An edit that equals another device's has no conflict of its own to end, so it is still there once repeated.
-        if not (delete.view.read or delete.view.settles) and self._has_deleted_since(repeated):
+        replaces_nothing = delete == self._delete_again([])
+        if replaces_nothing and self._has_deleted_since(repeated):
             return []
         cells: Values = {name: self._payloads[each.rank][name] for name, each in edits.items()}
         if LargeValue in map(type, cells.values()):  # its content is not on this device
