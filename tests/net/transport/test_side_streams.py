@@ -11,7 +11,7 @@ from support.transport import TRANSPORT
 from support.waiting import eventually
 
 from meshnode.errors import CloseCode, TransportError
-from meshnode.limits import MIB, PEER_STREAMS
+from meshnode.limits import LARGEST_SIDE_STREAM_WINDOW_BYTES, MIB, PEER_STREAMS
 
 pytestmark = pytest.mark.every_transport
 SLOTS = {"quic": PEER_STREAMS, "iroh": 100}[TRANSPORT]
@@ -56,7 +56,8 @@ async def test_bytes_arrive_in_order_in_both_directions(ends):
 
 async def test_an_unread_stream_blocks_its_writer_but_not_the_sync_streams(ends):
     ours, theirs = await connected(ends)
-    writing = asyncio.create_task(ours.write(bytes(3 * MIB)))
+    size = LARGEST_SIDE_STREAM_WINDOW_BYTES + MIB  # on a fast machine, the send buffer grows to that window
+    writing = asyncio.create_task(ours.write(bytes(size)))
     ends[0].link.send_events(bytes(3 * MIB))
     for seen in ends:
         seen.link.send_control(b"ack")
@@ -65,7 +66,7 @@ async def test_an_unread_stream_blocks_its_writer_but_not_the_sync_streams(ends)
     reading = asyncio.create_task(read_all(theirs))
     await writing
     ours.close()
-    assert len(await reading) == 3 * MIB
+    assert len(await reading) == size
 
 
 async def test_closing_delivers_written_bytes_and_fails_the_peers_writes(ends):
