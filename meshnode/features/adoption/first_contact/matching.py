@@ -454,6 +454,8 @@ class Matcher:
         table, state, note = self._table, self._state, note or Note(self._state.modified_ms)
         if state.existing is not Existing.COPY:
             return False
+        if not note.inserted_ms and self.shown.cells_at_checkout(workspace.tx, RowId(table.no, table.encode_key(key))):
+            return False  # the file had the store's row
         if not reused_ids.may_be_new(workspace, table, key, note, synced_ms=self._synced_ms, was_ahead=state.was_ahead):
             return False
         return not self._resembles(workspace, own, key) and reused_ids.keep_if_unlike(workspace, table, key, own, note)

@@ -47,8 +47,10 @@ def keep_if_unlike(workspace: Workspace, table: BoundTable, key: Values, inserte
     """Return whether the values show an inserted row to be unrelated to `key`, and if so record the conflict."""
     stored = store_rows.load(workspace.tx, table, table.encode_key(key))
     stored = key_changes.load_renumbered(workspace, table, stored) or stored
-    # Without a distinctive value, such as a text, nothing shows that the rows are unrelated.
-    if stored is None or not any(may_identify(table, name, inserted[name]) for name in table.app.columns):
+    # Without a distinctive value, such as a text, nothing shows that the rows are unrelated. Without a noted insert it
+    # takes two, because an edit often replaces one.
+    distinctive = sum(may_identify(table, name, inserted[name]) for name in table.app.columns)
+    if stored is None or distinctive < (1 if note.inserted_ms else 2):
         return False
     if _are_alike(workspace, table, stored.values, inserted):
         return False
