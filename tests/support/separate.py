@@ -8,6 +8,7 @@ from typing import Any
 from meshnode import Node
 from meshnode.api.interface import Operations
 from meshnode.home.directory import Home
+from support.blobs import later_than
 from support.nodes import PATIENCE_S, TABLE, free_port
 
 
@@ -21,7 +22,8 @@ async def write(node: Operations, **titles: str) -> None:
     """Write one note per keyword, creating the table if necessary."""
     await node.add_table(TABLE, {"id": "TEXT"}, {"title": "TEXT", "body": "TEXT"})
     for key, title in titles.items():
-        await node.put(TABLE, {"id": key}, {"title": title})
+        # Writes within one millisecond would pass for one transaction, and their conflicts would share a card.
+        await later_than(await node.put(TABLE, {"id": key}, {"title": title}))
 
 
 async def titles(node: Operations, table: str = TABLE) -> dict[Any, Any]:
