@@ -33,6 +33,8 @@ async def test_table_commands_on_a_stopped_node(tmp_path: Path) -> None:
     assert (await run("table show notes"))[0] == "notes: removed from this device\n"
     await run("table add notes")
     assert "Milk" in (await run("get notes id=1"))[0]
+    # `table add` may exit before it has compared the kept rows. The next write finishes that.
+    await run("put notes id=2 heading=Tea")
     await run("check")
 
 
