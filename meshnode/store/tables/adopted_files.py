@@ -80,7 +80,7 @@ class Queue(IntEnum):
 
     FOUND = 0  # existing rows, a page at a time
     WRITTEN = 1  # captured writes, all in one changeset
-    DEFERRED = 2  # once this device may write, and the store has the row's large values
+    DEFERRED = 2  # once this device may write, and the store has the row's large values, or the whole of its key change
     WAITING = 3  # once the file has the version at which the store's row was written
 
 

@@ -1,10 +1,12 @@
 """Resolving a conflict between an edit and a change of the row's key leaves one row, under the new key."""
 
 import asyncio
+from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
 
+from meshnode.features.bundles import exporter
 from meshnode.features.conflicts.moved_edits import MovedRow
 from sim.apps.actions import send_bundle
 from sim.apps.cells import Identities, Row
@@ -210,3 +212,61 @@ def test_edits_that_equal_an_absent_devices_are_not_repeated_on_the_renumbered_r
 
     schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [], profile=Profile(dense=("t0",)))
     assert play(script, "profile", devices=5, schema=schema).findings == []
+
+
+async def send_all_but(mesh, sender, receiver, events):
+    """Deliver the sender's log without its last `events`, as a cut connection does, and without the last member's."""
+    begin, last_site = exporter.begin, bytes.fromhex((await mesh.members[-1].node.status()).site)
+
+    def shortened(context, to, **options):
+        plan = begin(context, to, **options)
+        with context.transaction() as tx:
+            omitted = context.sites.number(tx, last_site)
+        return replace(plan, last=plan.last - events, omitted_author=omitted, watermarks=())
+
+    with patch.object(exporter, "begin", shortened):
+        await send_bundle(mesh, sender, receiver)
+    await asyncio.sleep(2)
+
+
+cut_moves = pytest.mark.parametrize("missing", [1, 2], ids=["without its mark", "without its insert"])
+
+
+@cut_moves
+def test_a_delete_is_in_conflict_with_a_key_change_that_has_arrived_in_part(missing):
+    async def script(mesh):
+        a, b = mesh.members
+        await write_apart(mesh)
+        mesh.cut(b)
+        await mesh.execute(a, MOVE)
+        await send_all_but(mesh, a, b, missing)
+        await mesh.execute(b, "DELETE FROM t0 WHERE id = 1")
+        await asyncio.sleep(2)
+        await act(mesh, a, "sync")
+        assert rows(mesh) == [(2, "v1", "v2", None)]
+        assert [(each.ours.value, each.theirs.value["id"]) for each in await b.node.conflicts()] == [(None, 2)]
+
+    assert play(script).findings == []
+
+
+@cut_moves
+def test_a_delete_follows_a_renumbering_that_has_arrived_in_part(missing):
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, a, "sync")
+        mesh.cut(c)
+        await mesh.execute(c, "INSERT INTO t0 (id, tag) VALUES (1, 'v9')")
+        await asyncio.sleep(1)
+        await mesh.execute(a, INSERT)
+        await asyncio.sleep(2)
+        mesh.cut(b)
+        await send_bundle(mesh, c, a)  # which renumbers its row
+        await asyncio.sleep(2)
+        await send_all_but(mesh, a, b, missing)
+        await mesh.execute(b, "DELETE FROM t0 WHERE id = 1")
+        await asyncio.sleep(2)
+        await act(mesh, a, "sync")
+        assert rows(mesh) == [(1, "v9", None, None)]
+
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [], profile=Profile(dense=("t0",)))
+    assert play(script, "profile", devices=3, schema=schema).findings == []

@@ -23,9 +23,10 @@ from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.app_file import KeyChange
 from meshnode.features.app_files.limits import is_valid_key
 from meshnode.features.app_files.tables import differing
+from meshnode.model.changeset import mark_of_rank
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank
-from meshnode.store.log import key_marks
+from meshnode.store.log import changesets, key_marks
 from meshnode.store.tables import row_states
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
@@ -38,6 +39,7 @@ class Fate(Enum):
 
     DELETED = auto()
     UNKNOWN = auto()  # its author does not mark key changes, or the events that would show one were compacted
+    PENDING = auto()  # the rest of the delete's changeset has yet to arrive, and may mark a key change
 
 
 # --- The author
@@ -171,6 +173,8 @@ def _key_after_delete(workspace: Workspace, table: BoundTable, key: bytes, tombs
     found = key_marks.read(workspace.tx, workspace.context.sites, (table.schema, table.name), key, tombstone)
     if found.written is not None and (found.is_marked or _has_same_birth(table, found.written, key)):
         return Fate.DELETED if found.written == key else found.written
+    if (own := mark_of_rank(tombstone)) and changesets.exist(workspace.tx, own.changeset):
+        return Fate.PENDING
     # A missing mark proves a plain delete only if its author writes marks, and neither event has left the log.
     definition = workspace.mesh.table(table.schema, table.name).by_site.get(tombstone[SITE_OF_RANK])
     # `file` is None if the author has not adopted the table. Its deletes then count as plain ones.

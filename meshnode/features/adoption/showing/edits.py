@@ -176,7 +176,7 @@ class FileEdits:
         if fate is not None and self._is_reinserted(row, old):
             return edit._replace(is_reinserted=True)
         if fate is not None:
-            return edit._replace(deleted=fate is Fate.DELETED, may_have_moved=fate is Fate.UNKNOWN)
+            return edit._replace(deleted=fate is Fate.DELETED, may_have_moved=fate is not Fate.DELETED)
         base = self._after[row]  # the row still exists, and is only hidden
         if base is not None and (base.hidden is Hidden.DUPLICATE or self._is_displaced(row, base)):
             return edit._replace(successor=self._parent_for_children(row), is_remapped=True)
