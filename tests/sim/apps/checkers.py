@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import combinations, permutations, product
@@ -12,7 +13,7 @@ from typing import Final
 
 from meshnode import Attachment
 from meshnode.api.views.conflicts import ConflictView, SideView
-from meshnode.errors import MeshError
+from meshnode.errors import MeshError, NotFoundError
 from sim.apps import pages, starter_rows
 from sim.apps.cells import EXISTS, Cell, Missing, Row, Rows, Snapshot, key_of, row_of
 from sim.apps.device import Device
@@ -42,6 +43,8 @@ class State:
     @classmethod
     async def of(cls, mesh: Mesh) -> State:
         conflicts = {device: await mesh.conflicts(device, everything=True) for device in mesh.members}
+        for device, listed in conflicts.items():
+            await _see_renumbered_parents(mesh, device, listed)
         return cls(mesh, mesh.rows(mesh.members[0]), conflicts)
 
     @cached_property
@@ -68,6 +71,18 @@ class State:
 
     def excuse(self, name: str) -> None:
         self.mesh.happened[EXCUSE + name] += 1
+
+
+async def _see_renumbered_parents(mesh: Mesh, device: Device, conflicts: list[ConflictView]) -> None:
+    """Learn which rows had the ids that orphans refer to. A row can be renumbered and deleted before a user sees it."""
+    orphans = (each for each in conflicts if (each.kind, each.status) == ("orphan", "open"))
+    cells = (cell for each in orphans for cell in mesh.history.cells_on(each, each.ours))
+    parents = dict.fromkeys(each.value for each in cells if isinstance(each.value, Row))
+    for parent in (each for each in parents if each.table in mesh.schema.profile.dense):
+        with suppress(NotFoundError):
+            for entry in (await device.node.history(parent.table, {"id": parent.key[0]})).entries:
+                for tag in (each.new for each in entry.changes if each.column == "tag" and each.new):
+                    mesh.history.identities.see(parent._replace(tag=tag))
 
 
 _LATE_VERSION = "two edits of a table's only row look like a migration whose version came late"

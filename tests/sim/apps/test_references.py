@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from meshnode.engine.apply import early_edits
-from sim.apps.actions import heal
+from sim.apps.actions import heal, send_bundle
 from sim.apps.commands import choose
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import SCHEMA, act, play
@@ -268,6 +268,28 @@ def test_the_oracle_follows_a_row_that_is_renumbered_before_it_gets_a_tag():
         await mesh.execute(b, "REPLACE INTO t1 (id, tag) VALUES (2, 'v1')")
 
     assert play(script, schema=DENSE).findings == []
+
+
+def test_the_oracle_knows_an_orphans_parent_under_an_id_that_no_user_saw():
+    async def script(mesh):
+        a, b, c, d = mesh.members
+        await act(mesh, c, "sync", "cut")
+        for device, tag in ((c, "v1"), (a, "v2")):
+            await mesh.execute(device, f"INSERT INTO t0 (id, tag) VALUES (1, '{tag}')")
+            await asyncio.sleep(2)
+        for device in (a, b):
+            mesh.cut(device)
+        await mesh.execute(b, "INSERT INTO t1 (id, tag, r0) VALUES (1, 'v3', 1)")
+        await mesh.execute(d, "DELETE FROM t0")
+        for sender, receiver in ((c, a), (a, b)):  # a renumbers its row, and b's child follows
+            await send_bundle(mesh, sender, receiver)
+            await asyncio.sleep(2)
+        await act(mesh, a, "sync")
+        assert [(each.kind, each.ours.value["r0"]) for each in await b.node.conflicts()] == [("orphan", 2)]
+
+    cascading = Table("rowid", ("t0", "t1"), ("ON DELETE CASCADE", ""))
+    schema = Schema([cascading] * 2, [], profile=Profile(dense=("t0",)))
+    assert play(script, devices=4, schema=schema).findings == []
 
 
 def test_an_edit_that_is_chosen_over_a_reinsert_keeps_its_parent():
