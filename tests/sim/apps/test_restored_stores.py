@@ -202,3 +202,21 @@ def test_a_row_without_a_base_that_loses_to_a_delete_is_restored_as_the_file_had
         assert [(row["a"], row["b"], row["w"]) for row in mesh.rows(a)["t0"]] == [("v3", None, 1)]
 
     assert play(script, schema=TEXT_KEYS).findings == []
+
+
+def test_a_write_after_a_restore_to_before_a_migration_does_not_wait_for_that_migration():
+    async def script(mesh):
+        a, b = mesh.members
+        await act(mesh, a, "sync", "back_up", "migrate")
+        await asyncio.sleep(5)
+        await a.lose_home()
+        await a.until_closed()
+        a.file.unlink()
+        await asyncio.to_thread(meshnode.restore, a.backup, a.home)
+        await a.start()
+        await asyncio.sleep(5)  # b sends back the record of the migration
+        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (1, 'v1')")
+        assert await mesh.wait() == ""
+        assert [row["tag"] for row in mesh.rows(b)["t1"]] == ["v1"]
+
+    assert play(script, "migrations").findings == []

@@ -21,6 +21,7 @@ from meshnode.model.schema_records import (
     ColumnDefinition,
     Creation,
     FileTable,
+    FileVersion,
     ForeignKey,
     TableDefinition,
     VersionChange,
@@ -40,6 +41,18 @@ def announce_version(workspace: Workspace, change: VersionChange) -> None:
     is_known = latest is not None and latest.version == version_of(change.version)
     if change.migrated or change.created or change.dropped or not is_known:
         publish(workspace.context, workspace.tx, change)
+
+
+def correct_version(workspace: Workspace, version: FileVersion | None) -> bool:
+    """Publish the file's version again if this device has last published another, and return whether it had.
+
+    After a restore, the members send back the records of migrations that the restored file has not had.
+    """
+    context = workspace.context
+    latest = workspace.mesh.versions.latest(context.site, workspace.file_no)
+    if latest is None or latest.version == workspace.version or context.env.writes_paused():
+        return False
+    return publish(context, workspace.tx, VersionChange(workspace.file_no, version, context.clock, migrated=False))
 
 
 def end_migration(workspace: Workspace, written_ms: int) -> None:

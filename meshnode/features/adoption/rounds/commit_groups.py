@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from meshnode.features.adoption.authoring import signing
 from meshnode.features.adoption.authoring.signing import Signed
+from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.rounds.reading import PAGE_BYTES, PAGE_ROWS, FileReader
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.session import Session
@@ -95,6 +96,8 @@ def sign_page(session: Session, workspace: Workspace, *, is_commit: bool) -> Sig
 
     If the file's version changes soon afterwards, these writes may be part of that migration.
     """
+    if announce.correct_version(workspace, session.state.version):
+        session.is_announced = False  # the published tables may be of that other version too
     clock = workspace.context.clock
     # History would list single writes to one table in one millisecond as one transaction.
     signed = signing.sign(workspace, not_before_ms=clock.physical + 1) if is_commit else signing.sign(workspace)
