@@ -340,3 +340,25 @@ def test_a_migrations_write_to_a_renumbered_rows_old_id_neither_deletes_nor_keep
 
     schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("rename", "t0")], profile=Profile(dense=("t0",)))
     assert play(script, "migrations", "profile", "database", devices=4, schema=schema).findings == []
+
+
+def test_a_value_that_lost_before_a_migration_does_not_put_a_later_edit_in_conflict():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, c, "sync", "cut")
+        await mesh.execute(c, "INSERT INTO t0 (id, b) VALUES ('k', 'v1')")  # this counts as part of its migration
+        await act(mesh, c, "migrate")
+        await mesh.execute(a, "INSERT INTO t0 (id, b) VALUES ('k', 'v2')")
+        await asyncio.sleep(5)
+        await b.stop()
+        for value in (1, 2):  # several writes around a migration may have set a value back
+            await mesh.execute(b, f"UPDATE t0 SET w = {value}")
+            await asyncio.sleep(1)
+        await act(mesh, b, "migrate")
+        await act(mesh, a, "migrate", "sync")
+        await mesh.execute(a, "UPDATE t0 SET b = 'v3'")
+        await act(mesh, a, "sync")
+        assert [each.kind for each in await b.node.conflicts()] == ["write"]  # between the two inserts
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("add", "t1")])
+    assert play(script, "migrations", devices=3, schema=schema).findings == []

@@ -52,8 +52,10 @@ def _cells_in_doubt(workspace: Workspace, row: RowId, old: BaseRow, new: BaseRow
             continue  # no migration has run since, so a cell that changes often does not read its log each time
         history = whole_rows.history(tx, *row)
         writes = ((each.rank, each.columns[name]) for each in history if each.columns and name in each.columns)
-        other_values = [rank for rank, written in writes if not same_value(written, value)]
-        converting = [rank for rank in other_values if provenance.may_convert(rank, shown)]
+        other_values = {rank: written for rank, written in writes if not same_value(written, value)}
+        # A write that had lost to the shown one is not the cause of this change, unless its value has come back.
+        causes = (x for x, written in other_values.items() if x > shown or same_value(written, new.mesh_row.get(name)))
+        converting = [rank for rank in causes if provenance.may_convert(rank, shown)]
         if all(_is_of_later_migration(workspace, table, rank, marks) for rank in converting):
             continue
         if value is not None and name not in clocks and not _may_be_computed(workspace, table, name):
