@@ -294,6 +294,8 @@ class Mesh:
         for before, after in pairwise(states):
             self.history.record(device.name, before, after)
         self._commits.append((device, self.sandbox.loop.now_s, self.history.writes[first:]))
+        edits = (each for each in self.history.writes[first:] if Missing.ROW not in (each.seen, each.cell.value))
+        device.migration_windows.updates(len({each.cell.row for each in edits}))
         self.history.record_broken_rules(states[0], states[-1])
         self.history.record_reused_ids(states[0], states[-1])
         if self.plain_file:

@@ -1,7 +1,8 @@
 """The times at which a device's edits may count as part of an undeclared migration (docs/reference/migrations.md).
 
 That is so in the two seconds before it, and for the edits that a stopped node first reads together with it. Once a
-member has upgraded, the node delays signing an edit, and the two seconds count from then.
+member has upgraded, or if a file with a version gets an update of several rows, the node delays signing, and the two
+seconds count from then.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Final
 
 BEFORE_S: Final = 2
 SIGNING_DELAY_S: Final = 1.75  # at most
+BULK_DELAY_S: Final = 1.25
 SET_BACK: Final = "a value that a user may have set back is replaced by an edit around a migration"
 
 
@@ -29,6 +31,7 @@ class MigrationWindows:
         self.unwatched: set[int] = set()  # the versions that it reached while the node was stopped
         self._now_s = now_s
         self._windows: list[_Window] = []
+        self._bulk_updates_s: list[float] = []
         self._started_s = math.inf  # of the node, while it runs
         self._start_at_stop_s = 0.0  # where a window would have started when the node last stopped
 
@@ -40,6 +43,10 @@ class MigrationWindows:
     def node_stops(self) -> None:
         self._start_at_stop_s, self._started_s = self._start_s(), math.inf
 
+    def updates(self, rows: int) -> None:
+        if rows > 1:
+            self._bulk_updates_s.append(self._now_s())
+
     def migrates(self, version: int, *, is_behind: bool) -> None:
         self.skipped.update(each.version for each in self._windows if each.end_s == math.inf)
         if self._started_s == math.inf:
@@ -47,6 +54,9 @@ class MigrationWindows:
         start_s = self._start_s()
         if is_behind and self._started_s <= start_s:
             start_s = max(start_s - SIGNING_DELAY_S, self._started_s)
+        elif version > 1:
+            earliest_s = max(start_s - BULK_DELAY_S, self._started_s)
+            start_s = min([start_s, *(each for each in self._bulk_updates_s if each >= earliest_s)])
         self._windows.append(_Window(start_s, max(self._now_s(), self._started_s), version))
 
     def version_of(self, edited_s: float) -> int:

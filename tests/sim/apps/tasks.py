@@ -117,6 +117,7 @@ class Tasks:
         if self.is_typed:
             await self._write_typed(device, transaction, number)
         else:
+            device.migration_windows.updates(len(edited))
             await device.transact(lambda db: self._write_sql(db, transaction, number))
         self._mesh.did(device, "writes tasks", f"in transaction {number}: {transaction}")
         return transaction.inserted

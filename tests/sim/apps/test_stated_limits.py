@@ -65,21 +65,28 @@ def test_a_conflict_with_a_migrations_result_ends_when_the_device_has_the_whole_
     assert (outcome.findings, excuses(outcome)) == ([], set())
 
 
-def edit_before_a_migration(seconds, *, is_behind=False):
+def edit_before_a_migration(seconds, *, is_behind=False, is_bulk=False):
     async def script(mesh):
         a, b, *_ = mesh.members
         if is_behind:
             await act(mesh, b, "migrate", "sync")
+        for device in mesh.members if is_bulk else ():  # only a file that has a version is delayed
+            await act(mesh, device, "migrate", "sync")
         await act(mesh, a, "cut")
         await asyncio.sleep(120)  # a connection that survived would deliver the edit before the version change
         assert not any(peer.linked for peer in await a.node.peers())
-        keys = await mesh.tasks.write(a, inserts=2)
+        keys = await mesh.tasks.write(a, inserts=3 if is_bulk else 2)
         await asyncio.sleep(5)
-        await mesh.tasks.write(a, edited=keys[:1])
-        await asyncio.sleep(seconds)
+        await mesh.tasks.write(a, edited=keys[::2])  # of one table
+        busy = range(4) if is_bulk else ()  # the node waits for as long as the application goes on writing
+        for number in busy:
+            await asyncio.sleep(0.2)
+            await mesh.execute(a, f"INSERT INTO t1 (id) VALUES ({number})")
+        await asyncio.sleep(seconds - 0.2 * len(busy))
         await act(mesh, a, "migrate", "sync")
 
-    return play(script, "observer", "tasks", "migrations", schema=DERIVE, devices=2 + is_behind)
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("add", "t1"), ("derive", "t0")]) if is_bulk else DERIVE
+    return play(script, "observer", "tasks", "migrations", schema=schema, devices=2 + is_behind)
 
 
 def replaced_write_in_a_waiting_row(*, compacts):
@@ -132,6 +139,14 @@ def test_the_two_seconds_count_from_the_delayed_signing_once_a_member_has_upgrad
     assert excuses(outcome) == {"a newer version has rewritten the rest of the transaction"}
     with patch.object(migration, "RECENT_MS", 4000):
         assert edit_before_a_migration(4, is_behind=True).failed == {"transactions_are_whole"}
+
+
+def test_the_two_seconds_count_from_the_delayed_signing_of_an_update_of_several_rows():
+    outcome = edit_before_a_migration(2.1, is_bulk=True)
+    assert outcome.findings == []
+    assert excuses(outcome) == {"a newer version has rewritten the rest of the transaction"}
+    with patch.object(migration, "RECENT_MS", 4000):
+        assert edit_before_a_migration(4, is_bulk=True).failed == {"transactions_are_whole"}
 
 
 def hidden_row_and_edits(*, is_stopped):
