@@ -362,3 +362,19 @@ def test_a_value_that_lost_before_a_migration_does_not_put_a_later_edit_in_confl
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("add", "t1")])
     assert play(script, "migrations", devices=3, schema=schema).findings == []
+
+
+def test_a_parent_is_not_restored_with_the_only_value_that_a_newer_version_has_converted():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, price) VALUES ('k', 'v1', 900), ('other', 'v2', NULL)")
+        await act(mesh, a, "sync")
+        await asyncio.sleep(5)
+        await act(mesh, a, "migrate", "sync")
+        await act(mesh, c, "cut")
+        await mesh.execute(b, "INSERT INTO t1 (id, tag, r0) VALUES ('child', 'v3', 'k')")
+        await mesh.execute(c, "DELETE FROM t0 WHERE id = 'k'")
+        await act(mesh, a, "sync")
+        await asyncio.sleep(5)
+
+    assert play(script, "migrations", devices=3, schema=TEXT_KEYS).findings == []

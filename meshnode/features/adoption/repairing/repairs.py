@@ -525,7 +525,10 @@ def valid_cells(table: BoundTable, base: BaseRow, current: Values) -> Values:
 def require_migrated(workspace: Workspace, table: BoundTable, ranks: Mapping[str, Rank]) -> None:
     """Raise MissingValuesError if these cells have converted values that this file's migration would convert again."""
     provenance = workspace.provenance(table)
-    if any(name in provenance.rewritten and provenance.order(rank).is_ahead for name, rank in ranks.items()):
+    ahead = {name: rank for name, rank in ranks.items() if provenance.order(rank).is_ahead}
+    # A migration that changes just one row is not reported as rewriting the column.
+    migrated = (name for name, rank in ahead.items() if provenance.came_with_migration(rank))
+    if ahead.keys() & provenance.rewritten or table.app.columns.keys() & migrated:
         raise MissingValuesError(
             f"this row of table {table.app.name!r} has values from a newer version of the application: upgrade it first"
         )
