@@ -9,6 +9,7 @@ from support.board import installations, sync
 from support.waiting import wait_until
 
 from meshnode import BlockingNode
+from meshnode.runtime.storage import wall_ms
 
 pytestmark = pytest.mark.slow
 launch = pytest.fixture(installations)
@@ -71,6 +72,8 @@ def test_a_copied_folder_becomes_another_device_by_joining(launch, tmp_path, mon
     lap, pad = launch("lap"), launch("pad")
     wait_until(lambda: not (lap.node.status().publishing or pad.node.status().publishing))
     lap.add("lap")
+    added_ms = wall_ms()
+    wait_until(lambda: wall_ms() > added_ms + 1)  # copies that insert in one millisecond make one row, with a conflict
     pad.add("pad")
     pad.node.join(desk.invite())
     lap.node.resume()
