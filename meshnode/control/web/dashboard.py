@@ -190,7 +190,10 @@ def _page(web: Web, page: Page) -> Callable[[Request], Awaitable[Response]]:
 
 def _action_route(web: Web, page: Page, name: str, action: Action) -> Route:
     async def act(request: Request) -> Response:
-        return await action(web, request, await read_form(request))
+        try:
+            return await action(web, request, await read_form(request))
+        finally:
+            web.reads.invalidate()  # the next page must show what the action changed, even if it then failed
 
     return Route(f"/{page.name}/{name}", act, methods=["POST"])
 

@@ -79,18 +79,23 @@ class CachedQuery(Generic[T]):
         self._now_s = now_s
         self._lock = asyncio.Lock()
         self._cached: tuple[float, T] | None = None  # (expiry time, result)
+        self._invalidations = 0
 
     async def __call__(self) -> T:
         async with self._lock:
             began_s = self._now_s()
-            if self._cached is None or began_s >= self._cached[0]:
-                result = await self._read()
+            if self._cached is not None and began_s < self._cached[0]:
+                return self._cached[1]
+            invalidations = self._invalidations
+            result = await self._read()
+            if invalidations == self._invalidations:  # otherwise the result may predate a change
                 took_s = self._now_s() - began_s
                 self._cached = (began_s + max(FRESH_S, SHARE * took_s), result)
-            return self._cached[1]
+            return result
 
     def invalidate(self) -> None:
         self._cached = None
+        self._invalidations += 1
 
 
 class SharedReads:
@@ -212,6 +217,5 @@ def changed_response(
     web: Web, request: Request, text: str, *, trigger: RefreshTrigger, back: str, kind: str = "good"
 ) -> Response:
     """Return the result of an action that has changed something, and refresh the open pages at once."""
-    web.reads.invalidate()
     web.hub.wake(trigger)
     return action_response(web, request, text, kind=kind, back=back)

@@ -23,6 +23,7 @@ from meshnode.control.web.live import (
     Throttle,
     event_text,
 )
+from meshnode.control.web.page_context import CachedQuery
 from meshnode.control.web.throughput import Rate, Throughput
 from meshnode.errors import BusyError
 from meshnode.util.tasks import ChangeNotifier
@@ -259,3 +260,19 @@ async def test_identical_streams_share_one_rendering() -> None:
     other = LiveFragment("count", frozenset({RefreshTrigger.CHANGES}), html, ("count", "page", ("table", "notes")))
     assert (await looks(other), drawn) == ({"1"}, [18])
     assert (await looks(LiveFragment("count", frozenset({RefreshTrigger.CHANGES}), html)), drawn) == ({"1"}, [34])
+
+
+async def test_read_that_began_before_a_change_is_not_cached():
+    values, release = iter(["old", "new"]), asyncio.Event()
+
+    async def read():
+        value = next(values)
+        await release.wait()
+        return value
+
+    query = CachedQuery(read, lambda: 0.0)
+    running = asyncio.create_task(query())
+    await asyncio.sleep(0)
+    query.invalidate()
+    release.set()
+    assert (await running, await query(), await query()) == ("old", "new", "new")

@@ -272,6 +272,17 @@ def test_invite_is_withdrawn_and_a_stale_page_gets_an_error(browser: Browser, sc
 
 
 @pytest.mark.slow
+def test_page_loaded_right_after_an_action_shows_its_result(browser, monkeypatch):
+    monkeypatch.setattr("meshnode.control.web.page_context.FRESH_S", 3600)
+    with Served(crowd(1)) as served, visiting(browser, served, java_script_enabled=False) as (page, _):
+        page.goto(f"{served.origin}/members")
+        page.get_by_role("link", name="Manage lap").click()
+        page.get_by_text("Retire…").click()
+        page.get_by_role("button", name="Retire lap").click()
+        page.get_by_role("link", name="Back").click()
+        expect(page.locator(".device")).to_contain_text("Retirement is permanent")
+
+
 def test_page_works_without_scripts_and_shows_an_invite_once(browser: Browser) -> None:
     node = crowd(1)
     node.company = ("nas (9e37a9ea)",)

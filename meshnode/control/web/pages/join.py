@@ -40,7 +40,6 @@ async def _answer(web: Web, _request: Request, form: Form) -> Response:
 
 
 def _joined(web: Web, request: Request, view: JoinView) -> Response:
-    web.reads.invalidate()  # the cached status and members are those of the old mesh
     text = f"This device has joined the mesh of {shown(view.inviter_name, 40)}."
     backup = f" Its previous state is backed up in {shown(view.backup, 500)}." if view.backup else ""
     return action_response(web, request, text + backup, kind="info")

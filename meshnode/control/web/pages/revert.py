@@ -61,7 +61,6 @@ async def _preview(web: Web, query: Query) -> Context:
 async def confirm(web: Web, request: Request, form: Form) -> Response:
     to_ms = None if form.get("transaction") else _number(form, "to_ms")
     report = await web.operations.revert(**_scope(form), to_ms=to_ms, previewed=_number(form, "position"))
-    web.reads.invalidate()  # the cached status and table list predate the revert
     reasons = dict.fromkeys([*(each.reason for each in report.rows if each.reason), *report.warnings])
     text = f"Reverted {report.changed_text}: {_summary(report)}."
     text += f" Note: {'; '.join(reasons)}." if reasons else ""

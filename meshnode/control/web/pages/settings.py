@@ -134,7 +134,7 @@ async def _save(web: Web, request: Request, form: Form) -> Response:
     receipt = await web.operations.set_config(values)
     if web.restart is not None:
         web.restart.problem = ""
-    # The cached status lists the settings that need a restart.
+    # This response already shows the status, which lists the settings that need a restart.
     web.reads.invalidate()
     context = {
         **await load(web, {}),

@@ -93,7 +93,6 @@ async def _digest(web: Web, request: Request, form: Form) -> Response:
 async def _classify(web: Web, request: Request, form: Form) -> Response:
     table, kind = form.get("table", ""), form.get("class", "")
     await web.operations.classify(table, kind)
-    web.reads.invalidate()  # the cached table list has the old class
     text = f"{shown(table)} is now {shown(kind)}: {rows.CLASS_DESCRIPTIONS.get(kind, '')}."
     return action_response(web, request, text, back=address("/tables/rows", table=table))
 
