@@ -158,3 +158,22 @@ def test_a_row_that_was_hidden_for_a_while_still_knows_which_write_a_waiting_cel
     profile = Profile({"t0": Rule(("u",), "hide")})
     schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("rename", "t0")], profile=profile)
     assert play(script, "migrations", schema=schema, devices=3).findings == []
+
+
+def test_renumbering_a_parent_leaves_a_child_that_a_newer_version_has_given_another():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, c, "cut")
+        await mesh.execute(c, "INSERT INTO t0 (id, tag) VALUES (4, 'v1')")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "INSERT INTO t0 (id, tag, r1) VALUES (4, 'v2', NULL), (5, 'v3', 4), (6, 'v4', NULL)")
+        await asyncio.sleep(3)
+        await act(mesh, b, "migrate")
+        await mesh.execute(b, "UPDATE t0 SET r1 = 6 WHERE id = 5")
+        await asyncio.sleep(3)
+        await mesh.connect(mesh.members)
+        await asyncio.sleep(10)
+        await act(mesh, a, "migrate", "sync")
+        assert [row["r1"] for row in mesh.rows(a)["t0"] if row["id"] == 5] == [6]
+
+    assert play(script, "migrations", devices=3, schema=RENAME).findings == []

@@ -81,14 +81,15 @@ class _Mover:
                 continue
             values = {**stored.values, **cells}
             moved = RowId(row.table_no, table.encode_key(values))
+            unread = self._unshown(row) & cells.keys()  # replacing such a value must give a conflict
             if moved == row:  # the key stays, so an update is enough
-                changes[row] = [table.change(values, cells_of(table, cells), read=stored.values)]
+                changes[row] = [table.change(values, cells_of(table, cells), read=stored.values.keys() - unread)]
             elif moved in changes or moved in self._cells:
                 self._refuse(row, "another row has the new one")
             else:
                 conflicts = _contested_conflicts(self._workspace, row)
                 repeats = frozenset(each.id for each in conflicts if _is_repeat(self._workspace, each))
-                copied = stored.state.columns.keys() - self._workspace.missing_columns(table)
+                copied = stored.state.columns.keys() - self._workspace.missing_columns(table) - unread
                 delete = table.change(stored.values, None, read=copied).marked(settles=repeats)
                 writes = self._write_whole(row, stored, moved, values)
                 changes[row] = key_changes.mark(self._workspace, moved, delete, writes)
@@ -107,10 +108,12 @@ class _Mover:
             for child, reference in _children(workspace, row, stored.values, values):
                 if shared_keys.contenders(workspace, child):  # `separating` takes out this parent's row afterwards
                     continue
+                self.causes.setdefault(child, self.causes[row])
+                if self._unshown(child) & {*reference.columns, reference.cell}:  # it has been given another parent
+                    continue
                 table = workspace.tables[child.table_no]
                 cells = pointing_to(workspace, table, reference, values)
                 planned = self._cells.setdefault(child, {})
-                self.causes.setdefault(child, self.causes[row])
                 if not cells.items() <= planned.items():
                     planned.update(cells)
                     followed[child] += 1
@@ -130,6 +133,11 @@ class _Mover:
                 stored = None
             self._stored[row] = stored
         return self._stored[row]
+
+    def _unshown(self, row: RowId) -> set[str]:
+        """Return the cells in which the store has a value that the file has yet to show, as before a migration."""
+        stored, base = self._load(row), base_rows.get(self._workspace.tx, row)
+        return set(differing(base.values, stored.values, stored.values)) if stored and base else set()
 
     def _write_whole(self, row: RowId, stored: StoreRow, moved: RowId, values: Values) -> list[LocalChange]:
         """Return the writes that copy a row to the key `moved`, where it gets `values`."""
