@@ -212,9 +212,10 @@ class Materializer:
                 writes.append(write)
                 if before and write.shown and merge.changed:
                     changing.append((write, before))
-            elif merge.state.exists and merge.state.tombstone is not None:
-                # Even a write that has lost can show that the row was inserted again (`whole_rows.py`).
-                # Queue the row, so that an adopted file is updated.
+            elif self._stage is not Stage.HISTORY or (merge.state.exists and merge.state.tombstone is not None):
+                # Even a write that has lost matters to an adopted file. It can show who first gave the row a unique
+                # value, or that the row was inserted again (`whole_rows.py`). A catch-up's history would queue every
+                # row a second time, so there only the latter counts.
                 pending_rows.add(self._tx, [RowId(destination.no, key_bytes)])
         return writes, changing
 

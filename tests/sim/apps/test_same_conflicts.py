@@ -565,3 +565,22 @@ def test_two_editors_of_a_deleted_row_have_a_conflict_each_although_their_rows_a
         assert len({each.group for each in listed}) == 1
 
     assert play(script, devices=3, schema=TEXT_KEYS).findings == []
+
+
+def test_a_clash_names_the_same_authors_everywhere_when_the_first_insert_arrives_last_and_loses():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await act(mesh, b, "cut")
+        await act(mesh, c, "cut")
+        for device, row in (a, "'j', 'v1'"), (c, "'k', 'v2'"), (b, "'k', 'v3'"):
+            await mesh.execute(device, f"INSERT INTO t0 (id, tag, u) VALUES ({row}, 'x')")
+            await asyncio.sleep(1)
+        await mesh.connect([a, b])
+        await asyncio.sleep(10)
+        await mesh.connect(mesh.members)
+        await act(mesh, a, "sync")
+        for device in mesh.members:
+            (clash,) = [each for each in await mesh.conflicts(device) if each.kind == "unique"]
+            assert {clash.ours.name, clash.theirs.name} == {"a", "c"}
+
+    assert play(script, devices=3, schema=TEXT_KEYS).findings == []
