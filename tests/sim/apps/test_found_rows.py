@@ -126,3 +126,18 @@ def test_a_file_that_goes_back_before_a_rename_keeps_an_edit_under_the_former_na
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("add", "t1"), ("rename", "t0")])
     assert play(script, "migrations", schema=schema).findings == []
+
+
+def test_a_cleared_cell_is_a_conflict_if_its_row_is_signed_again_before_the_former_value_arrives():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(c, "INSERT INTO t0 (id, tag, a) VALUES ('k', 'v1', 'v2')")
+        await act(mesh, a, "sync")
+        await act(mesh, c, "cut")
+        await mesh.execute(a, "UPDATE t0 SET a = NULL")
+        await act(mesh, a, "pause", "cut", "rebuild")
+        await act(mesh, b, "cut", "rebuild")
+        await mesh.connect([a, b])
+        await asyncio.sleep(70)  # longer than the dial backoff
+
+    assert play(script, schema=TEXT_KEYS, devices=3).findings == []
