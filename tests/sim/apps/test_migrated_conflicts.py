@@ -8,7 +8,7 @@ from meshnode.errors import UsageError
 from meshnode.features.adoption.row_identity import key_changes
 from sim.apps.actions import send_bundle
 from sim.apps.commands import choose
-from sim.apps.profiles import Profile
+from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -378,3 +378,25 @@ def test_a_parent_is_not_restored_with_the_only_value_that_a_newer_version_has_c
         await asyncio.sleep(5)
 
     assert play(script, "migrations", devices=3, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("deleter", [0, 1], ids=["by its author", "by another device"])
+def test_a_renamed_value_that_has_lost_in_a_merge_stays_listed_when_its_row_is_deleted(deleter):
+    async def script(mesh):
+        a, b = mesh.members
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
+        await act(mesh, a, "sync")
+        await mesh.execute(a, "UPDATE t0 SET a = 'v2'")
+        await asyncio.sleep(5)
+        await act(mesh, a, "migrate", "sync")
+        await act(mesh, b, "migrate", "sync", "cut")
+        await mesh.execute(b, "UPDATE t0 SET u = 'x'")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "INSERT INTO t0 (id, title, u) VALUES ('m', 'v3', 'x')")
+        await act(mesh, b, "connect", "sync")
+        assert [{each.ours.value, each.theirs.value} for each in await a.node.conflicts()] == [{"v2", "v3"}]
+        await mesh.execute(mesh.members[deleter], "DELETE FROM t0")
+
+    profile = Profile({"t0": Rule(("u",), "merge")})
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")], profile=profile)
+    assert play(script, "migrations", "database", "declared_versions", schema=schema).findings == []

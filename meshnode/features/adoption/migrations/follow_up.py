@@ -171,6 +171,7 @@ def _is_expendable(workspace: Workspace, conflict: Conflict, stored: StoreRow, s
     - It has only fillers.
     - Both sides are random ids or times that declared migrations have generated.
     - Its rival is a delete, and it has only a declared migration's results, from edits that the deleter had seen.
+      None of them has lost to another value.
     """
     if _is_filler(workspace, conflict, stored, side, rival):
         return True
@@ -180,6 +181,9 @@ def _is_expendable(workspace: Workspace, conflict: Conflict, stored: StoreRow, s
     if not (side.cells and side.kept) or any(map(results.may_be_moved, side.cells.values())):
         return False
     if (heads := workspace.heads(conflict.row, stored.state)) is None:
+        return False
+    # A result that has lost may be the only listed copy of an edit, which the deleter's file no longer showed.
+    if any(heads.has_lost_to_upsert(name, rank) for name, rank in side.cells.items()):
         return False
     delete = next((each for each in heads.writes if each.rank == rival.rank), None)
     return delete is not None and all(
