@@ -90,17 +90,27 @@ def _is_signed_edit(entry: Conflict) -> bool:
 
 def _last_move(workspace: Workspace, row: RowId, heads: RowHeads) -> tuple[Write, bytes] | None:
     """Return the delete that changed a row's key, and the present key. Return None if the old one was used again."""
-    later_writers = set()
-    for write in heads.writes:
-        if write.kind is WriteKind.UPSERT:
-            later_writers.add(write.site)
-        elif write.kind is WriteKind.DELETE:
-            if write.site in later_writers:  # the deleter has inserted the old key again
-                break
-            key = trace_key(workspace, workspace.tables[row.table_no], row.key, write.rank)
-            if isinstance(key, bytes) and key != row.key:
-                return write, key
+    for delete in (each for each in heads.writes if each.kind is WriteKind.DELETE):
+        key = trace_key(workspace, workspace.tables[row.table_no], row.key, delete.rank)
+        if isinstance(key, bytes) and key != row.key:
+            return None if _is_used_again(heads, delete) else (delete, key)
     return None
+
+
+def _is_used_again(heads: RowHeads, move: Write) -> bool:
+    """Return whether a deleter of the old key has inserted a row there that `move` had not seen.
+
+    That insert may come before `move`, which a decision on another device repeats.
+    """
+    deleters = set()
+    for write in reversed(heads.writes):
+        if write.kind is WriteKind.DELETE:
+            deleters.add(write.site)
+        elif write.kind is WriteKind.UPSERT and write.site in deleters:
+            if write.rank > move.rank or not any(write.rank in move.included(name) for name in (None, *write.cells)):
+                return True
+            deleters.remove(write.site)  # its later writes are edits of the row that has moved
+    return False
 
 
 def _has_inserted_separately(heads: RowHeads, site: bytes, move: Write) -> bool:

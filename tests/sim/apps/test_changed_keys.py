@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from unittest.mock import patch
 
 import pytest
@@ -106,6 +107,24 @@ def test_a_row_that_was_inserted_separately_under_the_old_key_stays_there():
         await write_apart(mesh, (a, INSERT), (b, other), (a, MOVE), shared="SELECT 1")
         await prefer(mesh, a, b, a)
         assert [row[:2] for row in rows(mesh)] == [(1, "v3"), (2, "v1")]
+
+    assert play(script, schema=TEXT_KEYS).findings == []
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["insert last", "insert first"])
+def test_a_new_row_under_the_old_key_is_not_written_into_the_moved_row(order):
+    async def script(mesh):
+        a, b = mesh.members
+        await write_apart(mesh, (a, EDIT), (b, MOVE))
+        (conflict,) = await a.node.conflicts()
+        mesh.cut(b)
+        insert = partial(mesh.execute, b, "INSERT INTO t0 (id, tag) VALUES (1, 'v4')")
+        for step in [partial(choose, mesh, a, conflict, "b"), insert][::order]:  # the choice repeats the key change
+            await step()
+            await asyncio.sleep(1)
+        await act(mesh, a, "sync")
+        await prefer(mesh, a, b, a)
+        assert [row[:2] for row in rows(mesh)] == [(1, "v4"), (2, "v1")]
 
     assert play(script, schema=TEXT_KEYS).findings == []
 
