@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from sim.apps.actions import send_bundle
-from sim.apps.commands import revert
+from sim.apps.commands import choose, revert
 from sim.apps.scenarios import TEXT_KEYS, act, play
 from sim.apps.schema import Schema, Table
 
@@ -232,3 +232,26 @@ def test_a_delete_conflicts_with_an_edit_whose_copy_under_a_new_name_had_lost():
             assert "v3" in repr([(each.ours.value, each.theirs.value) for each in await device.node.conflicts()])
 
     assert play(script, "migrations", "database", "declared_versions", schema=RENAMING).findings == []
+
+
+def test_a_restored_value_in_a_column_that_the_file_lacks_is_in_conflict_with_the_next_delete():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('p', 'v1')")
+        await asyncio.sleep(5)
+        await act(mesh, a, "migrate", "sync")
+        await mesh.execute(a, "INSERT INTO t1 (id, tag, extra) VALUES ('k', 'v2', 'v3')")
+        await act(mesh, b, "sync", "cut")
+        await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
+        await mesh.execute(c, "INSERT INTO t1 (id, tag, r0) VALUES ('k', 'v5', 'p')")
+        await asyncio.sleep(1)
+        await mesh.execute(c, "DELETE FROM t1", "DELETE FROM t0")
+        await act(mesh, b, "sync")
+        (conflict,) = (each for each in await b.node.conflicts() if each.table == "t0")
+        await choose(mesh, b, conflict, "b")  # the child comes back with its parent
+        await act(mesh, b, "sync")
+        await mesh.execute(b, "DELETE FROM t1")
+        await act(mesh, b, "sync")
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("add", "t1")])
+    assert play(script, "migrations", schema=schema, devices=3).findings == []

@@ -437,10 +437,13 @@ class Comparison:
         new_names = self._workspace.new_names(self._table)
         events = (each for each in self._history if each.rank > (tombstone or b"")) if columns or new_names else ()
         latest = {name: Version(each.rank, value) for each in events for name, value in (each.columns or {}).items()}
+        # A device that restores a row also writes these, although its own file lacks them.
+        missing = self._workspace.missing_columns(self._table) if latest else ()
         return [
             (name, each)
             for name, each in latest.items()
-            if (each.site, name) in columns or (name in new_names and not self._has_moved(each, name, new_names[name]))
+            if (each.site, name) in columns
+            or (not self._has_moved(each, name, new_names[name]) if name in new_names else name in missing)
         ]
 
     def _has_moved(self, write: Version, name: str, new_name: str) -> bool:
