@@ -400,3 +400,24 @@ def test_a_renamed_value_that_has_lost_in_a_merge_stays_listed_when_its_row_is_d
     profile = Profile({"t0": Rule(("u",), "merge")})
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")], profile=profile)
     assert play(script, "migrations", "database", "declared_versions", schema=schema).findings == []
+
+
+def test_a_deleted_row_is_listed_with_its_cleared_cell_instead_of_a_renames_outdated_copy():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
+        await asyncio.sleep(5)
+        await act(mesh, a, "sync", "cut")
+        await act(mesh, c, "cut", "migrate")
+        await mesh.execute(a, "UPDATE t0 SET a = NULL")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "DELETE FROM t0")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "UPDATE t0 SET b = 'v3'")
+        await act(mesh, a, "sync")
+        (conflict,) = (each for each in await c.node.conflicts() if each.kind == "incomplete")
+        (row,) = (side.value for side in (conflict.ours, conflict.theirs) if side.value)
+        assert row.get("title") is None
+
+    schema = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
+    assert play(script, "migrations", "database", "declared_versions", schema=schema, devices=3).findings == []
