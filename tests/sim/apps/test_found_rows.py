@@ -141,3 +141,21 @@ def test_a_cleared_cell_is_a_conflict_if_its_row_is_signed_again_before_the_form
         await asyncio.sleep(70)  # longer than the dial backoff
 
     assert play(script, schema=TEXT_KEYS, devices=3).findings == []
+
+
+def test_the_nulls_of_a_row_that_never_synced_do_not_replace_values_when_its_file_is_put_back():
+    async def script(mesh):
+        a, b = mesh.members
+        await act(mesh, a, "sync", "cut")
+        await mesh.execute(b, "INSERT INTO t0 (id, tag, a) VALUES ('k', 'v1', 'v2')")
+        await a.stop()
+        await mesh.execute(a, "INSERT INTO t0 (id) VALUES ('k')")
+        await act(mesh, a, "copy_file")
+        await mesh.execute(a, "DELETE FROM t0", "INSERT INTO t1 (id) VALUES ('m')")
+        await a.start()
+        await act(mesh, a, "pause", "put_file_back")
+        await asyncio.sleep(10)
+        await act(mesh, a, "sync")
+        assert [row["a"] for row in mesh.rows(a)["t0"]] == ["v2"]
+
+    assert play(script, schema=TEXT_KEYS).findings == []

@@ -187,9 +187,9 @@ class Matcher:
         base = new_base(workspace, table, key, values, found)
         if base.mapped and len(table.app.key) == 1:  # the row's key in the mesh is not its key in the file
             self.moved.update(table.app.key_of(values))
-        if stored is None:
-            found.cleared = self._nulls_to_sign(own) or cleared
-        else:
+        if stored is None and state.was_ahead:  # another device may have values that would fill any null left out
+            found.cleared = [name for name in table.app.columns if own.get(name) is None]
+        elif stored is not None:
             found.cleared += self._maybe_cleared(workspace, row, own, stored)
             note = self._unsigned_write(workspace, row, own, stored, note)
             self._classify_write(workspace, row, base, own, stored, note)
@@ -197,14 +197,6 @@ class Matcher:
                 self._yield_outdated(workspace, row, base, own, stored, note)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
-
-    def _nulls_to_sign(self, own: Values) -> list[str]:
-        """Return the nulls of a row that the store may have lost, with the edits that cleared them.
-
-        Another device may still have their former values, which would silently fill any null that is left out.
-        """
-        has_synced = not self._state.pristine and self._state.existing not in (Existing.MERGE, Existing.ASK)
-        return [name for name in self._table.app.columns if own.get(name) is None] if has_synced else []
 
     def _maybe_cleared(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> list[str]:
         """Return the columns in which the file has a null, and may have had the store's value before.
