@@ -567,6 +567,11 @@ def outdated_copies(workspace: Workspace, row: RowId) -> dict[str, str]:
     return outdated
 
 
+def corrected_copies(workspace: Workspace, row: RowId, logged: Values) -> Values:
+    """Return the right value for each of the `outdated_copies`: the one that `logged` has under the former name."""
+    return {name: logged[former] for name, former in outdated_copies(workspace, row).items() if former in logged}
+
+
 def _not_arrived(table: BoundTable) -> MissingValuesError:
     return MissingValuesError(
         f"a large value of this row of table {table.app.name!r} has not arrived: try again after syncing"
@@ -589,8 +594,7 @@ def restore_row(
     require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
     renamed = workspace.known_renames(table)
     carried = store_rows.carry_over(tx, table, stored, renamed)
-    outdated = outdated_copies(workspace, RowId(table.no, key))
-    carried |= {name: logged[former] for name, former in outdated.items() if former in logged}
+    carried |= corrected_copies(workspace, RowId(table.no, key), logged)
     values = {**(base.values if base else {}), **logged, **carried, **(edit or {})}
     for name, former in renamed.items():
         if former in values and former not in table.app.columns:  # the row was deleted before the column was renamed

@@ -17,7 +17,7 @@ import msgspec
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.adoption.authoring import cycles, merged_rows
 from meshnode.features.adoption.first_contact import former_keys, missed_deletes
-from meshnode.features.adoption.repairing.repairs import Repairs, outdated_copies
+from meshnode.features.adoption.repairing.repairs import Repairs, corrected_copies
 from meshnode.features.adoption.row_identity import id_clashes
 from meshnode.features.adoption.row_identity.parents import parent_key
 from meshnode.features.adoption.showing import set_back, unconverted, unique_choices, visibility
@@ -258,8 +258,8 @@ def _hidden_side(workspace: Workspace, row: RowId, base: BaseRow, stored: StoreR
     table, values = workspace.tables[row.table_no], base.values
     if base.hidden is Hidden.INCOMPLETE:  # a delete has cleared the unedited cells, so take them from the log
         logged = whole_rows.undeleted(whole_rows.history(workspace.tx, *row))
+        logged |= corrected_copies(workspace, row, logged)
         names = {*table.cells, *stored.state.columns}  # the edit may be to a column that the file no longer has
-        logged |= {name: logged[old] for name, old in outdated_copies(workspace, row).items() if old in logged}
         known = {name: each for name, each in logged.items() if name in names and type(each) is not LargeValue}
         known.update(store_rows.carry_over(workspace.tx, table, stored, workspace.known_renames(table)))
         # The base may predate a rename, and have a value that has since been replaced under the new name.
