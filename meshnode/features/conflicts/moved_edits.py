@@ -100,7 +100,7 @@ def _last_move(workspace: Workspace, row: RowId, heads: RowHeads) -> tuple[Write
 def _is_used_again(heads: RowHeads, move: Write) -> bool:
     """Return whether a deleter of the old key has inserted a row there that `move` had not seen.
 
-    That insert may come before `move`, which a decision on another device repeats.
+    The insert may be earlier than `move`, because resolving a conflict signs the key change again.
     """
     deleters = set()
     for write in reversed(heads.writes):

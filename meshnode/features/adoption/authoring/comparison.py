@@ -437,14 +437,17 @@ class Comparison:
         new_names = self._workspace.new_names(self._table)
         events = (each for each in self._history if each.rank > (tombstone or b"")) if columns or new_names else ()
         latest = {name: Version(each.rank, value) for each in events for name, value in (each.columns or {}).items()}
-        # A device that restores a row also writes these, although its own file lacks them.
         missing = self._workspace.missing_columns(self._table) if latest else ()
-        return [
-            (name, each)
-            for name, each in latest.items()
-            if (each.site, name) in columns
-            or (not self._has_moved(each, name, new_names[name]) if name in new_names else name in missing)
-        ]
+
+        def is_in_use(name: str, write: Version) -> bool:
+            if (write.site, name) in columns:
+                return True
+            if name in new_names:
+                return not self._has_moved(write, name, new_names[name])
+            # The author may never have had the column: restoring a row also writes the columns of other devices' files.
+            return name in missing
+
+        return [(name, write) for name, write in latest.items() if is_in_use(name, write)]
 
     def _has_moved(self, write: Version, name: str, new_name: str) -> bool:
         """Return whether the file has shown a write to the column `name`, or its replacement, under `new_name`.

@@ -187,14 +187,14 @@ class Matcher:
         base = new_base(workspace, table, key, values, found)
         if base.mapped and len(table.app.key) == 1:  # the row's key in the mesh is not its key in the file
             self.moved.update(table.app.key_of(values))
-        if stored is None and state.was_ahead:  # another device may have values that would fill any null left out
-            found.cleared = [name for name in table.app.columns if own.get(name) is None]
-        elif stored is not None:
+        if stored is not None:
             found.cleared += self._maybe_cleared(workspace, row, own, stored)
             note = self._unsigned_write(workspace, row, own, stored, note)
             self._classify_write(workspace, row, base, own, stored, note)
             if note is None or not (note.is_edit or note.inserted_ms):
                 self._yield_outdated(workspace, row, base, own, stored, note)
+        elif state.was_ahead:  # sign the nulls too, or another device's older values could fill those cells
+            found.cleared = [name for name in table.app.columns if own.get(name) is None]
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
 

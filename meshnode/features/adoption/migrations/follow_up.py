@@ -171,7 +171,7 @@ def _is_expendable(workspace: Workspace, conflict: Conflict, stored: StoreRow, s
     - It has only fillers.
     - Both sides are random ids or times that declared migrations have generated.
     - Its rival is a delete, and it has only a declared migration's results, from edits that the deleter had seen.
-      None of them has lost to another value.
+      No such result may have lost to another write of its cell.
     """
     if _is_filler(workspace, conflict, stored, side, rival):
         return True
