@@ -42,6 +42,7 @@ class Connection(sqlite3.Connection):
     """A connection to `file`, which a subclass sets."""
 
     file: ClassVar[OwnFile]
+    manages_foreign_keys: ClassVar[bool] = False  # if so, they are on except in a migration block
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -60,7 +61,9 @@ class Connection(sqlite3.Connection):
         self._had_foreign_keys = True  # before that block
         self._may_defer = False  # whether `PRAGMA defer_foreign_keys` may be on
         with self._outside_transaction() as plain:
-            flush_fully(plain).execute("PRAGMA foreign_keys = ON")
+            flush_fully(plain)
+            if self.manages_foreign_keys:
+                plain.execute("PRAGMA foreign_keys = ON")
         self.create_function("total_changes", 0, partial(getattr, proxy(self), "total_changes"))
         self._report_closed = self.file.add_connection(self)
         define_collations(self, self.file.for_reading().collations)
@@ -232,16 +235,15 @@ class Connection(sqlite3.Connection):
         return not self._begun_by or (self._has_only_read and self._block is not self.file.shared.block)
 
     def _follow_block(self, plain: sqlite3.Cursor) -> None:
-        """Turn foreign keys off in a migration block, and restore them after it.
+        """Turn managed foreign keys off in a migration block, and restore them after it.
 
         Each connection does this at its next statement, because the block's thread may not be allowed to use it.
         """
         block = self.file.shared.block
-        if block is self._block:
-            return
-        if self._block is None:
-            self._had_foreign_keys = plain.execute("PRAGMA foreign_keys").fetchall() == [(1,)]
-        plain.execute(f"PRAGMA foreign_keys = {block is None and self._had_foreign_keys:d}")
+        if self.manages_foreign_keys and block is not self._block:
+            if self._block is None:
+                self._had_foreign_keys = plain.execute("PRAGMA foreign_keys").fetchall() == [(1,)]
+            plain.execute(f"PRAGMA foreign_keys = {block is None and self._had_foreign_keys:d}")
         self._block = block
 
     # --- Committing

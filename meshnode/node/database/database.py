@@ -30,6 +30,7 @@ class Database:
         self._services = node._services
         self._file = file
         self._connection_class = type("Connection", (Connection,), {"file": file})
+        self._connect_class = type("Connection", (self._connection_class,), {"manages_foreign_keys": True})
 
     @property
     def path(self) -> Path:
@@ -38,7 +39,7 @@ class Database:
 
     @property
     def connection_class(self) -> type[sqlite3.Connection]:
-        """The class of `connect`'s connections. Pass it as `factory` to an ORM that opens `path` itself."""
+        """The `factory` for an application or ORM that opens `path` itself. It leaves foreign keys as they are set."""
         return self._connection_class
 
     def connect(self) -> sqlite3.Connection:
@@ -53,15 +54,16 @@ class Database:
             timeout=BUSY_MS / 1000,
             isolation_level="IMMEDIATE",
             check_same_thread=False,
-            factory=self.connection_class,
+            factory=self._connect_class,
         )
 
     @asynccontextmanager
     async def migration(self, version: int | None = None, *, accepts: int | None = None) -> AsyncIterator[None]:
         """Declare that the writes in an `async with` block are the application's migration. Use it at every start.
 
-        Inside, the node leaves the file alone, and foreign keys are off. Rows that the block inserts are starter rows.
-        If it changes the file and then raises or is killed, the file pauses until a block completes.
+        Inside, the node leaves the file alone, and `connect`'s connections have foreign keys off. Rows that the block
+        inserts are starter rows. If it changes the file and then raises or is killed, the file pauses until a block
+        completes.
 
         `version` is a number that grows with each release that migrates. It tells which device is behind where the
         migration tool's own records do not. `accepts` is the oldest version whose changes this release can read as they

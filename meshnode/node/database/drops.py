@@ -74,7 +74,7 @@ def _keeping_children(db: sqlite3.Cursor, table: str) -> Iterator[None]:
     if db.connection.in_transaction:
         raise sqlite3.IntegrityError(
             f"dropping table {table!r} would delete or change rows of {child!r}: migrate inside "
-            "`with db.migration()` and leave foreign keys off there, or delete the table's rows first"
+            "`with db.migration()` with foreign keys off, or delete the table's rows first"
         )
     db.execute("PRAGMA foreign_keys = OFF")
     try:

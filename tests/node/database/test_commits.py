@@ -130,10 +130,8 @@ def test_a_connection_can_write_after_a_migration_that_has_only_read(db, mode):
     with closing(sqlite3.connect(db.path, factory=db.connection_class, **mode)) as connection:
         with db.migration():
             connection.execute("PRAGMA user_version").fetchall()
-            assert connection.execute("PRAGMA foreign_keys").fetchall() == [(0,)]
         with connection:
             connection.execute(insert("a"))
-            assert connection.execute("PRAGMA foreign_keys").fetchall() == [(1,)]
     assert undo_all(db) == [""]
 
 

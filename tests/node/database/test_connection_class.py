@@ -49,7 +49,7 @@ def test_undo_takes_back_one_of_peewee_s_commits(desk, tmp_path):
     orm = peewee.SqliteDatabase(db.path, factory=db.connection_class, timeout=10)
     entries = peewee.Table("entries", ["id", "memo"]).bind(orm)
     with orm.connection_context():
-        assert orm.foreign_keys == 1
+        assert orm.foreign_keys == 0
         for memo in "Bus", "Rent", "Oops":
             with orm.atomic("IMMEDIATE"):
                 entries.insert(memo=memo).execute()

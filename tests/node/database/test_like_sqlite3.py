@@ -174,7 +174,9 @@ def test_a_random_program(desk, tmp_path, mode, number):
     with closing(db.connect()) as observer:
         with db.migration():
             observer.executescript(SCHEMA)
-        with held_back(desk, db), closing(sqlite3.connect(db.path, factory=db.connection_class, **mode)) as synced:
+        with held_back(desk, db), closing(sqlite3.connect(db.path, factory=db.connection_class)) as synced:
+            synced.execute("PRAGMA foreign_keys = ON")
+            setattr(synced, *next(iter(mode.items())))
             assert run(synced, program) == expected
         assert state(observer) == states[-1]
         for earlier in reversed(states[:-1]):

@@ -124,6 +124,22 @@ def test_a_migration_without_a_new_version_converts_other_devices_rows(mesh, lap
     assert (memos(here), memos(there), lap.conflicts()) == (["bus"], ["bus"], [])
 
 
+@pytest.mark.parametrize("is_on", [0, 1])
+def test_the_connection_class_leaves_foreign_keys_as_the_application_sets_them(here, is_on):
+    sql(here, "INSERT INTO entries VALUES (77, 'Flat')", "INSERT INTO legs (entry) VALUES (77)")
+    with here.migration():
+        connection = sqlite3.connect(here.path, factory=here.connection_class)
+        assert connection.execute("PRAGMA foreign_keys").fetchall() == [(0,)]
+        if is_on:
+            connection.execute("PRAGMA foreign_keys = ON")
+    with closing(connection):
+        with here.migration():
+            assert connection.execute("PRAGMA foreign_keys").fetchall() == [(is_on,)]
+        with connection:
+            connection.execute("INSERT OR REPLACE INTO entries VALUES (77, 'Lease')")
+    assert sql(here, "SELECT count(*) FROM legs WHERE entry = 77") == [(0 if is_on else 1,)]
+
+
 def test_foreign_keys_are_off_inside_and_restored_afterwards(here):
     def enforcing(*connections):
         return [each.execute("PRAGMA foreign_keys").fetchone()[0] for each in connections]
