@@ -29,7 +29,8 @@ def run_backup(options: argparse.Namespace) -> int:
     running.
 
     If an adopted file is missing, locked or damaged, the backup is written without it, and the exit code is 1. The same
-    goes for files adopted together (`adopt --with`) that have unsynced changes, so run `wait` first.
+    goes for files adopted together (`adopt --with`) that have unsynced changes, so run `wait` first. Such a backup
+    never replaces FILE: it is written to FILE.incomplete instead.
 
     Anyone who can read the file can act as this device, unless it is encrypted. `--passphrase` asks for a passphrase at
     the terminal. With `--passphrase-fd`, the passphrase read there both encrypts the backup and opens protected keys.

@@ -42,7 +42,8 @@ def backup(
 
     `passphrase` encrypts the file, and `force` replaces an existing one. Raises UsageError if the file cannot be
     written, DamagedError if the database is damaged, and BackupError if the file does not read back correctly.
-    An adopted file that is missing or damaged is listed in the result's `left_out` instead.
+    An adopted file that is missing or damaged is listed in the result's `left_out` instead. Such a backup never
+    replaces `file`: it is written beside it, with `.incomplete` added to the name, and the result's `file` says so.
     """
     if not isinstance(home, Home):
         home = Home(default_home() if home is None else path_of(home, "home"))
@@ -76,6 +77,8 @@ def _back_up(home: Home, output: OutputFile, folder: Path, secret: bytes | None,
     site, events = check_snapshot(snapshots.store, progress)
     if key is not None and key.site != site:
         raise IdentityError(f"{home.site_key_path} is not the key of {source.path}: run `meshnode doctor`")
+    if snapshots.left_out and output.path.exists():  # that backup may have the only good copy of what this one lacks
+        output.path = output.path.with_name(f"{output.path.name}.incomplete")
     sizes = snapshots.sizes
     manifest = archive.ArchiveManifest(
         site=site_text(site), protected=protected, parts=archive.parts_of(files, sizes), created_ms=created_ms
