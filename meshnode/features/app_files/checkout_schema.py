@@ -195,7 +195,7 @@ def _missing_tokenizer(db: sqlite3.Connection, table: str) -> str:
     except sqlite3.DatabaseError as error:
         if not db.in_transaction:  # the database has failed
             raise
-        return str(error) if str(error).startswith("no such tokenizer") else ""
+        return str(error) if str(error).startswith(("no such tokenizer", "unknown tokenizer")) else ""
     return ""
 
 

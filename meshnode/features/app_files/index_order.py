@@ -50,15 +50,21 @@ def _fault(db: sqlite3.Connection, table: str) -> str:
     db.execute("PRAGMA ignore_check_constraints = ON")  # they may need the application's functions
     try:
         lines = db.execute(f"PRAGMA main.integrity_check({quote(table)})").fetchall()
-        if len(lines) >= _TABLE_LINES:  # complaints about values may have crowded out the others
-            lines += db.execute("PRAGMA main.integrity_check(1000000)").fetchall()
-        return next((line for (line,) in lines if " index " in str(line)), "") or _key_fault(db, table)
+        key_fault = _key_fault(db, table)
     except UnicodeDecodeError:
         return "it has text that is not UTF-8"
     except sqlite3.OperationalError as error:
         if not needs_application_code(error):
             raise
         return ""  # then the node cannot write the table either
+    # Complaints about values may have crowded out the others. Only the check of the whole file takes a higher limit.
+    if len(lines) >= _TABLE_LINES:
+        lines += db.execute("PRAGMA main.integrity_check(1000000)").fetchall()
+    indexes = db.execute("SELECT name FROM pragma_index_list(?, 'main')", (table,)).fetchall()
+    for (line,) in lines:
+        if any(f" index {name} " in f"{line} " for (name,) in indexes):
+            return str(line)
+    return key_fault
 
 
 def _key_fault(db: sqlite3.Connection, table: str) -> str:

@@ -98,5 +98,5 @@ def check_virtual_tables(db: sqlite3.Connection, path: Path, synced: Iterable[st
         except sqlite3.OperationalError as error:
             if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:  # another problem, such as a lock or damage
                 raise
-            if not str(error).startswith("no such"):  # the application's own module or tokenizer only gets a warning
+            if not str(error).startswith(("no such", "unknown tokenizer")):  # those are the application's own
                 raise NewerSqliteError(path, f"table {name!r}: {error}") from error

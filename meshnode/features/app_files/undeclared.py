@@ -20,13 +20,13 @@ import re
 import sqlite3
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from meshnode.features.app_files import foreign_keys, ledgers, sql_text
+from meshnode.features.app_files import app_file, foreign_keys, ledgers, sql_text
 from meshnode.features.app_files.naming import ColumnName, Match, TableName, split_words
 from meshnode.features.app_files.schema import application_tables
 from meshnode.features.app_files.tables import as_integer
@@ -310,7 +310,7 @@ def _is_comparable(column: _Column, parent: _Table) -> bool:
 
 def _present(db: sqlite3.Connection, table: str, column: str, values: Collection[Any]) -> Iterator[Any]:
     remaining, name = iter(values), f"{quote(column)} COLLATE BINARY"
-    with suppress(sqlite3.OperationalError):  # even reading the table needs the application's own collation
+    with app_file.if_readable():  # even reading the table needs the application's own collation
         while page := list(islice(remaining, _PARAMETERS)):
             sql = f"SELECT DISTINCT {name} FROM main.{quote(table)} WHERE {name} IN ({', '.join('?' * len(page))})"  # noqa: S608
             yield from (value for (value,) in db.execute(sql, page).fetchall())
@@ -320,7 +320,7 @@ def _long_values(db: sqlite3.Connection, table: _Table, column: str, skip: Colle
     """Yield the values of a column that have room for a long key, except in the rows whose keys are in `skip`."""
     key, name = quote(table.key) if table.key else "NULL", quote(column)
     sql = f"SELECT {key}, {name} FROM main.{quote(table.name)} WHERE length(CAST({name} AS BLOB)) >= {LONG}"  # noqa: S608
-    with suppress(sqlite3.OperationalError), closing(db.execute(sql)) as rows:  # it may need the application's code
+    with app_file.if_readable(), closing(db.execute(sql)) as rows:  # it may need the application's code
         yield from (value for own_key, value in rows if own_key not in skip)
 
 
@@ -348,7 +348,7 @@ def _read_table(db: sqlite3.Connection, name: str) -> _Table:
         indexed=indexed,
     )
     short = ", ".join(f"CASE WHEN length({quote(each)}) <= {_KEY_LENGTH} THEN {quote(each)} END" for each in types)
-    with suppress(sqlite3.OperationalError):  # reading it may need the application's own collation
+    with app_file.if_readable():  # reading it may need the application's own collation
         sample = db.execute(f"SELECT {short} FROM main.{quote(name)} LIMIT {_SAMPLE_ROWS}").fetchall()  # noqa: S608
         table.sample = {column: {row[at] for row in sample} for at, column in enumerate(types)}
         table.is_complete = len(sample) < _SAMPLE_ROWS

@@ -15,6 +15,7 @@ from meshnode.api.views.backup import Progress, no_progress
 from meshnode.errors import BusyError, DamagedError, NotFoundError, StoreError
 from meshnode.features.app_files import app_file
 from meshnode.features.backup import archive
+from meshnode.features.integrity.check_adopted import file_damage
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.findings import Findings
 from meshnode.features.whole_files import inspection
@@ -79,7 +80,9 @@ def take_snapshots(home: Path, store: DatabaseFile, folder: Path, progress: Prog
     snapshots.parts[archive.DATABASE] = snapshots.store.path
     # Files may have been adopted or released meanwhile, so the store's copy decides which belong in the archive.
     for file in read_application_files(snapshots.store, immutable=True):
-        if file.no in copies:
+        if file.no in copies and _has_lost_its_tables(file, copies[file.no]):
+            snapshots.left_out[str(home / file.path)] = "it is empty"
+        elif file.no in copies:
             snapshots.parts[archive.adopted_part(file.no)] = copies[file.no]
             snapshots.included.append(str(home / file.path))
         elif isinstance(file, WholeFile) and file.companions:
@@ -91,6 +94,14 @@ def take_snapshots(home: Path, store: DatabaseFile, folder: Path, progress: Prog
         else:
             snapshots.left_out[str(home / file.path)] = errors.get(file.no, "it was adopted during the copy")
     return snapshots
+
+
+def _has_lost_its_tables(file: ApplicationFile, copy: Path) -> bool:
+    """Return whether a file whose rows have synced is now empty, which to SQLite is no damage."""
+    if isinstance(file, WholeFile) or not file.options.tables:
+        return False
+    with app_file.open_file(copy) as db:
+        return app_file.is_empty(db)
 
 
 def take_snapshot(source: DatabaseFile, path: Path, progress: Progress = no_progress) -> DatabaseFile:
@@ -117,9 +128,8 @@ def count_missing_blobs(snapshot: DatabaseFile) -> int:
 def check_adopted_copies(copies: Iterable[tuple[ApplicationFile, Path]]) -> None:
     """Raise DamagedError if one of these copies of adopted files exists and is damaged."""
     for file, path in (each for each in copies if each[1].exists()):
-        if not isinstance(file, WholeFile):
-            _check_structure(DatabaseFile(path), no_progress)
-        elif inspection.examine(path) is Defect.DAMAGED:
+        is_damaged = inspection.defect_of(path) is Defect.DAMAGED if isinstance(file, WholeFile) else file_damage(path)
+        if is_damaged:
             raise DamagedError(f"the database {path} is damaged")
 
 
@@ -138,7 +148,11 @@ def _copy_adopted(path: Path, copy: Path, progress: Progress) -> None:
         create_private(copy)
         with app_file.open_file(path, BUSY_MS / 1000) as db:
             copy_pages(sqlite3, db, copy, None, lambda done, total: progress("copying", done, total))
-    _check_structure(DatabaseFile(copy), progress)
+    size = copy.stat().st_size
+    progress("checking", 0, size)
+    if file_damage(copy):
+        raise DamagedError(f"the database {path} is damaged")
+    progress("checking", size, size)
 
 
 def _check_structure(snapshot: DatabaseFile, progress: Progress) -> None:

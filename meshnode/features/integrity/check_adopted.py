@@ -3,26 +3,25 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from meshnode.engine.conflicts import conflict_store
-from meshnode.errors import BusyError, CodecError, DamagedError, MeshError, NotFoundError
+from meshnode.errors import BusyError, CodecError, DamagedError, MeshError
 from meshnode.features.adoption import status
 from meshnode.features.adoption.rows import BaseRow, base_page, read_base, read_bindings
-from meshnode.features.app_files import app_file, float_indexes, limits, schema
+from meshnode.features.app_files import app_file, float_indexes, limits, page_check, schema
 from meshnode.features.app_files.newer_sqlite import NewerSqliteError
 from meshnode.features.app_files.tables import AppTable, differing
 from meshnode.features.integrity.check_file import check_file
 from meshnode.features.integrity.check_state import UNREADABLE
 from meshnode.features.integrity.findings import Findings
-from meshnode.features.whole_files import pages, snapshots, state, version_table
+from meshnode.features.whole_files import inspection, pages, snapshots, state, version_table
 from meshnode.features.whole_files import status as whole_status
 from meshnode.features.whole_files.state import Defect
 from meshnode.home.temp_folders import scratch_folder
-from meshnode.model.collations import Collation, define_collations
 from meshnode.model.membership import Membership
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import adopted_files, whole_files
@@ -30,7 +29,6 @@ from meshnode.store.tables.adopted_files import AdoptedFile
 from meshnode.store.tables.whole_files import WholeFile
 
 _PAGE_ROWS: Final = 1024
-_DAMAGED: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 def check_adopted(tx: Tx, home: Path, findings: Findings, *, running: bool) -> None:
@@ -42,18 +40,16 @@ def check_adopted(tx: Tx, home: Path, findings: Findings, *, running: bool) -> N
     for file in adopted_files.read_all(tx):
         path = home / file.path
         problem = problems.get(str(path), "")
-        if damage := file_damage(path, file.options.profile.collations):
-            findings.damaged_files = True
-            problem = f"the file is damaged: {damage}"
+        try:
+            if damage := file_damage(path):
+                findings.damaged_files = True
+                problem = f"the file is damaged: {damage}"
+            if not problem:
+                _compare_file(tx, path, file, findings)
+        except MeshError as error:
+            problem = problem or f"the file could not be checked: {error}"
         if problem:
             findings.add_difference("", str(path), problem)
-            continue
-        try:
-            _compare_file(tx, path, file, findings)
-        except BusyError:
-            pass  # the application locked it just now
-        except MeshError as error:
-            findings.add_difference("", str(path), str(error))
 
 
 def stored_fault(tx: Tx) -> str:
@@ -72,25 +68,21 @@ def stored_fault(tx: Tx) -> str:
     return ""
 
 
-def file_damage(path: Path, stand_ins: Mapping[str, Collation] | None = None) -> str:
-    """Return the first structural fault of an adopted file, or "". A missing, locked or too new file has none."""
+def file_damage(path: Path) -> str:
+    """Return the first structural fault of an adopted file, or "". Raises MeshError if it cannot be checked."""
     findings = Findings()
     try:
-        with app_file.open_file(path) as db, app_file.transaction(db):
-            db.execute("PRAGMA ignore_check_constraints = ON")  # an application's invalid row is not damage
-            check_file(Tx(db, no_fault), sqlite3, findings, float_indexes.unverifiable(db))
-            # The full check has skipped indexes with custom collations, since a stand-in may order them differently.
-            # With stand-ins, `quick_check` can still examine their pages, because it ignores order.
-            define_collations(db, stand_ins or {})
-            if stand_ins and app_file.is_damaged(db):
-                findings.require_rebuild("database file", "`PRAGMA quick_check` fails")
-    except (BusyError, NotFoundError, NewerSqliteError):
-        return ""
+        with app_file.open_file(path) as db:
+            with app_file.transaction(db):
+                db.execute("PRAGMA ignore_check_constraints = ON")  # an application's invalid row is not damage
+                is_whole = check_file(Tx(db, no_fault), sqlite3, findings, float_indexes.unverifiable(db))
+            if not is_whole and (faults := page_check.faults(db, path, limit=1)):
+                return faults[0]
     except MeshError as error:
-        # Only SQLite's corruption errors count. The low byte of an extended result code is the primary one.
-        primary_code = getattr(error.__cause__, "sqlite_errorcode", 0) & 0xFF
-        return str(error.__cause__) if primary_code in _DAMAGED else ""
-    return findings.differences[0].what if findings.needs_rebuild else ""
+        if isinstance(error, NewerSqliteError) or not inspection.is_damage(error.__cause__):
+            raise
+        return str(error.__cause__)
+    return findings.rebuild_reason
 
 
 def synced_tables(tx: Tx, db: sqlite3.Connection, file: AdoptedFile) -> Iterator[tuple[int, AppTable]]:

@@ -7,12 +7,13 @@ valid rows as damaged.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
 from types import ModuleType
 from typing import Final
 
 from meshnode.features.integrity.findings import Findings
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import search_index
 from meshnode.store.tables.affinity import reads_as_number
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.table_writer import is_row_level
@@ -32,18 +33,32 @@ _TYPES: Final = {
 }
 
 
-def check_file(tx: Tx, sqlite: ModuleType, findings: Findings, unverifiable: Collection[str] = ()) -> None:
-    """Record the faults of a database, except for the entries of the `unverifiable` indexes."""
+def check_file(tx: Tx, sqlite: ModuleType, findings: Findings, unverifiable: Collection[str] = ()) -> bool:
+    """Record the faults of a database, except for the entries of the `unverifiable` indexes.
+
+    Return False if the file could be checked only table by table, which leaves some of its pages unchecked.
+    """
+    query = "SELECT name, rootpage FROM main.sqlite_master WHERE type = 'table' ORDER BY name"
+    tables = dict(tx.execute(query).fetchall())
+    try:
+        lines, is_whole = _complaints(tx, str(_LINES)), True
+    except sqlite.Error as error:
+        if not is_row_level(error):  # the database failed, not just this statement
+            raise
+        lines, is_whole = _check_each(tx, sqlite, findings, tables), False
+    # From 3.44 on, SQLite checks virtual tables too. An index that its application has left outdated is not damage.
+    of_virtual_tables = _check_each(tx, sqlite, Findings(), _applications_virtual_tables(tables)) if lines else []
     false_positives: set[str] = set()  # at most a few per column: the lines name no row
-    for line in _run_integrity_check(tx, sqlite, findings):
-        if line == "ok" or line in false_positives or any(f"index {name} " in f"{line} " for name in unverifiable):
+    for line in lines:
+        if line in false_positives or any(f"index {name} " in f"{line} " for name in unverifiable):
             continue
         if _is_false_positive(tx, line):
             false_positives.add(line)
-        elif _is_constraint_violation(line):
+        elif line in of_virtual_tables or _is_constraint_violation(line):
             findings.add_difference("", "database file", line)
         else:
             findings.require_rebuild("database file", line)
+    return is_whole
 
 
 def _is_constraint_violation(line: str) -> bool:
@@ -53,17 +68,22 @@ def _is_constraint_violation(line: str) -> bool:
     )
 
 
-def _run_integrity_check(tx: Tx, sqlite: ModuleType, findings: Findings) -> list[str]:
-    """Return SQLite's findings. Check table by table if an index needs an application's function or collation."""
-    try:
-        return [line for (line,) in tx.execute(f"PRAGMA integrity_check({_LINES})")]
-    except sqlite.Error as error:
-        if not is_row_level(error):  # the database failed, not just this statement
-            raise
+def _applications_virtual_tables(root_pages: Mapping[str, int]) -> list[str]:
+    virtual = [name for name, root_page in root_pages.items() if not root_page]
+    own, _ = search_index.derived_tables(map(str, root_pages))
+    return [name for name in virtual if name not in own]
+
+
+def _complaints(tx: Tx, table_or_limit: str) -> list[str]:
+    return [line for (line,) in tx.execute(f"PRAGMA main.integrity_check({table_or_limit})") if line != "ok"]
+
+
+def _check_each(tx: Tx, sqlite: ModuleType, findings: Findings, tables: Iterable[str]) -> list[str]:
+    """Return SQLite's complaints about some tables, and record those that need an application's code."""
     lines = []
-    for (name,) in tx.execute("SELECT name FROM main.sqlite_master WHERE type = 'table' ORDER BY name").fetchall():
+    for name in tables:
         try:
-            lines += [line for (line,) in tx.execute(f"PRAGMA main.integrity_check({quote(name)})")]
+            lines += _complaints(tx, quote(name))
         except sqlite.Error as error:
             if not is_row_level(error):
                 raise

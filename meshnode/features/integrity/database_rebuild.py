@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from meshnode.errors import BusyError, DamagedError, StoreError, reason_of
+from meshnode.errors import BusyError, DamagedError, MeshError, StoreError, reason_of
 from meshnode.features.app_files import app_file
 from meshnode.features.integrity.check_adopted import file_damage, shown_rows, synced_tables
 from meshnode.features.integrity.page_reader import Pages
@@ -291,12 +291,14 @@ def _install(old: BinaryIO | None, path: Path) -> None:
 def damaged_files(home: Home, key: SiteKey) -> list[AdoptedFile]:
     """Return the adopted files that need a rebuild, or whose rebuild was interrupted."""
     files = read_adopted_files(database_of(home, key))
-    paths = {file.no: (home.path / file.path).resolve() for file in files}
-    return [
-        file
-        for file in files
-        if is_half_replaced(paths[file.no]) or file_damage(paths[file.no], file.options.profile.collations)
-    ]
+    return [file for file in files if _needs_rebuild((home.path / file.path).resolve())]
+
+
+def _needs_rebuild(path: Path) -> bool:
+    try:
+        return is_half_replaced(path) or bool(file_damage(path))
+    except MeshError:  # `check` reports that it is missing, locked or too new
+        return False
 
 
 def rebuild_file(home: Home, key: SiteKey, file: AdoptedFile) -> SalvageReport:

@@ -59,11 +59,13 @@ class Findings(msgspec.Struct):
     differences: list[DifferenceView] = []
     repairable: Repairable = msgspec.field(default_factory=Repairable)
     needs_rebuild: bool = False
+    rebuild_reason: str = ""  # the first such damage
     damaged_files: bool = False  # an adopted file needs a rebuild
 
     def require_rebuild(self, where: str, what: str) -> None:
         """Note damage that only a rebuild of the database repairs."""
         self.needs_rebuild = True
+        self.rebuild_reason = self.rebuild_reason or what
         self.add_difference("", where, what)
 
     def add_difference(self, table: str, where: str, what: str) -> None:

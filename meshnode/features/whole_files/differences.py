@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from meshnode.errors import CodecError, DamagedError
+from meshnode.features.app_files import page_check
 from meshnode.features.whole_files import inspection, pages, readable, version_table
 from meshnode.features.whole_files.versions import PLAIN_BYTES, Stored
 from meshnode.home.temp_folders import scratch_folder
@@ -147,7 +148,7 @@ def _compare_databases(dbs: Sequence[sqlite3.Connection], prefix: str) -> Iterat
         keys = (_names(having[0], sql, table) for sql in (f"{_COLUMNS} WHERE pk", _UNIQUE))
         key = next((each for each in keys if each and set(each) <= set(columns)), ["_rowid_"])
         sql = f"SELECT {', '.join(map(quote, key + columns))} FROM {quote(table)} NOT INDEXED"  # noqa: S608
-        rows = [inspection.with_stand_ins(db, sql) if db in having and columns else () for db in dbs]
+        rows = [page_check.with_stand_ins(db, sql) if db in having and columns else () for db in dbs]
         yield prefix + (table.rpartition("_")[0] if kinds[table] == "shadow" else table), _compare(rows, columns, "row")
 
 

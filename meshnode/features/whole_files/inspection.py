@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from meshnode.errors import StoreError
-from meshnode.features.app_files import app_file, newer_sqlite
+from meshnode.features.app_files import page_check
 from meshnode.features.whole_files import pages
 from meshnode.features.whole_files.state import Defect, Reading
 from meshnode.features.whole_files.versions import COUNTED_ROWS, MAX_TABLES, PLAIN_BYTES, Content
@@ -25,7 +25,6 @@ _DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _LEAKED_PAGE: Final = re.compile(r"Page (\d+)(?::| is) never used")
 _MAX_FAULTS: Final = 1_000_000  # that are read from one check
 _QUEUE_NAME: Final = re.compile("dirty|dirtied|queue|pending", re.IGNORECASE)
-_MISSING_CODE: Final = re.compile(r"no such collation sequence: (.+)|(?:unknown|no such) function: (.+?)(?:\(\))?")
 
 
 def open_copy(copy: Path) -> closing[sqlite3.Connection]:
@@ -54,7 +53,7 @@ def defect_of(copy: Path) -> Defect | None:
         return Defect.DAMAGED
     try:
         with open_copy(copy) as db:
-            return _check(db)
+            return _check(db, copy)
     except sqlite3.Error as error:
         if is_damage(error):
             return Defect.DAMAGED
@@ -64,7 +63,7 @@ def defect_of(copy: Path) -> Defect | None:
 def leaked_pages(copy: Path) -> set[int]:
     """Return the pages that are neither in use nor free, or none if a database may have any other fault."""
     with suppress(sqlite3.DatabaseError), open_copy(copy) as db:
-        leaks = list(map(_LEAKED_PAGE.fullmatch, _structural_faults(db, _MAX_FAULTS)))
+        leaks = list(map(_LEAKED_PAGE.fullmatch, page_check.faults(db, copy, _MAX_FAULTS)))
         if all(leaks) and len(leaks) < _MAX_FAULTS:
             return {int(each[1]) for each in leaks if each}
     return set()
@@ -90,23 +89,6 @@ def chunks_of(copy: Path) -> Iterator[bytes]:
     """Yield the content of one of the node's own copies."""
     with copy.open("rb") as file:
         yield from iter(partial(file.read, pages.CHUNK_BYTES), b"")
-
-
-def with_stand_ins(db: sqlite3.Connection, sql: str) -> sqlite3.Cursor:
-    """Run a query, after defining a substitute for each collation and function that only the application has."""
-    defined = set()
-    while True:
-        try:
-            return db.execute(sql)
-        except sqlite3.OperationalError as error:
-            missing = _MISSING_CODE.fullmatch(str(error))
-            if missing is None or missing[0] in defined:
-                raise
-            defined.add(missing[0])
-            if missing[1]:
-                db.create_collation(missing[1], lambda left, right: (left > right) - (left < right))
-            else:
-                db.create_function(missing[2], -1, lambda *_: 0, deterministic=True)
 
 
 def schema_of(db: sqlite3.Connection) -> list[tuple[Any, ...]]:
@@ -141,39 +123,16 @@ def table_names(db: sqlite3.Connection) -> dict[str, str]:
     return {f"{zlib.crc32(ascii(name).encode()):08x}": name for (name,) in db.execute(sql) if type(name) is str}
 
 
-def _check(db: sqlite3.Connection) -> Defect | None:
-    """Return a database's defect, if any. What only the application can check is no damage."""
-    is_parsed = True
-    try:
-        app_file.load_schema(db)
-    except sqlite3.DatabaseError as error:
-        if not newer_sqlite.is_unknown_format(error):
-            raise
-        is_parsed = False
-        db.execute("PRAGMA writable_schema = ON")  # skips the definitions that this SQLite cannot parse
-    if not db.execute("SELECT 1 FROM sqlite_master").fetchone():
-        return Defect.EMPTY
-    try:
-        # A skipped table's pages seem to have leaked.
-        if any(is_parsed or not _LEAKED_PAGE.fullmatch(each) for each in _structural_faults(db)):
-            return Defect.DAMAGED
-    except sqlite3.OperationalError as error:
-        if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_ERROR:
-            raise
-    return None
-
-
-def _structural_faults(db: sqlite3.Connection, limit: int = 100) -> list[str]:
-    db.execute("PRAGMA ignore_check_constraints = ON")
-    # These are reported first, under a heading. Other rows are about the application's constraints.
-    (report,) = with_stand_ins(db, f"PRAGMA quick_check({limit})").fetchone()
-    return str(report).splitlines()[1:] if str(report).startswith("***") else []
+def _check(db: sqlite3.Connection, copy: Path) -> Defect | None:
+    if page_check.faults(db, copy):
+        return Defect.DAMAGED
+    return None if schema_of(db) else Defect.EMPTY
 
 
 def _count_rows(db: sqlite3.Connection, table: str) -> int:
     sql = f"SELECT count(*) FROM {quote(table)} NOT INDEXED"  # noqa: S608
     try:
-        return int(with_stand_ins(db, sql).fetchone()[0])
+        return int(page_check.with_stand_ins(db, sql).fetchone()[0])
     except sqlite3.DatabaseError:  # a table that cannot be read here may have rows
         return 1
 

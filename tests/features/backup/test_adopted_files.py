@@ -78,6 +78,19 @@ def test_an_unusable_file_is_reported_and_the_store_is_backed_up(tmp_path, file,
     assert (list(view.left_out), view.unchanged, view.events, app.read_bytes()) == ([str(app)], [str(app)], 1, good)
 
 
+@pytest.mark.parametrize("content", [bytes(4096), b""], ids=["damaged", "emptied"])
+def test_an_incomplete_backup_never_replaces_another(tmp_path, file, content):
+    home, app = adopted_home(tmp_path)
+    backup(file, home)
+    complete = file.read_bytes()
+    app.write_bytes(content)
+    for _night in range(2):
+        view = backup(file, home, force=True)
+        assert (view.file, list(view.left_out)) == (f"{file}.incomplete", [str(app)])
+    assert file.read_bytes() == complete
+    assert list(restore(view.file, home, dry_run=True).left_out) == [str(app)]
+
+
 def test_a_damaged_file_in_a_backup_changes_nothing(tmp_path, file):
     home, app = adopted_home(tmp_path)
     backup(file, home)

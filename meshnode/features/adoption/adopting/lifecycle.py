@@ -39,7 +39,7 @@ from meshnode.features.adoption.state import bindings
 from meshnode.features.adoption.state.bindings import Scan
 from meshnode.features.adoption.state.session import Host, is_expected
 from meshnode.features.adoption.state.workspace import mesh_schema
-from meshnode.features.app_files import app_file, roots, schema, setup
+from meshnode.features.app_files import app_file, page_check, roots, schema, setup
 from meshnode.features.app_files.paths import Root
 from meshnode.features.app_files.setup import Catalog
 from meshnode.features.app_files.tables import AppTable
@@ -131,7 +131,7 @@ def check_adoptable(path: Path) -> None:
         raise StoreError(f"{path} cannot be adopted: it or its folder is read-only")
     with app_file.open_file(path, _BUSY_S) as db:
         allow_schema_edits(sqlite3, db)  # raises if this SQLite forbids the schema edits that adoption needs
-        if app_file.is_damaged(db):
+        if page_check.faults(db, path, limit=1):
             raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
 
 

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from meshnode.features.adoption.declarations.sections import with_sections
@@ -197,7 +196,7 @@ def _count_dangling(db: sqlite3.Connection) -> dict[str, dict[str, int]]:
     sql = "SELECT parent, count(*) FROM pragma_foreign_key_check(?, 'main') GROUP BY parent"
     counts = {}
     for table in schema.application_tables(db):
-        with suppress(sqlite3.OperationalError):  # a key that SQLite cannot enforce, or that needs the application
+        with app_file.if_readable():  # a key that SQLite cannot enforce, or that needs the application
             if rows := db.execute(sql, (table,)).fetchall():
                 counts[table] = dict(rows)
     return counts

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -84,5 +83,5 @@ def _users_values(session: Session, db: sqlite3.Connection, local: list[str]) ->
                 if value is not None and all(each.digests.get(name) != digest(value) for each in originals):
                     yield value
     for name in local:
-        with suppress(sqlite3.OperationalError):  # it is gone, or needs the application's code
+        with app_file.if_readable():  # it is gone, or needs the application's code
             yield from (value for row in db.execute(f"SELECT * FROM main.{quote(name)}") for value in row)  # noqa: S608

@@ -10,7 +10,6 @@ import json
 import re
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from itertools import combinations
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
@@ -107,7 +106,7 @@ class _TableDraft:
         self._plain = [each for each in self.columns if each not in (*self._key, *self._references)]
         self.rows: list[dict[str, Any]] = []
         short = (f"CASE WHEN length({each}) <= {_SAMPLE_LENGTH} THEN {each} END" for each in map(quote, self.columns))
-        with suppress(sqlite3.OperationalError):  # reading it needs the application's own collation
+        with app_file.if_readable():  # reading it needs the application's own collation
             rows = db.execute(f"SELECT {', '.join(short)} FROM main.{quote(name)} LIMIT {_SAMPLE_ROWS}")  # noqa: S608
             self.rows = [dict(zip(self.columns, row, strict=True)) for row in rows]
 
