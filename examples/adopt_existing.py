@@ -42,12 +42,12 @@ async def main(folder: Path) -> None:
     by_python(lap, TABLE)
 
     async with Node.open(folder / "desk", name="desk", listen="127.0.0.1", mdns_enabled=False) as at_desk:
-        await at_desk.adopt_file(desk)
+        await at_desk.adopt_file(desk, whole=False)
         invite = (await at_desk.invite()).invite
         async with Node.open(
             folder / "lap", name="lap", invite=invite, listen="127.0.0.1", mdns_enabled=False
         ) as at_lap:
-            await at_lap.adopt_file(lap)
+            await at_lap.adopt_file(lap, whole=False)
             await at_lap.wait_synced()
 
             by_shell(lap, "UPDATE tasks SET done = 1 WHERE title = 'Milk'")

@@ -41,11 +41,11 @@ async def main(folder: Path) -> None:
     await asyncio.gather(django(desk_db, "migrate"), django(lap_db, "migrate"))
 
     async with Node.open(folder / "desk", name="desk", listen="127.0.0.1", mdns_enabled=False) as desk:
-        await desk.adopt_file(desk_db)
+        await desk.adopt_file(desk_db, whole=False)
         invite = (await desk.invite()).invite
         async with Node.open(folder / "lap", name="lap", invite=invite, listen="127.0.0.1", mdns_enabled=False) as lap:
             # `migrate` created the permissions in both files. Merging matches them by their unique names.
-            await lap.adopt_file(lap_db, existing="merge")
+            await lap.adopt_file(lap_db, whole=False, existing="merge")
             await lap.wait_synced()
 
             await lap.set_online(False)

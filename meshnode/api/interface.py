@@ -659,10 +659,14 @@ class Operations:
     ) -> AdoptedView:
         """Back up an application's SQLite file, and sync it from now on. `adopted_files` shows the progress.
 
-        With `whole`, the file syncs as a unit under the name `schema`, and nothing is added to it or merged. A missing
-        file is created. `existing="replace"` gives it the mesh's version, and "edited" syncs a file that paused as
-        emptied or unrelated. `companions` adds other databases and small files, which share its versions and are
-        installed with it. No other option applies. An adopted file keeps its mode until it is released.
+        `whole=False` merges rows, and `whole=True` never merges. Without it, a file syncs as it does on the other
+        devices, by rows if it has a profile, or whole if it is a known application's. Any other raises UsageError. An
+        adopted file keeps its mode until it is released.
+
+        A whole file syncs as a unit under the name `schema`, and nothing is added to it. A missing file is created.
+        `existing="replace"` gives it the mesh's version, and "edited" syncs a file that paused as emptied or unrelated.
+        `companions` adds other databases and small files, which share its versions and are installed with it. A known
+        application's file gets its name and companions by itself. No other option applies.
 
         `profile` is the name of a shipped application profile, the path of your own, or "none", and holds for every
         device. By default the file gets the other members' profile, or else a shipped one that recognizes it. `roots`

@@ -51,7 +51,8 @@ if TYPE_CHECKING:
     from meshnode.features.table_files.import_service import ImportService
     from meshnode.features.tables.queries import TableQueries
     from meshnode.features.tables.service import TableService
-    from meshnode.features.whole_files.service import FileRouter, WholeFileService
+    from meshnode.features.whole_files.router import FileRouter
+    from meshnode.features.whole_files.service import WholeFileService
 
 OCCASIONAL: Final = frozenset(
     {"adoption", "bundles", "conflicts", "doctor", "files", "history_queries", "integrity", "joining", "reverts"}
@@ -169,9 +170,9 @@ class Services:
 
     @cached_property
     def files(self) -> FileRouter:
-        from meshnode.features.whole_files.service import FileRouter
+        from meshnode.features.whole_files.router import FileRouter
 
-        return FileRouter(self._runtime, self.adoption, self.whole_files)
+        return FileRouter(self._runtime, self.adoption, self.whole_files, self.status.status)
 
     @cached_property
     def retention(self) -> RetentionService:

@@ -90,7 +90,7 @@ async def two_devices(folder: Path, rows: int, tables: int = 1) -> AsyncIterator
         for node, size in ((NodeProcess(founder, port), rows), (NodeProcess(member, free_port(), (port,)), 0)):
             path = create_database(node.home.path.with_suffix(".db"), size, tables=tables)
             await stack.enter_async_context(node)
-            await node.client.adopt_file(path)
+            await node.client.adopt_file(path, whole=False)
             devices.append(AdoptedFile(node, path, stack.enter_context(closing(connect(path)))))
         one, two = devices
         await until(two.app, "SELECT 1 WHERE ? = (SELECT count(*) FROM items)", rows, poll_s=0.1)
@@ -124,7 +124,7 @@ async def _write_round(folder: Path, key_type: str, rows: int) -> dict[str, list
     home = await create_founder_home(folder / "home")
     paths = [create_database(folder / f"{name}.db", 0, key_type) for name in ("plain", "empty", "adopted")]
     async with open_local(home, writing=True) as node:
-        await node.adopt_file(paths[2])
+        await node.adopt_file(paths[2], whole=False)
     costs: dict[str, list[float]] = {}
     with ExitStack() as stack:
         apps = [stack.enter_context(closing(connect(path))) for path in paths]
@@ -187,7 +187,7 @@ async def adopt(folder: Path, options: argparse.Namespace) -> Figures:
         path = create_database(folder / f"{number}.db", rows)
         async with NodeProcess(home, free_port()) as node:
             cpu, begun = fine_cpu_s(node.pid), time.perf_counter()
-            assert (await node.client.adopt_file(path)).signed == rows
+            assert (await node.client.adopt_file(path, whole=False)).signed == rows
             runs.append(
                 {
                     "rows_per_s": rows / (time.perf_counter() - begun),
@@ -229,7 +229,7 @@ def _overhead(folder: Path, options: argparse.Namespace) -> Figures:
 
         batched = _cpu_s(write_batch, batches) * batches / rows
         put = spaced(lambda number: node.put("plain", {"id": number}, {"title": "first"}))
-        adopting = _cpu_s(lambda _: (node.adopt_file(path, schema="app"), node.wait_synced()), 1) / rows
+        adopting = _cpu_s(lambda _: (node.adopt_file(path, whole=False, schema="app"), node.wait_synced()), 1) / rows
         unrelated = spaced(lambda number: node.put("plain", {"id": number}, {"title": "second"}))
         captured = spaced(lambda number: app.execute(UPDATE, (f"write {number}", 1 + number % rows)))
     pairs = {

@@ -152,6 +152,11 @@ class Device:
     def json(self, *words):
         return json.loads(self.run(*words, "--output", "json"))
 
+    def adopt_rows(self, file, *flags):
+        """Adopt a file by rows, which was the only mode of the first releases."""
+        mode = ["--rows"] if "--rows" in self.run("adopt", "--help") else []
+        return self.run("adopt", file, *mode, *flags)
+
     @contextmanager
     def running(self, *peers):
         """Run the node on loopback, and yield its address."""

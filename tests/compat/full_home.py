@@ -49,14 +49,14 @@ def use_relative_paths(device):
     store = device.home / "meshnode.db"
     execute(store, f"UPDATE meshnode_files SET path = replace(path, '{device.home}/', '')")
     (first,) = sql(store, "SELECT path FROM meshnode_files ORDER BY no LIMIT 1")
-    device.run("adopt", device.home / first[0])  # rewrites the manifest, which has the paths too
+    device.adopt_rows(device.home / first[0])  # rewrites the manifest, which has the paths too
     shutil.rmtree(device.home / "before-adopt", ignore_errors=True)  # an empty file is not copied
 
 
 def adopt_files(device, *, with_rows):
     for name, (schema, rows, flags) in ADOPTIONS.items():
         execute(device.home / name, schema + (rows if with_rows else ""))
-        device.run("adopt", device.home / name, *flags)
+        device.adopt_rows(device.home / name, *flags)
     use_relative_paths(device)
 
 

@@ -112,7 +112,7 @@ def adopt(device, number):
     database = device.home / "app.db"
     sql(database, "CREATE TABLE items (id TEXT PRIMARY KEY, value)")
     sql(database, "INSERT INTO items VALUES ('signed', x'00ff')")
-    device.run("adopt", database)
+    device.adopt_rows(database)
     if number >= WORKING_COPY_FORMAT:
         full_home.use_relative_paths(device)
     else:
@@ -138,7 +138,7 @@ def write_adopted(folder, build):
         device.run("table", "add", "notes", "--key", "id:TEXT")
         execute(device, script)
         tables = (f"--table={name}" for name in ("items", "pairs", "numbered"))
-        device.run("adopt", device.home / "app.db", *tables, "--own-numbers")
+        device.adopt_rows(device.home / "app.db", *tables, "--own-numbers")
         use_relative_path(device)
 
     desk.run("init", "--name", "desk")

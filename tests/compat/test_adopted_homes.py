@@ -106,12 +106,12 @@ def test_a_released_peer_holds_the_events_of_a_token_keyed_table(desk, build_of)
     laptop, bundle = Device(desk.with_name("laptop"), build_of(OLDEST_RELEASE)), desk.with_name("bundle")
     table = "CREATE TABLE tasks (id INTEGER PRIMARY KEY, label TEXT);"
     execute(desk / "app.db", f"{table} INSERT INTO tasks (label) VALUES ('a'), ('b')")
-    done(desk, "adopt", str(desk / "app.db"), "--table", "tasks")
+    done(desk, "adopt", str(desk / "app.db"), "--rows", "--table", "tasks")
     done(desk, "export-events", str(bundle), "--all")
     laptop.run("import-events", bundle)
     assert (laptop.json("status")["held"], content(laptop.home / "app.db")) == (2, EXPECTED)
     execute(laptop.home / "app.db", table)
-    done(laptop.home, "adopt", str(laptop.home / "app.db"), "--table", "tasks")
+    done(laptop.home, "adopt", str(laptop.home / "app.db"), "--rows", "--table", "tasks")
     assert sql(laptop.home / "app.db", "SELECT * FROM tasks") == [(1, "a"), (2, "b")]
 
 

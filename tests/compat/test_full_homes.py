@@ -109,7 +109,7 @@ def test_stored_conflicts_can_be_resolved(desk, expected):
 @pytest.mark.parametrize("commit", live(COMMITS))
 def test_an_upgraded_home_syncs_with_its_peer_and_adopts_the_released_file_again(desk, laptop):
     # 0.1.1 left nothing by which to tell its file from another, and the file has been edited since.
-    done(desk, "adopt", str(desk / "released.db"), "--schema", "released", "--existing", "edited")
+    done(desk, "adopt", str(desk / "released.db"), "--rows", "--schema", "released", "--existing", "edited")
     execute(desk / "partial.db", "INSERT INTO entries VALUES ('ours', NULL)")
     execute(laptop.home / "partial.db", "INSERT INTO entries VALUES ('theirs', NULL)")
     sql(laptop.home / "library.db", "UPDATE books SET cover = zeroblob(1200000) WHERE id = 2")

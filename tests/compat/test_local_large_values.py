@@ -34,8 +34,8 @@ def old(build_of, tmp_path, request):
         sql(tmp_path / f"{name}.db", "CREATE TABLE t (id TEXT PRIMARY KEY, label, data)")
     for key in ("updated", "edited", "text", "recreated"):
         sql(tmp_path / "old.db", f"INSERT INTO t VALUES ('{key}', 'old', x'00')")
-    old.run("adopt", tmp_path / "old.db")
-    done(tmp_path / "peer", "adopt", str(tmp_path / "peer.db"))
+    old.adopt_rows(tmp_path / "old.db")
+    done(tmp_path / "peer", "adopt", str(tmp_path / "peer.db"), "--rows")
     execute(tmp_path / "old.db", WRITES)
     old.run("export-events", tmp_path / "bundle", "--all")
     done(tmp_path / "peer", "import-events", str(tmp_path / "bundle"))

@@ -44,17 +44,17 @@ def test_table_with_a_renumbered_key_syncs_once_the_release_is_upgraded(build_of
     profile = tmp_path / "wiki.toml"
     profile.write_text('tables.wiki.unique = [{ columns = ["name", "version"], on_clash = "renumber" }]')
     host.run("init", "--name", "host")
-    host.run("adopt", host_file, "--profile", profile)
+    host.adopt_rows(host_file, "--profile", profile)
     with host.running() as address:
         guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
-        guest.run("adopt", guest_file)
+        guest.adopt_rows(guest_file)
         execute(guest_file, "INSERT INTO wiki VALUES ('p', 1, 'guest')")
         with guest.running(address):
             until(lambda: "upgrade meshnode" in str(host.attempt("wait", "--all", "--timeout", 1)))
         guest = Device(guest.home)
         with guest.running(address):
             guest.run("release")
-            guest.run("adopt", guest_file)
+            guest.adopt_rows(guest_file)
             wait_until_synced(host, guest)
     assert [sql(file, "SELECT version, text FROM wiki ORDER BY 1") for file in files] == [
         [(1, "host"), (2, "guest")]
@@ -67,11 +67,11 @@ def test_adopted_files_and_blobs_sync_both_ways(builds, tmp_path):
     execute(host_file, LIBRARY + LIBRARY_ROWS)
     execute(guest_file, LIBRARY)
     host.run("init", "--name", "host")
-    host.run("adopt", host_file, "--local", "drafts")
+    host.adopt_rows(host_file, "--local", "drafts")
     host.run(*PHOTOS)
     with host.running() as address:
         guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
-        guest.run("adopt", guest_file, "--local", "drafts")
+        guest.adopt_rows(guest_file, "--local", "drafts")
         with guest.running(address):
             wait_until_synced(host, guest)
             assert sql(guest_file, BOOKS) == [
@@ -119,10 +119,10 @@ def test_a_key_with_a_collation_syncs_both_ways(builds, tmp_path):
     execute(host_file, TAGS + "INSERT INTO tags VALUES ('Work'); INSERT INTO posts VALUES ('by host', 'work');")
     execute(guest_file, TAGS)
     host.run("init", "--name", "host")
-    host.run("adopt", host_file)
+    host.adopt_rows(host_file)
     with host.running() as address:
         guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
-        guest.run("adopt", guest_file)
+        guest.adopt_rows(guest_file)
         with guest.running(address):
             wait_until_synced(host, guest)
             execute(guest_file, "INSERT INTO posts VALUES ('by guest', 'WORK')")
@@ -150,10 +150,10 @@ def test_a_shipped_profile_is_not_used_unasked_beside_a_release(build_of, tmp_pa
     with host.running() as address:
         assert host.json("adopt", tmp_path / "host.db", "--dry-run")["profile"] == "ipython"
         guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
-        guest.run("adopt", tmp_path / "guest.db")
+        guest.adopt_rows(tmp_path / "guest.db")
         with guest.running(address):
             wait_until_synced(host, guest)
-            adopted = host.json("adopt", tmp_path / "host.db")
+            adopted = host.json("adopt", tmp_path / "host.db", "--rows")
             assert (adopted["profile"], "upgrade it first" in adopted["warnings"][0]) == ("", True)
             wait_until_synced(host, guest)
     assert sql(tmp_path / "guest.db", "SELECT source FROM history") == [("x",)]

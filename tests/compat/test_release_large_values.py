@@ -23,7 +23,7 @@ def test_the_release_as_receiver_relay_and_after_its_upgrade(build_of, tmp_path)
             device.run("join", author.json("invite")["invite"], "--yes", "--name", device.home.name)
     for device, file in zip((author, old, third), files, strict=True):
         sql(file, SCHEMA)
-        device.run("adopt", file)
+        device.adopt_rows(file)
     sql(files[0], "INSERT INTO t VALUES('x', 'new', randomblob(1200000))")
     with author.running() as address, old.running(address):
         until(lambda: sql(files[1], ROWS))

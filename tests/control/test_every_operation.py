@@ -229,7 +229,7 @@ async def _adoption(ask: Asker, file: Path) -> None:
     with closing(sqlite3.connect(file)) as db:
         db.executescript("CREATE TABLE songs (id INTEGER PRIMARY KEY, title); INSERT INTO songs VALUES (1, 'a')")
     assert 'tables = ["songs"]' in await ask("draft-profile", file=str(file))
-    await ask("adopt-file", file=str(file))
+    await ask("adopt-file", file=str(file), whole=False)
     await ask("adopted-files")
     await ask("release-file", file=str(file))
     await ask("adopt-file", file=str(file), whole=True, schema="whole")

@@ -36,7 +36,7 @@ def capture(target: Path) -> None:
         notes = desk.do(desk.node.table("notes", Note).create(key="id"))
         desk.do(notes.upsert(*(Note(f"n{number}", "Milk") for number in range(240))))
         execute(folder / "cookbook.db", SCHEMA, ROWS)
-        desk.do(desk.node.adopt_file(folder / "cookbook.db", schema="cookbook"))
+        desk.do(desk.node.adopt_file(folder / "cookbook.db", whole=False, schema="cookbook"))
         peers = {}
         for name in PEERS:
             invite = desk.do(desk.node.invite()).invite
@@ -45,7 +45,7 @@ def capture(target: Path) -> None:
             peers[name] = peer
             peer.wait_synced("desk")
             execute(folder / f"{name}.db", SCHEMA)
-            peer.adopt_file(folder / f"{name}.db", schema="cookbook", existing="replace")
+            peer.adopt_file(folder / f"{name}.db", whole=False, schema="cookbook", existing="replace")
             desk.do(desk.node.wait_synced(name))
         # Follow the manual's advice, so that the page shows a healthy mesh.
         (folder / "desk" / "recovery.key").rename(folder / "recovery.key")

@@ -50,7 +50,7 @@ def test_a_file_can_be_adopted(folder, tmp_path):
             "CREATE TABLE notes (id TEXT PRIMARY KEY, title TEXT); INSERT INTO notes VALUES ('n1', 'Milk')"
         )
     done(home, "init")
-    done(home, "adopt", str(file))
+    done(home, "adopt", str(file), "--rows")
     done(home, "put", "notes", "id=n2", "title=Tea")
     assert "Milk" in done(home, "rows", "notes").out
     with closing(sqlite3.connect(file)) as db:

@@ -30,7 +30,7 @@ def adopted_home(folder):
     app.parent.mkdir()
     execute(app, f"{SCHEMA} INSERT INTO items (label) VALUES ('first'); INSERT INTO drafts VALUES ('local')")
     done(home, "init")
-    done(home, "adopt", str(app), "--local", "drafts")
+    done(home, "adopt", str(app), "--rows", "--local", "drafts")
     return home, app
 
 
@@ -44,7 +44,7 @@ def add_peer(home):
 
     asyncio.run(pair())
     execute(app, SCHEMA)
-    done(peer, "adopt", str(app), "--local", "drafts")
+    done(peer, "adopt", str(app), "--rows", "--local", "drafts")
     sync(home, peer)
     return peer, app
 

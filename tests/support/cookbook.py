@@ -112,6 +112,6 @@ async def kitchen(folder, schema=SCHEMA, rows=ROWS, names=("desk", "lap")):
         paths = [folder / f"{name}.db" for name in names]
         for node, path in zip(mesh, paths, strict=True):
             execute(path, schema, rows if path is paths[0] else "")
-            await node.adopt_file(path)
+            await node.adopt_file(path, whole=False)
             await mesh.wait_synced()
         yield Kitchen(mesh, paths)

@@ -89,7 +89,7 @@ async def orm_mesh(folder, module, environments=None):
 async def adopt(devices, **options):
     """Adopt each device's database in turn."""
     for device in devices:
-        await device.node.adopt_file(device.file, **options)
+        await device.node.adopt_file(device.file, whole=False, **options)
         await sync(devices)
 
 

@@ -30,8 +30,9 @@ class AdoptedView(Struct, frozen=True, kw_only=True):
     whole: bool = False  # the file syncs as a unit, so no tables are listed
     companions: list[str] = []  # the files that sync with a whole file
     nearby: list[str] = []  # other databases in its folder, which may belong with it
+    schema: str = ""  # a whole file's name in the mesh
     mesh_file_name: str = ""  # the name of the whole file that the mesh already has under this schema
-    whole_recommended: bool = False  # the file is new, has no profile, and no other device is known to sync its rows
+    whole_recommended: bool = False  # it is new, has no profile and syncs nowhere else, so `whole` must be given
 
 
 class ReleasedView(Struct, frozen=True, kw_only=True):

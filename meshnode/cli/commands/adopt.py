@@ -29,10 +29,7 @@ _MODES = {
     "whole": "Whole file, recommended. Nothing is added or merged, so use one device at a time",
     "rows": "Rows. Changes merge, but that is right only if the schema states the application's rules",
 }
-_NO_PROFILE = (
-    "without a profile, merging rows is right only if the schema states the application's rules: `--whole` never "
-    "merges, and `--rows` turns this warning off"
-)
+_NO_MODE = "the file has no profile, so adopting it needs `--whole`, which is recommended, or `--rows`, as shown here"
 _ORIGINS = {
     "replace": "New: the application has just created it. Back it up, and give it the mesh's rows",
     "copy": "Copy of another device's file. Where they differ, the mesh wins",
@@ -63,7 +60,7 @@ def _parse_root(text: str) -> tuple[str, str]:
 @argument("database", metavar="FILE", help="the application's SQLite database")
 @one_of(
     flag("--whole", "sync the file as a unit, and never merge", default=None),
-    argument("--rows", action="store_false", dest="whole", default=None, help="merge rows, without asking"),
+    argument("--rows", action="store_false", dest="whole", default=None, help="merge the changes to its rows"),
 )
 @repeatable("--with", "FILE", "a database or small file that belongs with a whole file (repeatable)", dest="companions")
 @flag("--dry-run", "list what would sync and change, and change nothing")
@@ -117,10 +114,12 @@ def run_adopt(options: argparse.Namespace) -> None:
     With --whole, the file syncs as a unit, for use on one device at a time. Nothing is added to it, and it is
     replaced only while it is closed. Changes on two devices are one conflict, and do not merge. If the application
     keeps related data in other files, name each with --with on every device, or it may find that they do not match.
-    Of the other options, only --schema and --existing apply.
+    Those of known applications are added for you. Of the other options, only --schema and --existing apply.
 
-    With --rows, changes merge. That is right only if the schema or a profile states the application's rules. For a file
-    without a profile, a terminal asks which you want, and a script gets rows with a warning.
+    With --rows, changes merge. That is right only if the schema or a profile states the application's rules.
+
+    With neither, a file syncs as it does on the other devices, by rows if it has a profile, or whole if it is a known
+    application's. For any other file a terminal asks, and a script must say which.
 
     To sync rows, the file is backed up, and gets triggers, two small tables and WAL mode. Tables that cannot
     sync are listed with the reason. Run the command again to add tables, or to answer a question that `status` shows.
@@ -151,7 +150,7 @@ def run_adopt(options: argparse.Namespace) -> None:
     if view.readable_by_others:
         warnings.append(f"other users of this device can read {view.database}: use chmod 600 to prevent that")
     if view.whole_recommended and options.whole is None:
-        warnings.append(_NO_PROFILE)
+        warnings.append(_NO_MODE)
     print_warnings([*view.warnings, *warnings])
     if view.waiting:
         print_note(f"meshnode: the file does not sync yet: {printable(view.waiting)}")
@@ -201,7 +200,7 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
     if options.existing is None and preview.question == "existing":
         options.existing = (
             choose("The other devices have a version of this database. What is this one?", _WHOLE_ORIGINS)
-            if options.whole
+            if preview.whole
             else _ask_origin("This database has rows, and so may the other devices'.", may_be_edited=False)
         )
     view = first = _adopt_once(options, references)
@@ -298,6 +297,8 @@ def _print_whole(view: AdoptedView) -> None:
     if view.nearby:
         print(f"Other databases in its folder: {printable(first_names([Path(each).name for each in view.nearby]))}")
     print("If the application keeps related data in further files, add each with `--with FILE`.")
+    if view.schema != "main":
+        print(f"Its name in the mesh is {printable(quoted(view.schema))}.")
     if view.mesh_file_name:
         print(f"It syncs with the mesh's file {printable(quoted(view.mesh_file_name))}.")
     print_message("Use it on one device at a time: `meshnode status` says when you may open it here.")

@@ -46,6 +46,10 @@ from meshnode.util.tasks import cancel_and_wait
 T = TypeVar("T")
 
 _UNCHECKED: Final = "versions are not checked, so a data migration can apply twice: use `--version-check` before one"
+_CHOOSE_MODE: Final = (
+    "Add `--whole` (whole=True) to use it on one device at a time, which is recommended, or `--rows` (whole=False) to "
+    "merge changes, which is right only if the schema states the application's rules"
+)
 _ANSWERS: Final = {"replace": Existing.NEW, "copy": Existing.COPY, "merge": Existing.MERGE, "edited": Existing.EDITED}
 
 
@@ -92,8 +96,12 @@ class AdoptionService:
         roots: Mapping[str, str] | None = None,
         dry_run: bool = False,
         declared: Declarations | None = None,
+        is_chosen: bool = True,
     ) -> AdoptedView:
-        """Check the arguments, which `Operations.adopt_file` and `Request` describe, and adopt the file."""
+        """Check the arguments, which `Operations.adopt_file` and `Request` describe, and adopt the file.
+
+        Unless the caller has chosen rows, as `is_chosen` says, the file needs a profile or a mesh that syncs it.
+        """
         self._runtime.check_open()
         if existing is not None and existing not in _ANSWERS:
             raise UsageError(f"`existing` must be replace, copy, merge or edited, not {quoted(existing)}")
@@ -128,7 +136,7 @@ class AdoptionService:
         async with self._changing:
             try:
                 with catalog.naming_lines(text, str(profile)):  # adds the line number to an error in the profile
-                    return await self._adopt(path, request, dry_run=dry_run)
+                    return await self._adopt(path, request, dry_run=dry_run, is_chosen=is_chosen)
             finally:
                 self._adopting.pop(path, None)
 
@@ -338,7 +346,7 @@ class AdoptionService:
 
     # --- Adopting
 
-    async def _adopt(self, path: Path, request: Request, *, dry_run: bool) -> AdoptedView:
+    async def _adopt(self, path: Path, request: Request, *, dry_run: bool, is_chosen: bool) -> AdoptedView:
         host = self._adopting[path] = self._host()
         known, in_store = await self._find(path), self._is_store(path)
         if in_store:
@@ -347,6 +355,8 @@ class AdoptionService:
         view = await host.run(lambda: preview.describe(host, path, proposal, dry_run=dry_run))
         if dry_run:
             return view
+        if view.whole_recommended and not is_chosen:
+            raise UsageError(f"{path} has no profile, and no other device is known to sync it. {_CHOOSE_MODE}")
         if proposal.is_new:
             backup = await host.run(lambda: backups.back_up(host, path, host.home, wall_ms()))
             view = replace(view, backup=str(backup))

@@ -6,12 +6,12 @@ import asyncio
 import math
 import os
 import stat
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -23,7 +23,6 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.schema import registry
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import BusyError, MeshError, NotFoundError, RegistrationError, StoreError, UsageError
-from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.app_files.nearby_files import sync_tool_warnings
 from meshnode.features.retention.maintenance import log_deferred
 from meshnode.features.whole_files import handles, pages, snapshots, state, status, version_table, writing
@@ -42,14 +41,14 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.whole_files import TABLE, WholeFile
 from meshnode.util.file_guard import SUFFIXES
-from meshnode.util.paths import file_size, path_of, paths_of
+from meshnode.util.paths import file_size
 from meshnode.util.tasks import cancel_and_wait
 
 FREE_S = 2.0  # the least time between two looks for content to free
 _FREE_AGAIN_S: Final = 600.0  # content stays for as long as a member is downloading it
 _LEAST_WAIT_S: Final = 1.0  # what a round gets even from a caller without time to wait
 _NEARBY_FILES: Final = 2000  # of a folder, among which other databases are looked for
-_RELEASE: Final = Remedy("release", after="first")
+RELEASE_FIRST: Final = Remedy("release", after="first")
 _GIVING_WAY: Final = ("replace", "copy")
 
 
@@ -93,7 +92,8 @@ class WholeFileService:
         if added:
             await asyncio.to_thread(_check_unit, paths, reading, graph, existing)
         view = await asyncio.to_thread(_preview, paths, reading, graph)
-        view = replace(view, nearby=await asyncio.to_thread(self._nearby_databases, paths) if added else [])
+        nearby = await asyncio.to_thread(self._nearby_databases, paths) if added else []
+        view = replace(view, schema=spec.schema, nearby=nearby)
         if dry_run:
             is_undecided = graph.heads and not (known or existing) and snapshots.stamp_of(path).database
             return replace(view, dry_run=True, question="existing" if is_undecided else "")
@@ -207,7 +207,7 @@ class WholeFileService:
         runtime, schema, membership = self._runtime, spec.schema, self._runtime.membership(tx)
         registry.check_spec(spec)
         if adopted_files.find(tx, runtime.home.path, path):
-            raise UsageError(Problem("adopted", f"{path} syncs by rows", _RELEASE))
+            raise UsageError(Problem("adopted", f"{path} syncs by rows", RELEASE_FIRST))
         taken = [each.path for each in whole_files.read_all(tx) if each.schema == schema]
         taken += [each.path for each in adopted_files.read_all(tx) if each.options.schema == schema]
         if taken:
@@ -231,7 +231,7 @@ class WholeFileService:
             if path.resolve() not in map(Path.resolve, paths):
                 self._check_file(path, may_be_plain=bool(paths))
                 if path.resolve() in taken:
-                    raise UsageError(Problem("adopted", f"{path} is adopted already", _RELEASE))
+                    raise UsageError(Problem("adopted", f"{path} is adopted already", RELEASE_FIRST))
                 paths.append(path)
         if len(paths) > MAX_FILES:
             raise UsageError(f"at most {MAX_FILES} files can sync together, not {len(paths):,}")
@@ -323,98 +323,3 @@ def _record(tx: Tx, file: WholeFile | None, schema: str, paths: Sequence[Path], 
     elif existing == "edited":
         state.save(tx, file, replace(known, gives_way=False, stamps=None, installation=None, is_confirmed=True))
     return file
-
-
-class FileRouter:
-    def __init__(self, runtime: Runtime, by_rows: AdoptionService, whole: WholeFileService) -> None:
-        self._runtime = runtime
-        self._by_rows = by_rows
-        self._whole = whole
-        self._changing = asyncio.Lock()  # so that a file or a name cannot be taken in both modes at once
-
-    async def adopt_file(
-        self,
-        file: str | Path,
-        *,
-        whole: bool | None = None,
-        companions: Sequence[str | Path] | None = None,
-        tables: Sequence[str] = (),
-        local: Sequence[str] = (),
-        schema: str | None = None,
-        own_numbers: bool = False,
-        table_class: str | None = None,
-        existing: str | None = None,
-        references: Mapping[str, str] | None = None,
-        renames: Mapping[str, str] | None = None,
-        id_block: int | None = None,
-        missing: str | None = None,
-        check_versions: bool | None = None,
-        profile: str | Path | None = None,
-        roots: Mapping[str, str] | None = None,
-        dry_run: bool = False,
-    ) -> AdoptedView:
-        self._runtime.check_open()
-        path = path_of(file, "file").absolute()
-        others = paths_of(companions or (), "companions")
-        for_rows: dict[str, Any] = {
-            "tables": tables,
-            "local": local,
-            "own_numbers": own_numbers,
-            "table_class": table_class,
-            "references": references,
-            "renames": renames,
-            "id_block": id_block,
-            "missing": missing,
-            "check_versions": check_versions,
-            "profile": profile,
-            "roots": roots,
-        }
-        async with self._changing:
-            is_whole = await self._whole.find(path) is not None
-            if whole is False or not (whole or is_whole):
-                if companions:
-                    raise UsageError("other files can sync only with a whole file: add --whole")
-                await self.check_by_rows(path, schema or "main")
-                return await self._by_rows.adopt_file(
-                    file, schema=schema, existing=existing, dry_run=dry_run, **for_rows
-                )
-            if given := [
-                name for name, value in for_rows.items() if value or (name, value) == ("check_versions", False)
-            ]:
-                raise UsageError(f"`{given[0]}` applies only to a file that syncs by rows, and not to a whole one")
-            return await self._whole.adopt(path, others, schema, existing, dry_run=dry_run)
-
-    async def release_file(self, file: str | Path | None = None) -> ReleasedView:
-        self._runtime.check_open()
-        storage = self._runtime.storage
-        async with self._changing:
-            if file is not None:
-                found = await self._whole.find(path_of(file, "file").absolute())
-            else:
-                files, others = await storage.read(lambda tx: (whole_files.read_all(tx), adopted_files.read_all(tx)))
-                if files and len(files) + len(others) > 1:
-                    raise UsageError("several databases are adopted; give the path of the database to release")
-                found = files[0] if files else None
-            released = await (self._by_rows.release_file(file) if found is None else self._whole.release(found))
-        await self._runtime.publish_states()  # a node that starts without files does not
-        return released
-
-    async def adopted_files(self) -> list[AdoptedFileView]:
-        return [*await self._by_rows.adopted_files(), *await self._whole.views()]
-
-    async def check_by_rows(self, path: Path, schema: str) -> None:
-        """Raise UsageError if a file cannot sync by rows, because it or another with that name syncs whole."""
-        if await self._whole.find(path) is not None:
-            raise UsageError(Problem("adopted", f"{path} syncs whole", _RELEASE))
-        await self._runtime.storage.read(lambda tx: self._check_free_for_rows(tx, path, schema))
-
-    def _check_free_for_rows(self, tx: Tx, path: Path, schema: str) -> None:
-        """Raise RegistrationError if a new file would sync by rows under the name of one that syncs whole."""
-        if adopted_files.find(tx, self._runtime.home.path, path):
-            return
-        is_own = any(each.schema == schema for each in whole_files.read_all(tx))
-        if is_own or version_table.read(tx, schema).active_devices(self._runtime.membership(tx)):
-            raise RegistrationError(
-                f"a database syncs whole under the name {quoted(schema)}: add --whole if this is the same one, and "
-                "otherwise choose another name with --schema; to switch to rows, first release it on every device"
-            )

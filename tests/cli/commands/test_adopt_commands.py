@@ -26,7 +26,7 @@ async def test_the_suggested_command_shows_a_hidden_row_and_release_names_the_ta
             INSERT INTO users VALUES ('first', 'sam', 'sam@desk');
         """)
     async with Node(home, config=loopback(name="desk")) as node:
-        await node.adopt_file(path)
+        await node.adopt_file(path, whole=False)
         await node.put("users", {"id": "second"}, {"name": "sam", "email": "sam@lap"})
         await node.wait_synced()
 
@@ -112,10 +112,15 @@ async def test_a_terminal_offers_the_whole_file_if_no_rows_can_sync(tmp_path):
     assert (code, "no primary key" in shown, "as a whole file" in shown) == (0, True, True), shown
 
 
-async def test_a_script_syncs_rows_and_is_warned_once(tmp_path):
+async def test_a_script_must_say_how_a_file_without_a_profile_syncs(tmp_path):
     home, path = await new_file(tmp_path, CARDS)
-    runs = [
-        await meshnode("adopt", path, *flags, home=home) for flags in (["--dry-run", "--rows"], ["--dry-run"], [], [])
-    ]
-    assert [(each.code, "`--whole`" in each.err) for each in runs] == [(0, False), (0, True), (0, True), (0, False)]
-    assert "Syncing 1 table" in runs[2].out
+    before = (tmp_path / "app.db").read_bytes()
+    preview = await meshnode("adopt", path, "--dry-run", home=home)
+    assert (preview.code, "needs `--whole`" in preview.err) == (0, True)
+    refused = await meshnode("adopt", path, home=home)
+    assert (refused.code, "`--whole`" in refused.err, "`--rows`" in refused.err) == (2, True, True)
+    assert (tmp_path / "app.db").read_bytes() == before
+
+    for flags in (["--rows"], []):  # an adopted file keeps its mode
+        adopted = await meshnode("adopt", path, *flags, home=home)
+        assert ("Syncing 1 table" in adopted.out, "--whole" in adopted.err) == (True, False)

@@ -159,7 +159,7 @@ async def test_prefer_warns_if_a_check_refuses_the_chosen_value(tmp_path: Path) 
 
         for name, node in (("desk", desk), ("lap", lap)):
             run(name, "CREATE TABLE t (id TEXT PRIMARY KEY, stock, reserved, CHECK (reserved <= stock))")
-            await node.adopt_file(tmp_path / name)
+            await node.adopt_file(tmp_path / name, whole=False)
         run("desk", "INSERT INTO t VALUES ('k', 10, 0)")
         await mesh.wait_synced()
         await mesh.partition()

@@ -18,7 +18,7 @@ def adopt_users(served, path):
             CREATE TABLE "<i>log" (line);
             INSERT INTO users VALUES ('first', 'sam', 'sam@desk');
         """)
-    served.do(served.node.adopt_file(path))
+    served.do(served.node.adopt_file(path, whole=False))
 
 
 def test_a_hidden_row_is_marked_and_can_be_brought_back(browser, tmp_path):

@@ -60,7 +60,7 @@ def test_a_missing_database_is_named_even_without_javascript(browser, tmp_path):
     with closing(sqlite3.connect(path)) as db:
         db.execute("CREATE TABLE notes (id TEXT PRIMARY KEY NOT NULL, title TEXT)")
     with Served(node) as served, visiting(browser, served, java_script_enabled=False) as (page, _):
-        served.do(node.adopt_file(path))
+        served.do(node.adopt_file(path, whole=False))
         path.unlink()
         page.goto(f"{served.origin}/backup")
         submit(page, tmp_path / "desk.backup")

@@ -54,11 +54,11 @@ def test_each_kind_of_conflict_is_decided(browser, tmp_path, monkeypatch):
     ):
         visit = Visit(page, desk, lap, tmp_path)
         execute(visit.files[0], SCHEMA, ROWS)
-        desk.do(desk.node.adopt_file(visit.files[0]))
+        desk.do(desk.node.adopt_file(visit.files[0], whole=False))
         lap.do(lap.node.join(desk.do(invite(desk.node))))
         visit.sync()
         execute(visit.files[1], SCHEMA)
-        lap.do(lap.node.adopt_file(visit.files[1], existing="replace"))
+        lap.do(lap.node.adopt_file(visit.files[1], whole=False, existing="replace"))
         visit.sync()
         work_apart(visit)
         decide(visit)

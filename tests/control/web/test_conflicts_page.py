@@ -93,7 +93,7 @@ def test_a_migrations_conflicts_are_one_card_from_which_each_can_be_opened(brows
     paths, lap = [tmp_path / "other.db", tmp_path / "lap.db"], apart[1]
     for each, path, rows in zip(apart, paths, ("INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)", ""), strict=True):
         execute(path, "CREATE TABLE t (id INTEGER PRIMARY KEY, price)", rows)
-        each.do(each.node.adopt_file(path))
+        each.do(each.node.adopt_file(path, whole=False))
         reconnect(lap)
     lap.do(lap.node.set_online(False))
     execute(paths[1], "UPDATE t SET price = price * 100; PRAGMA user_version = 2")

@@ -58,7 +58,7 @@ def page(browser, lap):
 
 
 def share(desk, path, **options):
-    desk.do(desk.node.adopt_file(path, **options))
+    desk.do(desk.node.adopt_file(path, **{"whole": False, **options}))
     desk.do(desk.node.wait_synced())
 
 
@@ -112,7 +112,7 @@ def test_a_new_device_finds_adopts_and_releases_a_database(desk, lap, page, tmp_
 def test_questions_about_existing_rows_and_references(desk, lap, page, tmp_path):
     share(desk, write(tmp_path / "desk.db", MUSIC + BLUE))
     path = write(tmp_path / "lap.db", MUSIC + RED)
-    lap.do(lap.node.adopt_file(path))
+    lap.do(lap.node.adopt_file(path, whole=False))
     page.goto(lap.origin + "/databases")
     page.get_by_label("A separate database").check()
     expect(page.locator("main")).not_to_contain_text("--existing")
@@ -133,7 +133,7 @@ def test_the_question_about_a_second_root_row(desk, lap, page, tmp_path, button,
     """
     share(desk, write(tmp_path / "desk.db", book.format("a1" * 16)))
     path = write(tmp_path / "lap.db", book.format("b2" * 16))
-    lap.do(lap.node.adopt_file(path, existing="merge"))
+    lap.do(lap.node.adopt_file(path, whole=False, existing="merge"))
     page.goto(lap.origin + "/databases")
     page.get_by_label("its own rows").select_option("books")
     assert not overflows(page)
@@ -228,6 +228,8 @@ def test_small_ids_are_an_option(browser, desk, tmp_path):
         page.get_by_text("Options").click()
         page.get_by_label("Keep ids small").check()
         preview(page, write(tmp_path / "app.db", MUSIC))
+        page.get_by_role("radio", name="Rows").check()
+        page.get_by_role("button", name="Continue").click()
         expect(page.locator("#preview")).not_to_contain_text("32 bits")
         page.get_by_role("button", name="Adopt").click()
         expect(page.locator("#said")).to_contain_text("Syncing 2 tables")

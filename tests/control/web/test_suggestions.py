@@ -88,6 +88,11 @@ async def test_the_newest_profile_comes_first_and_an_adopted_one_is_left_out(tmp
     assert with_usual_options(EMPTY, found[0], status)["schema"] == "firefox-2"
 
 
+async def test_an_application_that_can_lose_data_is_not_offered(tmp_path):
+    create(tmp_path / ".local/share/liferea/liferea.db")
+    assert (len(find_databases()), unadopted_databases(await status_with())) == (1, [])
+
+
 async def test_options_follow_the_user_then_the_other_devices_then_the_application(tmp_path):
     icons = str(create(tmp_path / FIREFOX).with_name("favicons.sqlite"))
     data = str(create(tmp_path / ".config/darktable/library.db").with_name("data.db"))

@@ -15,7 +15,7 @@ def test_only_a_copy_with_the_row_is_named(tmp_path):
     with closing(sqlite3.connect(app)) as connection:
         connection.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES (1, 'old')")
     done(home, "init")
-    done(home, "adopt", str(app))
+    done(home, "adopt", str(app), "--rows")
     done(home, "put", "t", "id:=2", "v=new")
     (copy,) = (home / "before-adopt").iterdir()
     for key, copies in (("id:=1", [str(copy)]), ("id:=2", [])):

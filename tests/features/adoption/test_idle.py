@@ -27,7 +27,7 @@ async def test_rounds_end_until_something_is_written(tmp_path, monkeypatch):
         return len(rounds) == before
 
     async with Node.open(tmp_path / "home", **LOOPBACK) as node:
-        await node.adopt_file(path)
+        await node.adopt_file(path, whole=False)
         await eventually(is_quiet)
         execute(path, "INSERT INTO t VALUES ('new')")
         assert not await is_quiet()

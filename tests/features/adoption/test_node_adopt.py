@@ -52,7 +52,7 @@ async def adopted_pair(folder: Path, ports: list[int], there: str = "") -> tuple
         shell(app, SCHEMA)
     shell(apps[0], there)
     for home, app in zip(homes, apps, strict=True):
-        await asyncio.to_thread(done, home, "adopt", str(app))
+        await asyncio.to_thread(done, home, "adopt", str(app), "--rows")
     return homes, apps
 
 
@@ -98,7 +98,7 @@ async def test_two_plain_sql_applications_sync(tmp_path: Path) -> None:
     assert b"meshnode" not in apps[0].read_bytes()
     assert Home.load(homes[0]).database_path == homes[0] / "meshnode.db"
     shell(apps[0], "UPDATE notes SET title = 'meanwhile' WHERE id = 'n1'; INSERT INTO notes VALUES ('n3', 'New', 0)")
-    await asyncio.to_thread(done, homes[0], "adopt", str(apps[0]), "--table", "notes")
+    await asyncio.to_thread(done, homes[0], "adopt", str(apps[0]), "--rows", "--table", "notes")
     columns = await asyncio.to_thread(done, homes[0], "get", "notes", "id=n1", "--output", "json")
     assert '"meanwhile"' in columns.out
 
@@ -167,13 +167,13 @@ def test_a_dry_run_lists_what_would_sync_and_change(tmp_path: Path) -> None:
     done(home, "init", "--name", "desk")
     shell(app, "CREATE TABLE people (id INTEGER PRIMARY KEY, mail TEXT UNIQUE); CREATE TABLE log (line TEXT)")
     before = app.read_bytes()
-    view = json.loads(done(home, "adopt", str(app), "--dry-run", "--output", "json").out)
+    view = json.loads(done(home, "adopt", str(app), "--rows", "--dry-run", "--output", "json").out)
     assert (view["tables"], list(view["local"]), view["backup"]) == (["people"], ["log"], "")
     assert {"switch to WAL mode", "add AUTOINCREMENT to people"} < set(view["changes"])
-    refused = call(home, "adopt", str(app), "--table", "log", "--table", "people")
+    refused = call(home, "adopt", str(app), "--rows", "--table", "log", "--table", "people")
     assert (refused.code, "table 'log': it has no primary key" in refused.err) == (2, True)
     assert (app.read_bytes(), json.loads(done(home, "status", "--output", "json").out)["files"]) == (before, [])
-    backup = json.loads(done(home, "adopt", str(app), "--output", "json").out)["backup"]
+    backup = json.loads(done(home, "adopt", str(app), "--rows", "--output", "json").out)["backup"]
     assert "meshnode" not in shell(Path(backup), ".schema") != ""
     assert "table log stays local" in done(home, "status").out
 
@@ -189,9 +189,9 @@ async def test_a_running_node_adopts_two_files_and_shows_its_own_tables_in_the_f
 
     await run("init")
     async with Process.on_loopback(home, free_port()):
-        assert (await run("adopt", str(apps[0]))).code == 0
-        assert "--schema" in (await run("adopt", str(apps[1]))).err
-        assert json.loads((await run("adopt", str(apps[1]), "--schema", "two")).out)["tables"] == ["two.t"]
+        assert (await run("adopt", str(apps[0]), "--rows")).code == 0
+        assert "--schema" in (await run("adopt", str(apps[1]), "--rows")).err
+        assert json.loads((await run("adopt", str(apps[1]), "--rows", "--schema", "two")).out)["tables"] == ["two.t"]
         assert json.loads((await run("get", "two.t", "id:=1")).out) == {"id": 1, "v": "two"}
         await run("table", "add", "own", "--key", "id:TEXT")
         await run("put", "own", "id=o")
@@ -224,7 +224,7 @@ async def test_hidden_rows_are_listed_and_resolved_like_other_conflicts(tmp_path
 
             for node, app in zip((a, b), apps, strict=True):
                 shell(app, "CREATE TABLE t (id INTEGER PRIMARY KEY, name UNIQUE, v)")
-                await node.adopt_file(app)
+                await node.adopt_file(app, whole=False)
             await apart("INSERT INTO t VALUES (NULL, 'x', 'of a')", "INSERT INTO t VALUES (NULL, 'x', 'of b')")
             assert await synced("SELECT v FROM t") == [("of a",)]
             (hidden,) = await b.conflicts("t")
@@ -250,7 +250,7 @@ async def test_wait_says_why_a_file_is_not_current(tmp_path: Path) -> None:
     app = tmp_path / "app.db"
     shell(app, SCHEMA)
     async with Node(tmp_path / "n", config=loopback()) as node:
-        await node.adopt_file(app)
+        await node.adopt_file(app, whole=False)
         app.rename(tmp_path / "moved.db")
         result = await node.wait(timeout_s=0)
         assert (result.complete, f"there is no database {app}" in result.reason, app.exists()) == (False, True, False)
@@ -266,7 +266,7 @@ def test_forget_erases_a_row_from_the_file_and_the_store(tmp_path: Path) -> None
     home, app = tmp_path / "n", tmp_path / "app.db"
     done(home, "init")
     shell(app, "CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE)")
-    done(home, "adopt", str(app))
+    done(home, "adopt", str(app), "--rows")
     shell(app, "INSERT INTO t VALUES (1, 'first secret'), (2, 'kept')")
     done(home, "put", "t", "id:=1", "v=second secret")
     done(home, "forget", "t", "id:=1")
@@ -313,7 +313,7 @@ def test_tables_and_triggers_of_the_application_stay_whatever_their_names(tmp_pa
     done(home, "init", "--name", "desk")
     shell(app, OWN_NAMES)
     before = shell(app, ".schema")
-    done(home, "adopt", str(app))
+    done(home, "adopt", str(app), "--rows")
     shell(app, "INSERT INTO notes VALUES ('n1', 'Milk'); CREATE TABLE meshnode_later (x)")
     done(home, "release")
     assert shell(app, "SELECT x FROM meshnode_mine; DROP TABLE meshnode_later") == "1\n2\n"
@@ -337,7 +337,7 @@ def test_a_non_utf8_schema_gives_a_clear_error(sql: bytes, told: str, tmp_path: 
     done(home, "init", "--name", "desk")
     subprocess.run(["sqlite3", str(app)], input=sql, check=True)
     before = app.read_bytes()
-    refused = call(home, "adopt", str(app))
+    refused = call(home, "adopt", str(app), "--rows")
     assert refused.code == 2
     assert told in refused.err
     assert app.read_bytes() == before
@@ -360,7 +360,7 @@ def test_an_interrupted_release_resumes(stop: str, tmp_path: Path, monkeypatch: 
     home, app = tmp_path / "n", tmp_path / "app.db"
     done(home, "init", "--name", "desk")
     shell(app, SCHEMA + "INSERT INTO notes VALUES ('n1', 'Milk', 0)")
-    done(home, "adopt", str(app))
+    done(home, "adopt", str(app), "--rows")
     stopped(monkeypatch, stop, home, "release", str(app))
     shell(app, "UPDATE notes SET title = 'between'")
     done(home, "release", str(app))
@@ -369,7 +369,7 @@ def test_an_interrupted_release_resumes(stop: str, tmp_path: Path, monkeypatch: 
         == "between\n"
     )
     assert done(home, "status").code == 0
-    done(home, "adopt", str(app), "--table", "notes")
+    done(home, "adopt", str(app), "--rows", "--table", "notes")
     assert '"between"' in done(home, "get", "notes", "id=n1", "--output", "json").out
 
 
@@ -380,9 +380,9 @@ def test_an_interrupted_adopt_resumes(stop: str, tmp_path: Path, monkeypatch: py
     done(home, "table", "add", "own", "--key", "id:TEXT")
     done(home, "put", "own", "id=o1")
     shell(app, SCHEMA + "INSERT INTO notes VALUES ('n1', 'Milk', 0)")
-    stopped(monkeypatch, stop, home, "adopt", str(app), "--table", "notes")
+    stopped(monkeypatch, stop, home, "adopt", str(app), "--rows", "--table", "notes")
     done(home, "put", "own", "id=o2")
-    done(home, "adopt", str(app), "--table", "notes")
+    done(home, "adopt", str(app), "--rows", "--table", "notes")
     assert shell(app, "SELECT count(*) FROM own") == "2\n"
     assert rows(home / "meshnode.db", "SELECT count(*) FROM meshnode_log") == [(3,)]
     done(home, "check")
@@ -408,7 +408,7 @@ async def test_adoption_reports_progress_and_lets_the_application_write(
                     connection.execute("INSERT INTO tags VALUES (?, '')", (file.phase,))
 
         monkeypatch.setattr(LoopHost, "progress", observe)
-        view = await node.adopt_file(app)
+        view = await node.adopt_file(app, whole=False)
         monkeypatch.undo()
     assert (view.signed, seen[0][0]) == (302, "copying")
     assert {(phase, done, 300) for phase in ("reading", "signing") for done in (0, 100, 200, 300)} <= set(seen)
@@ -423,7 +423,7 @@ def test_an_encrypted_database_is_rejected(tmp_path: Path) -> None:
     noise.write_text("no database " * 1000)
     for path in (app, noise):
         before = path.read_bytes()
-        refused = call(home, "adopt", str(path))
+        refused = call(home, "adopt", str(path), "--rows")
         assert refused.code == 2
         assert "is encrypted or is not a database, and cannot be adopted" in refused.err
         assert path.read_bytes() == before
@@ -446,11 +446,11 @@ def test_readopting_finds_changes_made_while_released(tmp_path: Path) -> None:
     done(home, "init", "--name", "desk")
     numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
     shell(app, f"{SCHEMA} INSERT INTO notes {numbers} SELECT i, 'old', 0 FROM n; INSERT INTO tags VALUES ('1', 'a')")
-    done(home, "adopt", str(app))
+    done(home, "adopt", str(app), "--rows")
     done(home, "release")
     shell(app, "DELETE FROM tags; DELETE FROM notes WHERE id = '7'; ALTER TABLE notes ADD COLUMN more")
     shell(app, "UPDATE notes SET title = 'new', more = 1")
-    done(home, "adopt", str(app))
+    done(home, "adopt", str(app), "--rows")
     assert rows(app, "SELECT * FROM tags") == []
     assert rows(app, "SELECT title, more, count(*) FROM notes GROUP BY 1, 2") == [("new", 1, 299)]
     done(home, "check")

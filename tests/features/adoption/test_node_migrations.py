@@ -43,7 +43,7 @@ async def pair(folder, first, second, *, second_can_sync=True):
             await linked(b, a)
             for node, file, script in zip((a, b), files, (first, second), strict=True):
                 do(file, script)
-                await node.adopt_file(file)
+                await node.adopt_file(file, whole=False)
                 if node is a or second_can_sync:
                     await synced(a)
             yield a, b, *files
@@ -116,7 +116,7 @@ async def test_the_answers_about_migrations_are_flags_of_adopt(tmp_path):
     async with Node(home, config=loopback()) as node:
         with pytest.raises(UsageError, match="delete or restore"):
             await node.adopt_file(file, missing="keep")
-        await node.adopt_file(file)
+        await node.adopt_file(file, whole=False)
     do(file, "DROP TABLE t;" + SHOP)
     assert "--missing restore" in (await asyncio.to_thread(done, home, "adopt", str(file), "--output", "json")).out
     flags = ("--missing", "restore", "--no-version-check", "--output", "json")
@@ -129,7 +129,7 @@ async def test_a_put_to_a_dropped_column_warns(tmp_path):
     home, file = tmp_path / "home", tmp_path / "shop.db"
     do(file, f"{SHOP} {ROWS} ALTER TABLE t ADD name")
     async with Node(home, config=loopback()) as node:
-        await node.adopt_file(file)
+        await node.adopt_file(file, whole=False)
         do(file, "BEGIN IMMEDIATE; ALTER TABLE t DROP price; PRAGMA user_version = 1; COMMIT")
         (warning,) = (await node.put("t", {"id": 1}, {"price": 7, "name": "a"})).warnings
         assert "no longer has column 'price' of table 't'" in warning

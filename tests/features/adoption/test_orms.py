@@ -136,7 +136,7 @@ async def test_separate_django_databases_merge(tmp_path):
         await adopt([a])
 
         await b.node.wait_synced()
-        assert "--existing merge" in (await b.node.adopt_file(b.file)).waiting
+        assert "--existing merge" in (await b.node.adopt_file(b.file, whole=False)).waiting
         waited = await b.node.wait(timeout_s=0)
         assert not waited.complete
         assert "--existing merge" in waited.reason

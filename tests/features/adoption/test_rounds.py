@@ -77,7 +77,7 @@ async def test_a_put_runs_rounds_only_for_a_table_that_a_file_may_have(tmp_path,
         app.executescript(TABLES)
         async with open_local(Home(tmp_path / "n"), writing=True) as node:  # nothing follows the file in the background
             await node.add_table("plain", {"id": "TEXT"}, {"a": "TEXT"})
-            await node.adopt_file(tmp_path / "app.db", schema="app")
+            await node.adopt_file(tmp_path / "app.db", whole=False, schema="app")
             rounds.clear()
             await node.put("plain", {"id": "k"}, {"a": "x"})
             assert rounds == []

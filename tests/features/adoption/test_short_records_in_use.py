@@ -23,7 +23,7 @@ async def test_a_typed_filter_tells_a_null_from_an_unwritten_cell_as_layouts_are
     app = tmp_path / "app.db"
     execute(app, "CREATE TABLE items (id INTEGER PRIMARY KEY, label TEXT, more TEXT)")
     async with Node(tmp_path / "home", config=loopback()) as node:
-        await node.adopt_file(app)
+        await node.adopt_file(app, whole=False)
         items = node.table("items", Item)
         await node.put("items", {"id": 1}, {"label": None})
         assert [each async for each in items.rows({"label": None})] == [Item(1, None)]
@@ -38,7 +38,7 @@ async def test_forget_leaves_no_short_form_of_a_key(tmp_path):
     execute(app, f"INSERT INTO items VALUES (1, 'kept'), ({number}, 'zebra7lantern')")
     store = tmp_path / "home" / "meshnode.db"
     async with Node(store.parent, config=loopback()) as node:
-        await node.adopt_file(app)
+        await node.adopt_file(app, whole=False)
         assert select(store, "SELECT count(*) FROM meshnode_changes WHERE change < x'03'") == [(2,)]
         await node.forget("items", {"id": number})
     assert [each in store.read_bytes() for each in (b"kept", b"7lantern", number.to_bytes(6))] == [True, False, False]

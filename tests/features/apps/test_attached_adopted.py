@@ -12,7 +12,7 @@ SCHEMA = "CREATE TABLE t (id INTEGER PRIMARY KEY, name TEXT, parent_id INTEGER R
 async def node(tmp_path):
     execute(tmp_path / "app.db", SCHEMA, "INSERT INTO t VALUES (1, 'a', NULL), (2, 'b', 1)")
     async with serving_node(tmp_path / "desk") as node:
-        await node.adopt_file(tmp_path / "app.db")
+        await node.adopt_file(tmp_path / "app.db", whole=False)
         yield node
 
 

@@ -26,7 +26,7 @@ def test_every_adopted_file_returns_with_local_tables_and_unsigned_writes(tmp_pa
     home, app = adopted_home(tmp_path)
     other = tmp_path / "other.db"
     execute(other, "CREATE TABLE items (label TEXT PRIMARY KEY); INSERT INTO items VALUES ('other')")
-    done(home, "adopt", str(other), "--schema", "other")
+    done(home, "adopt", str(other), "--rows", "--schema", "other")
     execute(app, "UPDATE items SET done = 1")
     sign(home)
     execute(app, "UPDATE items SET done = 0; INSERT INTO items (label) VALUES ('unsigned')")
@@ -47,7 +47,7 @@ def test_a_missing_folder_is_created_or_else_a_further_file_goes_into_the_home(t
     other = tmp_path / "drive" / "data" / "other.db"
     other.parent.mkdir(parents=True)
     execute(other, "CREATE TABLE items (label TEXT PRIMARY KEY); INSERT INTO items VALUES ('other')")
-    done(home, "adopt", str(other), "--schema", "other")
+    done(home, "adopt", str(other), "--rows", "--schema", "other")
     backup(file, home)
     for folder in (home, app.parent, tmp_path / "drive"):
         shutil.rmtree(folder)

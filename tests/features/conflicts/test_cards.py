@@ -205,7 +205,7 @@ async def test_a_row_missing_from_a_released_file_is_not_called_edited(tmp_path)
         drop_base = "DELETE FROM meshnode_meta WHERE name GLOB 'kept_binding_*'"  # as 0.2.0, which kept none
         await k.lap._runtime.storage.transact(lambda _context, tx: tx.execute(drop_base))
         execute(k.paths[1], "DELETE FROM ingredients WHERE name = 'yeast'")
-        await k.lap.adopt_file(k.paths[1])
+        await k.lap.adopt_file(k.paths[1], whole=False)
         await k.sync()
         card = await k.card("yeast")
         assert card.summary.startswith("lap's file lacked the ingredient “yeast”.")
@@ -254,7 +254,7 @@ async def test_preferring_a_deleter_keeps_the_row_that_it_inserted_again(tmp_pat
         for node, path in ((a, tmp_path / "a.db"), (b, tmp_path / "b.db")):
             if is_adopted:
                 execute(path, "CREATE TABLE tags (id TEXT PRIMARY KEY, name TEXT, color TEXT)")
-                await node.adopt_file(path)
+                await node.adopt_file(path, whole=False)
             else:
                 await node.add_table("tags", {"id": "TEXT"}, {"name": "TEXT", "color": "TEXT"})
         await write(a, name="old", color="blue")

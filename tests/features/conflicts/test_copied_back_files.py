@@ -36,7 +36,7 @@ async def test_keeping_the_edit_brings_back_the_row_with_its_children(tmp_path, 
 
     execute(path, SCHEMA)
     async with Node(home, config=loopback()) as node:
-        await node.adopt_file(path)
+        await node.adopt_file(path, whole=False)
     shutil.copytree(home, copy)
     async with Node(peer_home, config=loopback()) as peer:
         execute(path, lost)

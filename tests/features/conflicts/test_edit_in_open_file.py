@@ -22,7 +22,7 @@ async def test_the_row_comes_back_only_together_with_its_children(tmp_path):
         desk, lap = mesh
         for node, path, rows in zip(mesh, paths, (ROWS, ""), strict=True):
             execute(path, SCHEMA, rows)
-            await node.adopt_file(path)
+            await node.adopt_file(path, whole=False)
             await mesh.wait_synced()
 
         async def has_delete():

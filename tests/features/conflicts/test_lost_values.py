@@ -71,7 +71,7 @@ async def test_a_value_that_lost_to_a_null_reaches_a_device_that_joins_after_com
         with closing(sqlite3.connect(tmp_path / name, isolation_level=None)) as db:
             db.execute(SCHEMA)
             db.executemany("INSERT INTO t VALUES ('k', ?)", zip(values))
-        await node.adopt_file(tmp_path / name, existing="merge")
+        await node.adopt_file(tmp_path / name, whole=False, existing="merge")
         await mesh.wait_synced()
 
     async with LocalMesh("a", "b") as mesh:

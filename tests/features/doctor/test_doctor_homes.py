@@ -349,7 +349,7 @@ def long_wal(path: Path) -> None:
 
 def adopted_and_written(path: Path) -> None:
     execute(path / "a.db", "CREATE TABLE t (id TEXT PRIMARY KEY)")
-    done(path, "adopt", str(path / "a.db"))
+    done(path, "adopt", str(path / "a.db"), "--rows")
     execute(path / "a.db", "INSERT INTO t VALUES ('new')")
 
 

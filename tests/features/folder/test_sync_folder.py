@@ -122,13 +122,13 @@ async def test_an_adopted_file_waits_for_a_bundle_that_is_still_arriving(two, fo
         sql(path, f"INSERT INTO books VALUES ('{path.stem}', 1)")
     before = files(folder)
     async with a.on() as node:
-        await node.adopt_file(left, schema="app", existing="merge")
+        await node.adopt_file(left, whole=False, schema="app", existing="merge")
         await sync(node)
         sql(left, "INSERT INTO books VALUES ('just before the stop', 2)")
     ((path, data),) = files(folder).items() - before.items()
     path.write_bytes(data[:-1])
     async with b.on() as node:
-        await node.adopt_file(right, schema="app", existing="merge")
+        await node.adopt_file(right, whole=False, schema="app", existing="merge")
         await sync(node)
         assert (await node.status()).files[0].waits_for == "peer"
         path.write_bytes(data)
@@ -252,8 +252,8 @@ async def test_adopting_on_a_stopped_node_waits_for_the_folder(two, folder, tmp_
     await settle(a, b)
     left, right = library(tmp_path / "left.db", "mine"), library(tmp_path / "right.db", "default")
     async with a.on() as node:
-        await node.adopt_file(left, schema="app")
-    for command in ("config", "set", "sync_folder", str(folder)), ("adopt", str(right), "--schema", "app"):
+        await node.adopt_file(left, whole=False, schema="app")
+    for command in ("config", "set", "sync_folder", str(folder)), ("adopt", str(right), "--rows", "--schema", "app"):
         assert await asyncio.to_thread(main, ["--home", str(b.home), *command]) == 0
     await settle(b, a)
     assert sql(left, "SELECT title FROM books") == [("mine",)]
@@ -279,7 +279,7 @@ async def test_the_shortest_run_updates_an_adopted_file(two, tmp_path):
     left, right = library(tmp_path / "left.db"), library(tmp_path / "right.db")
     for device, path in (a, left), (b, right):
         async with device.on() as node:
-            await node.adopt_file(path, schema="app")
+            await node.adopt_file(path, whole=False, schema="app")
     await settle(a, b)
     sql(left, "INSERT INTO books (title) VALUES ('new')")
     await a.visit()

@@ -31,7 +31,7 @@ async def app(devices, clock, tmp_path):
         return found
 
     await sql(SCHEMA)
-    await node.adopt_file(tmp_path / "app.db")
+    await node.adopt_file(tmp_path / "app.db", whole=False)
     await node.put("lists", {"id": 2}, {"name": "job"})  # later captures are dated after this write
     return node, sql
 
@@ -115,7 +115,7 @@ async def test_a_value_is_not_restored_in_a_file_with_another_format(app, device
     old = await devices.admit("b")
     with closing(sqlite3.connect(tmp_path / "old.db")) as db:
         db.executescript(SCHEMA)
-    await old.adopt_file(tmp_path / "old.db", existing="replace")
+    await old.adopt_file(tmp_path / "old.db", whole=False, existing="replace")
     await devices.send(new, old)
     await sql(UPPERCASE)
     writer, other = (old, new) if author == "old" else (new, old)

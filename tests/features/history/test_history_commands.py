@@ -174,7 +174,7 @@ def test_rows_are_sorted_by_a_column_whose_name_looks_like_an_order(home):
 def test_sql_writes_to_the_file_of_a_stopped_node_are_not_overlooked(home, clock, tmp_path, command):
     with closing(sqlite3.connect(tmp_path / "app.db", isolation_level=None)) as db:
         db.executescript("CREATE TABLE todo (id TEXT PRIMARY KEY, title); INSERT INTO todo VALUES ('a', 'milk')")
-        done(home, "adopt", str(tmp_path / "app.db"))
+        done(home, "adopt", str(tmp_path / "app.db"), "--rows")
         then = str(clock.mark())
         done(home, "put", "t", "id=tick")  # later captures are dated after this write
         db.execute("DELETE FROM todo")

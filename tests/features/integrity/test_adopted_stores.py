@@ -52,7 +52,7 @@ async def test_a_running_node_reports_only_lasting_problems(tmp_path):
     app = tmp_path / "app.db"
     execute(app, "CREATE TABLE items (id INTEGER PRIMARY KEY, label TEXT)")
     async with Node(tmp_path / "home", config=loopback()) as node:
-        await node.adopt_file(app)
+        await node.adopt_file(app, whole=False)
         with closing(sqlite3.connect(app, isolation_level=None)) as connection:
             for number in range(10):
                 connection.execute("REPLACE INTO items VALUES (?, ?)", (number % 3, number))
@@ -83,8 +83,8 @@ def test_a_rebuilt_store_keeps_its_files_and_their_conflicts(tmp_path, table):
     home, app = adopted_home(tmp_path)
     store, released = home / "meshnode.db", tmp_path / "released.db"
     execute(released, "CREATE TABLE old (id TEXT PRIMARY KEY)")
-    for command in ("adopt", "release"):
-        done(home, command, str(released))
+    done(home, "adopt", str(released), "--rows")
+    done(home, "release", str(released))
     bypass_capture(app, "UPDATE items SET label = 'only in a conflict'")
     done(home, "check", "--repair")
     before = {each["id"] for each in conflicts(home)}

@@ -25,7 +25,7 @@ def folder(tmp_path_factory):
         done(folder / name, "init")
     damaged = shutil.copy(folder / "other/meshnode.db", folder / "other/damaged.db")
     overwrite(damaged, pages_of(damaged, "meshnode_log", "leaf")[0])
-    done(folder / "home", "adopt", str(folder / "adopted.db"))
+    done(folder / "home", "adopt", str(folder / "adopted.db"), "--rows")
     done(folder / "other", "backup", str(folder / "other.backup"))
     done(folder / "home", "backup", str(folder / "home.backup"))
     return folder

@@ -47,7 +47,7 @@ def adopted(tmp_path, pragmas=""):
     home, db = tmp_path / "home", tmp_path / "app.db"
     execute(db, pragmas + APPLICATION)
     done(home, "init")
-    done(home, "adopt", str(db), "--table", "items")
+    done(home, "adopt", str(db), "--rows", "--table", "items")
     return home, db
 
 

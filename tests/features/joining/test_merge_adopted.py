@@ -42,7 +42,7 @@ async def test_rows_with_the_same_id_stay_apart(tmp_path: Path) -> None:
     async with separate(tmp_path / "a") as a, separate(tmp_path / "b") as b:
         for node, file in zip((a, b), files, strict=True):
             run(file, SCHEMA + album(f"{file.stem}1"))
-            await node.adopt_file(file)
+            await node.adopt_file(file, whole=False)
             await moment()
             run(file, album(f"{file.stem}2") + f"INSERT INTO settings VALUES ('theme', '{file.stem}')")
             await node.wait(timeout_s=60)
@@ -69,7 +69,7 @@ async def test_a_row_deleted_from_one_copy_of_a_file_stays_deleted(tmp_path: Pat
     async with separate(tmp_path / "a") as a, separate(tmp_path / "b") as b:
         for node, file in zip((a, b), files, strict=True):
             run(file, SCHEMA + "INSERT INTO albums (title) VALUES ('kept'), ('deleted')")
-            await node.adopt_file(file)
+            await node.adopt_file(file, whole=False)
         await moment()
         run(files[1], "DELETE FROM albums WHERE title = 'deleted'")
 
@@ -89,7 +89,7 @@ async def test_rows_that_wait_for_a_migration_stop_the_merge(tmp_path: Path) -> 
     ):
         for node, file in zip((b, c), files, strict=True):
             run(file, SCHEMA + album("old"))
-            await node.adopt_file(file)
+            await node.adopt_file(file, whole=False)
             await synced(b, c)
         migration = "ALTER TABLE albums ADD COLUMN year; PRAGMA user_version = 4;"
         run(files[1], migration)
@@ -111,7 +111,7 @@ async def test_a_missing_file_stops_the_merge(tmp_path: Path) -> None:
     file = tmp_path / "b.db"
     async with separate(tmp_path / "a") as a, separate(tmp_path / "b") as b:
         run(file, SCHEMA + album("b1"))
-        await b.adopt_file(file)
+        await b.adopt_file(file, whole=False)
         file.rename(tmp_path / "elsewhere.db")
         with pytest.raises(UsageError, match="not in sync"):
             await b.join(await invite(a))

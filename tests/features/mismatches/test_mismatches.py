@@ -109,8 +109,8 @@ async def test_adopted_tables_differ_only_between_files(tmp_path: Path) -> None:
             db.execute(f"CREATE TABLE notes (id INTEGER PRIMARY KEY, title TEXT{extra})")
     async with devices(tmp_path) as mesh:
         a, b, hub = await mesh.start("a"), await mesh.start("b"), await mesh.start("hub")
-        await a.adopt_file(tmp_path / "a.db")
-        await b.adopt_file(tmp_path / "b.db")
+        await a.adopt_file(tmp_path / "a.db", whole=False)
+        await b.adopt_file(tmp_path / "b.db", whole=False)
 
         async def has_table() -> bool:
             return bool(await hub.tables())
@@ -135,7 +135,7 @@ async def test_changes_that_wait_for_a_migration_are_shown(tmp_path: Path) -> No
         a, b = await mesh.start("a"), await mesh.start("b")
         for name, node in (("a", a), ("b", b)):
             migrate(name, "CREATE TABLE notes (id TEXT PRIMARY KEY, title TEXT); PRAGMA user_version = 1")
-            await node.adopt_file(tmp_path / f"{name}.db")
+            await node.adopt_file(tmp_path / f"{name}.db", whole=False)
         await mesh.sync()
         migrate("a", "PRAGMA user_version = 2")
         await mesh.sync()

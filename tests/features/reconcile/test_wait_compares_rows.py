@@ -237,7 +237,7 @@ async def files(tmp_path):
     async with LocalMesh() as mesh:
         for node, name in zip(mesh, "ab", strict=True):
             execute(tmp_path / name, "CREATE TABLE t(id INTEGER PRIMARY KEY, v UNIQUE, parent REFERENCES t)")
-            await node.adopt_file(tmp_path / name)
+            await node.adopt_file(tmp_path / name, whole=False)
         await mesh.wait_synced()
         yield mesh
 
@@ -281,7 +281,7 @@ async def test_a_row_that_only_one_file_refuses_is_reported(tmp_path):
         a, b = mesh
         for node, name, check in ((a, "a", ""), (b, "b", "CHECK (v > 0)")):
             execute(tmp_path / name, f"CREATE TABLE t(id TEXT PRIMARY KEY, v {check})")
-            await node.adopt_file(tmp_path / name)
+            await node.adopt_file(tmp_path / name, whole=False)
         await mesh.wait_synced()
         execute(tmp_path / "a", "INSERT INTO t VALUES('x', 0)")
         (behind,) = (await wait(a)).behind

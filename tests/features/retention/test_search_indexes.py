@@ -58,7 +58,7 @@ def app(tmp_path):
 
 async def forget(folder):
     async with Node(folder / "home", config=loopback()) as node:
-        await node.adopt_file(folder / "app.db")
+        await node.adopt_file(folder / "app.db", whole=False)
         assert has_secret(folder / "app.db")
         return await node.forget("notes", {"id": "secret"})
 
@@ -115,7 +115,7 @@ def test_what_may_still_hold_the_row_is_named(app, tmp_path):
     )
     home, path = tmp_path / "home", tmp_path / "app.db"
     done(home, "init")
-    done(home, "adopt", str(path))
+    done(home, "adopt", str(path), "--rows")
     expected = ["archive", "audit", "box", "by_hand", "titles", "undeleted"]
     assert done(home, "forget", "notes", "id=kept", "--output", "json").json["remnants"] == {str(path): expected}
     app.executescript(

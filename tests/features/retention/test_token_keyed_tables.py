@@ -17,7 +17,7 @@ async def mesh(tmp_path):
     async with LocalMesh() as mesh:
         for node, name in zip(mesh, "ab", strict=True):
             execute(tmp_path / name, "CREATE TABLE t(id INTEGER PRIMARY KEY, v, w)")
-            await node.adopt_file(tmp_path / name)
+            await node.adopt_file(tmp_path / name, whole=False)
         await next(iter(mesh)).put("t", {"id": 1}, {"v": "old", "w": "kept"})
         await mesh.wait_synced()
         yield mesh

@@ -27,7 +27,7 @@ def write(path, script):
 async def test_verify_and_write_errors(tmp_path, capsys):
     async with devices(tmp_path) as mesh:
         desk, lap = await mesh.start("desk"), await mesh.start("lap")
-        await desk.adopt_file(write(tmp_path / "app.db", SCHEMA))
+        await desk.adopt_file(write(tmp_path / "app.db", SCHEMA), whole=False)
         await mesh.sync()
         (key,) = [each.key for each in (await lap.events()).events if each.table == "parts"]  # with its token
         await lap.forget("parts", key)
@@ -43,7 +43,7 @@ async def test_verify_and_write_errors(tmp_path, capsys):
 async def test_check(tmp_path):
     async with devices(tmp_path) as mesh:
         desk = await mesh.start("desk")
-        await desk.adopt_file(write(tmp_path / "app.db", SCHEMA))
+        await desk.adopt_file(write(tmp_path / "app.db", SCHEMA), whole=False)
     write(tmp_path / "desk/meshnode.db", 'UPDATE parts SET "recipe:meshnode-parent" = 1')
     write(tmp_path / "desk/meshnode.db", "UPDATE meshnode_watermarks SET physical = physical + 1000")
     result = await meshnode("check", home=tmp_path / "desk")

@@ -107,11 +107,11 @@ async def test_advice_about_a_missing_table_is_shown_where_it_is_missing(tmp_pat
 async def test_a_table_that_every_device_has_left_out_is_not_reported_as_missing(tmp_path):
     async with devices(tmp_path) as mesh:
         desk = await mesh.start("desk")
-        await desk.adopt_file(write(tmp_path / "desk.db", SCHEMA + BREAD))
+        await desk.adopt_file(write(tmp_path / "desk.db", SCHEMA + BREAD), whole=False)
         await desk.release_file()
-        await desk.adopt_file(tmp_path / "desk.db", local=["parts"])
+        await desk.adopt_file(tmp_path / "desk.db", whole=False, local=["parts"])
         lap = await mesh.start("lap")
-        await lap.adopt_file(write(tmp_path / "lap.db", SCHEMA), local=["parts"])
+        await lap.adopt_file(write(tmp_path / "lap.db", SCHEMA), whole=False, local=["parts"])
         await mesh.sync()
         status = await lap.status()
         assert (status.held, status.waiting) == (0, {})
@@ -151,8 +151,8 @@ async def test_three_healthy_devices_look_healthy(tmp_path):
 
     async with devices(tmp_path) as mesh:
         desk, lap, _ = nodes = [await mesh.start(name) for name in ("desk", "lap", "shed")]
-        await desk.adopt_file(write(tmp_path / "desk.db", SCHEMA))
-        await lap.adopt_file(write(tmp_path / "lap.db", SCHEMA))
+        await desk.adopt_file(write(tmp_path / "desk.db", SCHEMA), whole=False)
+        await lap.adopt_file(write(tmp_path / "lap.db", SCHEMA), whole=False)
         await mesh.sync()
         assert (await lap.status()).available == []
         told = await said("shed", "status")
@@ -180,7 +180,7 @@ async def test_three_healthy_devices_look_healthy(tmp_path):
 async def test_commands_show_an_adopted_table_as_its_application_does(tmp_path):
     async with devices(tmp_path) as mesh:
         desk = await mesh.start("desk")
-        await desk.adopt_file(write(tmp_path / "app.db", SCHEMA + BREAD))
+        await desk.adopt_file(write(tmp_path / "app.db", SCHEMA + BREAD), whole=False)
         await desk.put("recipes", {"id": 2}, {"title": "Bread", "note": "hidden by the first"})
         await desk.wait_synced()
         assert [each.shown_rows for each in await desk.tables()] == [1, 1]
@@ -195,8 +195,8 @@ async def test_commands_show_an_adopted_table_as_its_application_does(tmp_path):
 async def test_advice_to_upgrade_is_shown_on_the_device_that_is_behind(tmp_path, version):
     async with devices(tmp_path) as mesh:
         desk, lap = nodes = await mesh.start("desk"), await mesh.start("lap")
-        await desk.adopt_file(write(tmp_path / "desk.db", SCHEMA))
-        await lap.adopt_file(write(tmp_path / "lap.db", SCHEMA))
+        await desk.adopt_file(write(tmp_path / "desk.db", SCHEMA), whole=False)
+        await lap.adopt_file(write(tmp_path / "lap.db", SCHEMA), whole=False)
         await mesh.sync()
         write(tmp_path / "desk.db", f"BEGIN IMMEDIATE; ALTER TABLE parts ADD n; PRAGMA user_version = {version}; END")
         await mesh.sync()

@@ -16,7 +16,7 @@ ADD_COLOR = "ALTER TABLE notes ADD color TEXT DEFAULT 'red'"
 async def adopt(mesh, *paths):
     for node, path in zip(mesh, paths, strict=False):
         execute(path, SCHEMA, "INSERT INTO notes VALUES (1, 'first')" if path is paths[0] else "")
-        await node.adopt_file(path)
+        await node.adopt_file(path, whole=False)
         await mesh.wait_synced()
 
 
@@ -113,7 +113,7 @@ async def test_a_hub_skips_unchanged_rows_with_text_keys_and_still_refuses_bad_o
     execute(path, "CREATE TABLE notes (id TEXT PRIMARY KEY, body TEXT)", "INSERT INTO notes VALUES ('a', 'first')")
     async with LocalMesh("desk", "hub") as mesh:
         desk, hub = mesh
-        await desk.adopt_file(path)
+        await desk.adopt_file(path, whole=False)
         await mesh.wait_synced()
         before = await hub.explain("notes", {"id": "a"})
         await round_trip(mesh, hub, tmp_path / "notes.csv")

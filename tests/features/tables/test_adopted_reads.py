@@ -32,7 +32,7 @@ def test_reads_leave_out_hidden_rows_and_include_new_sql_writes(tmp_path, schema
     with BlockingLocalMesh("desk", "lap") as mesh:
         for node, path in zip(mesh, paths, strict=True):
             sql(path, "CREATE TABLE tags (id TEXT PRIMARY KEY, name TEXT UNIQUE, note TEXT)")
-            node.adopt_file(path, **({"schema": schema} if schema else {}))
+            node.adopt_file(path, whole=False, **({"schema": schema} if schema else {}))
         mesh.wait_synced(timeout_s=60)
         mesh.partition()
         for node, path, key in zip(mesh, paths, "ba", strict=True):
@@ -80,7 +80,7 @@ def test_reads_show_the_last_valid_version_that_a_file_keeps(tmp_path):
     with BlockingLocalMesh("desk", "lap") as mesh:
         for node, path, check in zip(mesh, paths, ("", ", CHECK (low < high)"), strict=True):
             sql(path, f"CREATE TABLE spans (id TEXT PRIMARY KEY, low INTEGER, high INTEGER{check})")
-            node.adopt_file(path)
+            node.adopt_file(path, whole=False)
         sql(paths[0], "INSERT INTO spans VALUES ('a', 1, 5), ('b', 2, 5)")
         mesh.wait_synced(timeout_s=60)
         sql(paths[0], "UPDATE spans SET low = 8 WHERE id = 'a'")

@@ -236,7 +236,7 @@ async def test_adopted_table_cannot_be_altered_or_removed(tmp_path: Path) -> Non
         db.execute("CREATE TABLE notes (id INTEGER PRIMARY KEY, title STRING)")
     async with devices(tmp_path) as mesh:
         a = await mesh.start("a")
-        await a.adopt_file(tmp_path / "app.db")
+        await a.adopt_file(tmp_path / "app.db", whole=False)
         with pytest.raises(RegistrationError, match="migration of the application"):
             await a.alter_table(TABLE, rename_columns=RENAME)
         with pytest.raises(RegistrationError, match="--local"):

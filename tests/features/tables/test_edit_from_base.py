@@ -211,7 +211,7 @@ async def test_edit_starts_from_what_an_application_has_just_committed(tmp_path)
     async with LocalMesh("desk") as (node,):
         with closing(sqlite3.connect(tmp_path / "app.db", isolation_level=None, timeout=30)) as db:
             db.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER); INSERT INTO t VALUES (7, 0)")
-            await node.adopt_file(tmp_path / "app.db")
+            await node.adopt_file(tmp_path / "app.db", whole=False)
             db.execute("UPDATE t SET n = 10")
             async with node.table("t", Counter).edit(7) as row:
                 row.n += 1

@@ -53,7 +53,7 @@ async def test_an_adopted_table_keeps_its_rule_through_a_migration(tmp_path):
     execute(file, "CREATE TABLE notes (id INTEGER PRIMARY KEY, body TEXT); INSERT INTO notes VALUES (1, 'a')")
     async with LocalMesh("desk", "lap") as mesh:
         desk, lap = mesh
-        await desk.adopt_file(file)
+        await desk.adopt_file(file, whole=False)
         await desk.alter_table("notes", merge={"body": "text"})
         assert await agreed(mesh) == {"body": "text"}
         with pytest.raises(RegistrationError, match="a device that has the file"):

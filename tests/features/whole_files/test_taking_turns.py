@@ -234,7 +234,7 @@ async def test_several_files_and_the_rules_for_names(mesh, pair, tmp_path):
     with pytest.raises(UsageError, match="own files"):
         await a.node.adopt_file(a.node.home.database_path, whole=True, schema="own")
     await a.node.adopt_file(second, whole=True, schema="second")
-    await a.node.adopt_file(rows, schema="rows")
+    await a.node.adopt_file(rows, whole=False, schema="rows")
     await b.node.set_config({"attachments_on_demand": ["second.*"]})
     await b.node.adopt_file(tmp_path / "new" / "other-name.db", whole=True, schema="second")
     await mesh.wait_synced()
@@ -248,7 +248,7 @@ async def test_several_files_and_the_rules_for_names(mesh, pair, tmp_path):
     await a.node.release_file(rows)
     await mesh.wait_synced()
     with pytest.raises(RegistrationError, match="syncs whole"):
-        await b.node.adopt_file(b.path)
+        await b.node.adopt_file(b.path, whole=False)
     await a.node.release_file(a.path)
     assert (await a.node.adopt_file(rows, whole=True, schema="rows")).whole
     assert (await a.node.adopt_file(rows)).whole  # it keeps its mode
@@ -260,7 +260,7 @@ async def test_a_device_that_forgot_whole_is_told_so(mesh, tmp_path):
         device.do("CREATE TABLE note(id INTEGER PRIMARY KEY, body); INSERT INTO note VALUES (1, 'x')")
     await mesh.partition()
     await a.adopt()
-    await b.node.adopt_file(b.path, existing="replace")
+    await b.node.adopt_file(b.path, whole=False, existing="replace")
     await mesh.heal()
     await eventually(b.versions)
     waited, status = await b.node.wait(timeout_s=0.3), await b.node.status()
@@ -280,10 +280,10 @@ async def test_switching_to_rows_needs_a_release_on_every_device(mesh, tmp_path)
     await sync(a, b)
     await a.node.release_file()
     with pytest.raises(RegistrationError, match="to switch to rows, first release it on every device"):
-        await a.node.adopt_file(a.path)
+        await a.node.adopt_file(a.path, whole=False)
     await b.node.release_file()
     await mesh.wait_synced()
-    await a.node.adopt_file(a.path)
+    await a.node.adopt_file(a.path, whole=False)
     await mesh.wait_synced()
     await b.node.adopt_file(b.path, existing="copy")
     a.do("UPDATE note SET body = 'a' WHERE id = 1")

@@ -111,7 +111,7 @@ class Device:
         shutil.rmtree(self.home)
 
     async def adopt(self, profile: Path | None = None) -> None:
-        await self.node.adopt_file(self.file, profile=profile)
+        await self.node.adopt_file(self.file, whole=False, profile=profile)
         self.is_released = False
 
     async def answer(self, is_connected: Callable[[], Awaitable[bool]]) -> bool:

@@ -26,6 +26,7 @@ from meshnode.features.adoption.profiles.applications import (
     application_of,
     title_of,
 )
+from meshnode.features.whole_files.usual_options import is_same_application
 from meshnode.model.formatting import first_names, pluralize
 
 PATH: Final = "/databases"
@@ -97,7 +98,7 @@ async def _preview(web: Web, query: Query) -> Context:
     if chosen["file"]:
         try:
             path = _database_path(chosen["file"])
-            if known := await asyncio.to_thread(suggestions.database_at, path, found):
+            if known := await asyncio.to_thread(suggestions.unadopted_at, path, chosen["schema"], status):
                 options = suggestions.with_usual_options(chosen, known, status)
             options["schema"] = options["schema"] or suggestions.name_for(status, path, _options(options)["whole"])
             preview = await web.operations.adopt_file(path, **_options(options), dry_run=True)
@@ -105,15 +106,14 @@ async def _preview(web: Web, query: Query) -> Context:
             problem = error
     # After "Add here", only that database's application is offered.
     if theirs := next((each for each in status.available if each.schema == chosen["schema"]), None):
-        found = [each for each in found if suggestions.is_same_application(theirs, each)]
+        found = [each for each in found if is_same_application(theirs, each)]
     return {
         "found": [(each, address(PATH, file=each.path, schema=theirs.schema if theirs else "")) for each in found],
         "application": known and known.application,
         "chosen": chosen,
         "options": options,
         "preview": preview,
-        # The other options apply to only one mode, so whoever gives one has chosen.
-        "must_choose": preview and preview.whole_recommended and not any(map(options.get, _CHOICES[2:])),
+        "must_choose": preview and preview.whole_recommended and not options["whole"],
         "problem": problem,
     }
 

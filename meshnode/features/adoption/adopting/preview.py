@@ -35,11 +35,13 @@ def describe(host: Host, path: Path, proposal: Proposal, *, dry_run: bool) -> Ad
     """Return the view of an adoption that has not happened yet. Only a dry run warns of every risk."""
     options, profile = proposal.options, proposal.options.profile
 
-    def is_shared(context: Context, tx: Tx) -> bool:
+    def count_shared(context: Context, tx: Tx) -> int:
         tables = (mesh_schema(context, tx).table(*name) for name in proposal.destinations)
-        return any(site != context.site for table in tables for site, _, _ in table.in_files())
+        return sum(any(site != context.site for site, _, _ in table.in_files()) for table in tables)
 
-    is_first = proposal.is_new and not host.transact(is_shared)  # no other device is known to sync these rows
+    shared = host.transact(count_shared)  # the tables that other devices are known to sync
+    is_first = proposal.is_new and not shared
+    is_in_mesh = 0 < shared == len(proposal.destinations)  # unrelated applications can have a table's name in common
     local, warnings = proposal.state.local, list(proposal.warnings)
     # Another device may yet turn out to have a profile, which can supply a key or a collation.
     if is_first and proposal.state.awaits_peer and not (options.chosen.by_user or host.caught_up()):
@@ -65,7 +67,7 @@ def describe(host: Host, path: Path, proposal: Proposal, *, dry_run: bool) -> Ad
         creates=list(profile.create),
         folders=[os.path.normpath(path.parent / each) for each in profile.folders],
         ignore=[*ignore_lines(path), *catalog.shipped_keys(profile).ignore] if profile.folders else [],
-        whole_recommended=is_first and options.chosen.profile == Profile(),
+        whole_recommended=proposal.is_new and not is_in_mesh and options.chosen.profile == Profile(),
     )
 
 

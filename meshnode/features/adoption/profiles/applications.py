@@ -24,13 +24,14 @@ class Application(Struct, frozen=True, forbid_unknown_fields=True):
     about: str = ""
     places: tuple[str, ...] = ()
     companions: tuple[str, ...] = ()
+    risk: str = ""  # how syncing can make it lose data, which is why it is not offered
 
 
 class FoundDatabase(Struct, frozen=True):
     application: Application
     path: str
     companions: list[str]
-    changed_ms: int
+    changed_ms: int = 0
 
 
 @cache
@@ -68,6 +69,18 @@ def find_databases() -> list[FoundDatabase]:
                         database = FoundDatabase(application, str(path), companions, int(path.stat().st_mtime * 1000))
                         found.setdefault(os.path.realpath(path), database)
     return sorted(found.values(), key=lambda each: (each.application.name, -each.changed_ms))
+
+
+def recognize(path: Path, schema: str) -> FoundDatabase | None:
+    """Return a file as a known application's database, or None. It need not exist yet. This blocks."""
+    for found in find_databases():
+        if os.path.realpath(found.path) == os.path.realpath(path):
+            return found
+    application = application_of(str(path), schema)
+    if application is None:
+        return None
+    beside = [str(path.with_name(name)) for name in application.companions if "/" not in name]
+    return FoundDatabase(application, str(path), beside)
 
 
 def _companion(place: str, database: Path, folders: Mapping[str, Path]) -> Path:
