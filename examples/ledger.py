@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import date
 from uuid import uuid4
 
-from sqlalchemy import QueuePool, event
+from sqlalchemy import event
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine, select
 
 from meshnode import BlockingNode
@@ -91,7 +91,7 @@ class Ledger:
     def __init__(self, node: BlockingNode) -> None:
         self.db = node.database(node.home.path / "ledger.db")
         # Without `poolclass`, all the sessions of a thread would share one connection.
-        self._engine = create_engine("sqlite://", creator=self.db.connect, poolclass=QueuePool)
+        self._engine = create_engine(f"sqlite:///{self.db.path}", creator=self.db.connect)
         # Take the write lock first, so that no other device's change arrives between a read and a write.
         event.listen(self._engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN IMMEDIATE"))
         self._migrate()

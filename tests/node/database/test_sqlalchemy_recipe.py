@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Barrier
 
 import pytest
-from sqlalchemy import Column, Integer, MetaData, QueuePool, Table, create_engine, event, func, select
+from sqlalchemy import Column, Integer, MetaData, Table, create_engine, event, func, select
 from sqlalchemy.orm import Session
 
 pytestmark = pytest.mark.slow
@@ -20,7 +20,7 @@ def engines(tmp_path):
 
     def open_engines(node):
         db = node.database(tmp_path / f"{len(created)}.db")
-        created.append(engine := create_engine("sqlite://", creator=db.connect, poolclass=QueuePool))
+        created.append(engine := create_engine(f"sqlite:///{db.path}", creator=db.connect))
         writer = engine.execution_options()
         event.listen(writer, "begin", lambda connection: connection.exec_driver_sql("BEGIN IMMEDIATE"))
         METADATA.create_all(writer)
