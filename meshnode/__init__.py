@@ -183,7 +183,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.node.pairing import Pairing as Pairing
     from meshnode.node.threaded import BlockingIterator as BlockingIterator
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 _MODULES = {
     "api.views.adoption": "AdoptedView ReleasedView",
