@@ -17,7 +17,7 @@ from sim.apps.mesh import Mesh
 
 async def put(mesh: Mesh, device: Device, table: str, key: Any, column: str, value: Any) -> bool:
     """Write one cell. Return False if the row has just left the file, or another version has deleted it."""
-    async with mesh.deciding(device), mesh.overruling(device):
+    async with mesh.deciding(device):
         for row in (each for each in mesh.rows(device)[table] if each["id"] == key and column in each):
             # `put` replaces what `get` returns, which is ahead of a file that awaits a migration.
             stored = await device.node.get(table, {"id": key})

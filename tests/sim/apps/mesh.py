@@ -371,7 +371,7 @@ class Mesh:
 
     @asynccontextmanager
     async def overruling(self, device: Device) -> AsyncIterator[None]:
-        """Record that the conflicts which a write in the block ends were decided. That is the API's rule."""
+        """Record that the conflicts which a revert in the block ends were decided, since it undoes both sides."""
         listed = await self.conflicts(device)
         yield
         still_open = {each.id: each for each in await self.conflicts(device)}

@@ -35,7 +35,7 @@ async def write(mesh: Mesh, device: Device, chance: Chance) -> None:
         await _edit(mesh, device, chance, key)
         return
     # These replace whatever the node has, so nothing may arrive between the user's look and the write.
-    async with mesh.deciding(device, Kind.EDIT), mesh.overruling(device):
+    async with mesh.deciding(device, Kind.EDIT):
         if await items.get(key):
             await items.delete(key)
             mesh.did(device, "writes", f"delete {key}")
