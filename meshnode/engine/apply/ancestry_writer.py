@@ -3,8 +3,8 @@
 A write must include the values that its author saw, and no others. Including too little lists a conflict that never
 was. Including too much hides a lost edit. The input is the author's `View`, and the output is a `Claim` per column.
 
-For example, desk and lap both change a title, and lap's value wins. An application that then updates the title in SQL
-has seen only lap's value, so its write includes that one, and desk's remains a conflict. A resolution includes both.
+For example, desk and lap both change a title, and lap's value wins. A user who then changes the title again has seen
+only lap's value, so that write includes this one, and desk's remains a conflict. A resolution includes both.
 
 By default an event includes its author's earlier writes of the current period, which takes no bytes. From the cheapest
 case to the dearest:
@@ -299,9 +299,8 @@ class AncestryWriter:
         seen = self._seen_in_conflicts(row, heads, view, replaced)
         for column in replaced:
             seen.setdefault(column, []).extend(_seen_writes(heads, column, view))
-            # No conflict is listed in these columns, so nothing else would ever include their losers.
-            is_unknown = column not in row.table.columns and view.sees_conflicts and (column or KEY_ONLY) in view.read
-            if is_unknown or row.table.merge_rules.get(column or "") is MergeRule.LATEST:
+            # No conflict is listed under this rule, so nothing else would ever include its losers.
+            if row.table.merge_rules.get(column or "") is MergeRule.LATEST:
                 seen[column] += heads.heads(column)
         if is_delete and (evicted := [each for each in heads.writes if not each.is_logged]):
             # The row's state does not tell which evicted writes set only the key, or only a parent cell.
@@ -372,8 +371,8 @@ class AncestryWriter:
     ) -> dict[str | None, list[Write]]:
         """Return the losing heads of the conflicts that a write ends, by column.
 
-        It ends those that its view names. It also ends those in the `replaced` columns, or about the whole row, if its
-        author was shown them or has dismissed them.
+        It ends those that its view names. It also ends those in the `replaced` columns, or about the whole row, that
+        were dismissed on this device. Its author may not know of any other (protocol §27.3).
         """
         clashes = heads.clashes(row.table.listed_columns)
         seen = dict[str | None, list[Write]]()
@@ -382,12 +381,8 @@ class AncestryWriter:
         for clash in clashes:
             conflict_id = id_of(row.entry, row.key, clash)
             is_touched = clash.column in (None, *replaced)
-            # An edit that has lost to a delete is not decided by a write to other columns.
-            losing = {column for column, head in clash.heads.items() if head is not heads.winner(column)} - {KEY_ONLY}
             is_named = conflict_id in view.settles or conflict_id in view.merges
-            # An ordinary write does not end a conflict in a column with a merge rule (protocol §27.3).
-            is_shown = view.sees_conflicts and clash.column not in row.table.merge_rules and losing <= {*replaced}
-            if not (is_named or (is_touched and (is_shown or conflict_id in dismissed))):
+            if not (is_named or (is_touched and conflict_id in dismissed)):
                 continue
             # Include each side of the conflict, and the other losers that it stands for, such as equal values.
             for column, head in clash.heads.items():

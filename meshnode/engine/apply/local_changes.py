@@ -50,8 +50,7 @@ class View(msgspec.Struct, frozen=True):
     read: Container[str] = ()  # the columns whose current value it had seen, unless they are `stale`
     # The columns in which it had another version: a write (`Shown`), a value, DELETED or UNSEEN.
     stale: Mapping[str, Any] = {}
-    sees_conflicts: bool = False  # it ends the conflicts whose losing cells it writes, unless they have a merge rule
-    settles: frozenset[bytes] = frozenset()  # the IDs of further conflicts that it ends
+    settles: frozenset[bytes] = frozenset()  # the IDs of the conflicts that it decides; a row shows none of them
     merges: frozenset[bytes] = frozenset()  # in a write-back, the IDs of the conflicts whose edits it has applied
     repeats: Mapping[str, tuple[bytes, ...]] = {}  # and for columns without a rule, the clocks of the edits it repeats
     edits: Collection[str] | None = ()  # the columns in which a user changed the value shown; None for all
@@ -67,8 +66,8 @@ class View(msgspec.Struct, frozen=True):
 
 CURRENT: Final = View(EVERYTHING)
 """The view of an author that has seen all of the row's current values, and none of its conflicts."""
-API_VIEW: Final = View(EVERYTHING, sees_conflicts=True, edits=None)
-"""The view of a write through the API that names no base."""
+API_VIEW: Final = View(EVERYTHING, edits=None)
+"""The view of a write through the API that names no base. It is `CURRENT`, and each column is a user's edit."""
 
 
 class LocalChange(msgspec.Struct, frozen=True, gc=False):

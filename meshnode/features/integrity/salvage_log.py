@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from meshnode.codec import cbor
 from meshnode.engine.apply.ancestry_writer import AncestryWriter
 from meshnode.engine.apply.commit import IngestBatch
-from meshnode.engine.apply.local_changes import API_VIEW, CURRENT, EVERYTHING, LocalChange, View
+from meshnode.engine.apply.local_changes import API_VIEW, CURRENT, LocalChange
 from meshnode.engine.apply.rematerialize import Rematerializer, Shown
 from meshnode.engine.core.ancestry_periods import OwnRange, periods
 from meshnode.engine.core.context import Context
@@ -243,8 +243,8 @@ def _likely_ancestry(
         change = LocalChange(row.entry.schema, row.entry.name, row.key, values)
         if not (earlier or table.merge_rules):
             return  # there was nothing to replace
-        # A view says what the author had seen and edited. `edits=None` means every column, and the default none.
-        for view in (API_VIEW, View(EVERYTHING, edits=None), CURRENT):
+        # The two views differ in whether a merge rule takes the write for a user's edit.
+        for view in (API_VIEW, CURRENT):
             yield AncestryWriter(context, tx, OwnRange(start), view).cell_after(row.entry, table, earlier, change)
 
 

@@ -78,12 +78,48 @@ async def test_what_an_edit_overwrote_unseen_is_listed_everywhere(mesh):
     assert (conflict.ours.value, conflict.theirs.value) == ("b", "a")
 
 
+@dataclass
+class Titled:
+    id: str
+    title: str = ""
+
+
+FURTHER_WRITES = {
+    "put": lambda node: node.put("notes", KEY, {"title": "b, and more"}),
+    "patch": lambda node: node.table("notes", Titled).patch("n", title="b, and more"),
+    "upsert": lambda node: node.table("notes", Titled).upsert(Titled("n", "b, and more")),
+    "delete": lambda node: node.table("notes", Titled).delete("n"),
+}
+
+
+@pytest.mark.parametrize("write", FURTHER_WRITES)
+async def test_a_further_write_leaves_the_losing_value_listed(mesh, write):
+    _, b, c = mesh
+    await clash(mesh)
+    await FURTHER_WRITES[write](b)
+    (conflict,) = await listed(mesh)
+
+    await c.resolve_conflict(conflict.id, prefer="a")
+    assert (await listed(mesh), await titles(mesh)) == ([], {"a"})
+
+
+async def test_writing_the_losing_value_ends_its_conflict(mesh):
+    _, b, c = mesh
+    await clash(mesh)
+    await b.put("notes", KEY, {"title": "a"})
+    assert await listed(mesh) == []
+
+    await c.put("notes", KEY, {"title": "c"})
+    assert await listed(mesh) == []
+
+
 async def test_a_conflict_returns_if_the_write_that_ended_it_is_revoked(mesh):
     a, b, c = mesh
     await mesh.partition()
     await a.put("notes", KEY, {"title": "a"})
     await b.put("notes", KEY, {"title": "b"})
     (conflict,) = await listed(mesh)
+    await c.acknowledge_conflict(conflict.id)
     receipt = await c.put("notes", KEY, {"title": "c"})
     assert await listed(mesh) == []
 
