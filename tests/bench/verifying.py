@@ -28,6 +28,7 @@ from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment
+from meshnode.store.sqlite.database import skip_write_guards
 
 BATCH = 2_000
 
@@ -51,6 +52,7 @@ def _fill(path: Path, events: int, rows: int) -> None:
 def _copy(source: Path, target: Path) -> None:
     """Copy the first node's data to the second, and advance the stream as if it had been delivered."""
     with closing(sqlite3.connect(target / "meshnode.db", isolation_level=None)) as connection:
+        connection.set_authorizer(skip_write_guards)
         connection.execute("ATTACH ? AS a", (str(source / "meshnode.db"),))
         connection.execute("BEGIN")
         for name, same in (("sites", "h.site = o.site"), ("tables", "(h.schema, h.name) = (o.schema, o.name)")):
@@ -82,6 +84,7 @@ def _copy(source: Path, target: Path) -> None:
 
 def _plant(path: Path, position: int, row: str) -> None:
     with closing(sqlite3.connect(path / "meshnode.db", isolation_level=None)) as connection:
+        connection.set_authorizer(skip_write_guards)
         connection.execute("DELETE FROM meshnode_log WHERE position = ?", (position,))
         connection.execute(f"UPDATE {TABLE} SET title = 'changed by hand' WHERE id = ?", (row,))
 

@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+from support.damage import unguarded
 from support.embedded import embedded
 from support.nodes import free_port
 
@@ -131,7 +132,7 @@ async def test_many_rows_are_deleted_in_one_transaction(node: LocalNode, notes: 
 
 
 async def test_delete_where_skips_unreplicated_rows(node: LocalNode, notes: Table[Note]) -> None:
-    with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as connection:
+    with unguarded(node.storage.file.path) as connection:
         connection.execute("INSERT INTO notes (id, n) VALUES ('plain', 1), (x'00', 1)")
     assert (await notes.delete_where({"n": 1})).events == 1
 

@@ -5,6 +5,7 @@ import sqlite3
 from contextlib import closing
 
 from meshnode import Node, open_database
+from meshnode.store.sqlite.database import skip_write_guards
 from support.nodes import TABLE, free_port, loopback, note, pair_of_homes, until
 
 PAGE = 4096
@@ -55,6 +56,13 @@ def query(home, sql):
 
 def notes(home):
     return dict(query(home, "SELECT id, title FROM notes"))
+
+
+def unguarded(path):
+    """Open a connection that can write replicated tables, as any could before they had guards."""
+    connection = sqlite3.connect(path, isolation_level=None, timeout=10)
+    connection.set_authorizer(skip_write_guards)
+    return closing(connection)
 
 
 def execute(path, script):

@@ -21,7 +21,7 @@ from meshnode.model.site import SiteKey, site_id_of
 from meshnode.model.verdict import ValidationResult
 from meshnode.runtime.engine import Engine
 from meshnode.store.log.notices import StoredNotice, latest
-from meshnode.store.sqlite.database import Database, Fault, Timing, Tx, no_fault
+from meshnode.store.sqlite.database import Database, Fault, Timing, Tx, no_fault, skip_write_guards
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.sqlite.query_cache import QueryCache
 from meshnode.store.sqlite.reader import Reader
@@ -111,8 +111,9 @@ class Bench:
         self.engine = Engine.open(self._database(), self._env(), self.key, load=lambda _tx, _founder: self.membership)
 
     def sql(self, statement: str, *parameters: Any) -> list[tuple[Any, ...]]:
-        """Run SQL on a separate connection, as an application would."""
+        """Run SQL on a separate connection, as an application would. It passes the guards, to plant damage."""
         with closing(sqlite3.connect(self.path, isolation_level=None, timeout=10)) as connection:
+            connection.set_authorizer(skip_write_guards)
             return connection.execute(statement, parameters).fetchall()
 
     def event(

@@ -36,6 +36,9 @@ BUSY_MS = 10_000  # milliseconds to wait for another process's write transaction
 
 _PROGRESS_STEPS = 1000  # SQLite VM steps between calls of a progress handler
 
+GUARD_PREFIX = "meshnode_guard_"  # of the triggers in store/tables/write_guards.py
+_SQLITE_OK, _SQLITE_IGNORE, _SQLITE_SELECT = 0, 2, 21  # authorizer codes
+
 
 def no_fault(_point: str) -> None:
     """Inject no faults. This is the production hook."""
@@ -169,7 +172,7 @@ class Tx:
 
     @contextmanager
     def authorizer(self, allow: Callable[..., int]) -> Iterator[None]:
-        """Let SQLite's authorizer callback decide which of the enclosed statements may run."""
+        """Let an authorizer decide which of the enclosed statements may run. Not for the writer, which has its own."""
         self._connection.set_authorizer(allow)
         try:
             yield
@@ -238,6 +241,7 @@ class Database:
             self._connection.execute("PRAGMA synchronous = FULL")
             self._connection.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
             self._connection.execute("PRAGMA foreign_keys = OFF")  # protocol §5: rows arrive in any order
+            self._connection.set_authorizer(skip_write_guards)
             self._queries = QueryCache(self._connection)
             self._guard = self._guard_files()
             self._limit_wal()
@@ -414,6 +418,13 @@ class Database:
             self._guard.close()
         self._connection.close()
         self._guard.close()  # the guard's descriptors can be closed only after the connection
+
+
+def skip_write_guards(action: int, _table: object, _column: object, _database: object, trigger: str | None) -> int:
+    """Leave out the SELECT with which a guard raises. SQLite asks when it prepares a statement, not for each row."""
+    if action == _SQLITE_SELECT and trigger is not None and trigger.startswith(GUARD_PREFIX):
+        return _SQLITE_IGNORE
+    return _SQLITE_OK
 
 
 def _release_cursors(error: BaseException) -> None:

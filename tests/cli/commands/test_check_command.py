@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.command import meshnode
+from support.damage import unguarded
 from support.memory_node import MemoryNode
 
 from meshnode import Node
@@ -24,7 +25,7 @@ async def test_check_without_a_running_node(tmp_path: Path) -> None:
     assert (await meshnode("put", "notes", "id=n1", "n:=1", home=home)).code == 0
     clean = await meshnode("check", home=home)
     assert (clean.code, clean.out) == (0, "clean: 1 change, 1 row of 1 table\n")
-    with closing(sqlite3.connect(home / "meshnode.db", isolation_level=None)) as connection:
+    with unguarded(home / "meshnode.db") as connection:
         connection.execute("UPDATE notes SET n = 2")
     found = await meshnode("check", "--output", "json", home=home)
     assert found.code == 1

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
+from support.damage import unguarded
 from support.nodes import TABLE, free_port, linked, loopback, note, pair_of_homes, until
 
 from meshnode import Node
@@ -45,7 +46,7 @@ async def two(folder: Path) -> AsyncIterator[tuple[Node, Node]]:
 
 
 def by_hand(node: Node, sql: str, *values: object) -> None:
-    with closing(sqlite3.connect(node.home.database_path, isolation_level=None, timeout=10)) as connection:
+    with unguarded(node.home.database_path) as connection:
         connection.execute(sql, values)
 
 

@@ -1,11 +1,10 @@
 """Reads cost what their answers do, and what a connection remembers between them is never outdated."""
 
 import random
-import sqlite3
-from contextlib import closing
 from dataclasses import dataclass, field
 
 import pytest
+from support.damage import unguarded
 from support.embedded import embedded
 
 from meshnode import NotFoundError, Where
@@ -98,7 +97,7 @@ async def test_rows_that_plain_sql_inserted_count_towards_neither_limit_nor_offs
     await notes.upsert(*(Note(key, "a") for key in (*keys, "002 deleted")))
     await notes.delete("002 deleted")
     assert [row.id async for row in notes.rows(offset=599, order_by=order_by)] == keys[599:]
-    with closing(sqlite3.connect(node.storage.file.path)) as db, db:
+    with unguarded(node.storage.file.path) as db:
         db.execute("INSERT INTO notes (id, title) VALUES ('0', 'a'), ('002 deleted', 'a'), ('400x', 'a'), ('z', 'a')")
     assert [row.id async for row in notes.rows(order_by=order_by)] == keys
     for offset in (0, 1, 256, 290, 400, 598, 600):
