@@ -28,6 +28,7 @@ from meshnode.runtime.storage import environment
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import write_guards
 from meshnode.util.tasks import run_in_thread_shielded
 
 SEED_BYTES = 32
@@ -136,6 +137,7 @@ def _remove_unfinished(home: Home, key: SiteKey) -> None:
     elif home.database_path.exists():
         with closing(database_of(home).writer()) as database, database.transaction() as tx:
             if migrations.is_present(tx) and meta.read(tx, meta.SITE) in (None, key.site):
+                write_guards.remove_all(tx)
                 migrations.remove(tx)
 
 

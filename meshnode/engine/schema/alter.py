@@ -170,6 +170,7 @@ def remove_table(context: Context, tx: Tx, entry: TableEntry, *, linked: Collect
     mark_removed(tx, entry.no, entry.table_class)  # registering it again restores this class
     context.tables.unregister(tx, entry)
     context.schema.definitions.pop(entry.no, None)  # the cached SQL definition
+    schema_changes.detect_schema_changes(context, tx)  # drops its guards, so that SQL can write it
     for kind in ("table-unusable", "schema-drift", "withheld"):
         notices.end(tx, kind, table=entry.text)
     return set_class(context, tx, entry, TableClass.PRIVATE, linked=linked)

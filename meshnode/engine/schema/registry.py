@@ -29,7 +29,7 @@ from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import event_log, held, watermarks
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry, mark_removed, removed_class
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_states, write_guards
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import inspect, table_exists
 
@@ -84,6 +84,7 @@ def register(context: Context, tx: Tx, spec: TableSpec, *, linked: Collection[by
     if not was_registered:
         # A table that was removed earlier may have changed in the meantime.
         schema_changes.reregister_table(context, tx, entry, ready)
+    write_guards.add(tx, ready.text)
     schema_changes.record_new_table(tx, ready)  # so that its creation is not taken for a schema change
     apply_pending(context, tx, entry, ready)
     return ready

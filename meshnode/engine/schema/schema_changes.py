@@ -30,7 +30,7 @@ from meshnode.model.hlc import ZERO, hlc_of_rank
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import catalog, renames, row_states, shapes
+from meshnode.store.tables import catalog, renames, row_states, shapes, write_guards
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.renames import Rename
 from meshnode.store.tables.shapes import RebuildProgress
@@ -47,7 +47,11 @@ def detect_schema_changes(context: Context, tx: Tx) -> None:
     untouched = None if current == previous else catalog.same_tables(previous, current)
     # Dropping the last column and adding another looks like a rename, but takes two statements.
     one_statement = previous is not None and current.version == previous.version + 1
-    for entry in context.tables.registered(tx):
+    registered = context.tables.registered(tx)
+    unguarded = write_guards.update(tx, (entry.text for entry in registered))
+    if untouched is not None:
+        untouched -= unguarded  # a table loses its guards when it is dropped
+    for entry in registered:
         if one_statement:
             follow_sql_rename(context, tx, entry)
         destination = context.destination(tx, entry)
@@ -56,11 +60,21 @@ def detect_schema_changes(context: Context, tx: Tx) -> None:
             _schedule_update(context, tx, entry, destination, changed=changed)
         elif untouched is not None and entry.no is not None:  # unusable for now, as in the middle of a migration
             shapes.compare_later(tx, entry.no, context.next_position)
-    if untouched is not None:
+    if catalog.version_now(tx) != current.version:
+        _accept_guards(context, tx, current.version)
+    elif untouched is not None:
         catalog.write_seen(tx, current)
     for _ in range(STEPS_AT_ONCE):
         if not step(context, tx):
             break
+
+
+def _accept_guards(context: Context, tx: Tx, version_before: int) -> None:
+    """Keep the guards that were just added or dropped from being treated as a further schema change."""
+    guarded = catalog.read_now(tx)
+    catalog.write_seen(tx, guarded)
+    if context.schema.version == version_before:
+        context.schema.version = guarded.version
 
 
 def record_new_table(tx: Tx, destination: ReplicatedTable) -> None:

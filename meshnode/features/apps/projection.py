@@ -29,7 +29,7 @@ from meshnode.home.database_file import DatabaseFile
 from meshnode.store.log import changes
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import queries, search_index
+from meshnode.store.tables import queries, search_index, write_guards
 from meshnode.util.log_events import LogEvent, log_event
 
 IDLE_PAGES: Final = 256  # changes to other schemas that may pass before the position is saved
@@ -261,6 +261,7 @@ def _load_attachment(tx: Tx, file: DatabaseFile, schema_name: str, wall_ms: Call
         raise ConfigError(
             f"{file.path} is a copy of schema {position.schema!r}; attach another file for {schema_name!r}"
         )
+    write_guards.update(tx, (each.name for each in position.shapes))
     # A table that the app has dropped or altered must be recreated and filled from a snapshot.
     intact = [each for each in position.shapes if projection_tables.is_intact(tx, each.name)]
     return (

@@ -15,7 +15,7 @@ from meshnode.store.log.changes import RowEffect
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
-from meshnode.store.tables import queries, renames, row_states, search_index
+from meshnode.store.tables import queries, renames, row_states, search_index, write_guards
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import open_replicated_table, table_exists
 from meshnode.store.tables.renames import Rename
@@ -91,6 +91,7 @@ def _recreate(tx: Tx, shape: TableShape) -> None:
     if len(shape.key) == 1 and shape.key[0].type == "INTEGER" and not shape.rowid_key:
         options.append("WITHOUT ROWID")  # a rowid key would accept only integers
     tx.execute(f"CREATE TABLE main.{quote(shape.name)} ({', '.join(parts)}) {', '.join(options)}")
+    write_guards.add(tx, shape.name)
     numbers = TableNumbers()
     # The keys come from the node, so SQLite never assigns one here.
     numbers.mark_registered(tx, numbers.entry(tx, SCHEMA, shape.name), own_numbers=True)

@@ -767,6 +767,13 @@ _FORMAT_16 = """
 ALTER TABLE meshnode_changesets ADD COLUMN sender BLOB;
 """
 
+_FORMAT_17 = """
+-- Replicated tables have guards (store/tables/write_guards.py), which would refuse an earlier release's writes.
+-- An attachment is marked by a `kept_until_ms` (store/blobs/references.py).
+UPDATE meshnode_blobs SET kept_until_ms = 1 WHERE NOT kept_until_ms AND hash NOT NULL
+    AND NOT EXISTS (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = meshnode_blobs.no AND NOT attachment);
+"""
+
 MIGRATIONS: Final = (
     _FORMAT_1,
     _FORMAT_2,
@@ -784,4 +791,5 @@ MIGRATIONS: Final = (
     _FORMAT_14,
     _FORMAT_15,
     _FORMAT_16,
+    _FORMAT_17,
 )

@@ -11,7 +11,7 @@ from meshnode.errors import RegistrationError
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
 from meshnode.model.sql_tokens import has_keyword
 from meshnode.model.tokens import plain_name
-from meshnode.store.sqlite.database import Tx, UnreadableText
+from meshnode.store.sqlite.database import GUARD_PREFIX, Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import declared_rules, renames, shapes
 from meshnode.store.tables.affinity import affinity_of
@@ -209,5 +209,6 @@ def _numbering_fault(tx: Tx, entry: TableEntry, column: str) -> str:
 
 
 def _has_triggers(tx: Tx, name: str) -> bool:
-    sql = "SELECT 1 FROM main.sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE"
-    return tx.execute(sql, (name,)).fetchone() is not None
+    """Return whether a table has triggers that run for the node's writes."""
+    sql = "SELECT 1 FROM main.sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE AND name NOT GLOB ?"
+    return tx.execute(sql, (name, f"{GUARD_PREFIX}*")).fetchone() is not None

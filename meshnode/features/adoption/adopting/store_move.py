@@ -30,7 +30,7 @@ from meshnode.store.blobs import large_values
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.store.tables import adopted_files, queries, row_states
+from meshnode.store.tables import adopted_files, queries, row_states, write_guards
 from meshnode.store.tables.adopted_files import CAPTURED_BEFORE, OLD_JOURNAL, Existing, FileOptions, FileState, Position
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.value_lookup import lookup_values
@@ -72,6 +72,7 @@ def _build_store(old: Path, new: Path, setting: str) -> None:
     create_private(new)
     with closing(DatabaseFile(old).writer()) as source, source.transaction() as tx:
         migrations.migrate(tx)
+        write_guards.remove_all(tx)  # from now on, the application's SQL writes are captured
     with (
         closing(DatabaseFile(old).reader()) as reader,
         reader.snapshot() as source_tx,
