@@ -19,13 +19,14 @@ REFERENCE_SUFFIX: Final = ":meshnode-blob"
 NAME_RULE: Final = (
     f"a large value or attachment needs a column name of at most {NAME_BYTES - len(REFERENCE_SUFFIX)} bytes"
 )
+ATTACHMENT_PREFIX: Final = "meshnode-attachment:"
+VERSIONS_TABLE: Final = "meshnode-versions"  # its attachments are the versions of whole files
 
 _HASH_CONTEXT: Final = "meshnode 2026 blob v1"
-_ATTACHMENT_PREFIX: Final = "meshnode-attachment:"
 _ATTACHMENT: Final = re.compile(
-    _ATTACHMENT_PREFIX + r"([0-9a-f]{64}):(0|[1-9][0-9]{0,10}):([^\x00-\x1f\x7f/\\\ud800-\udfff]*)"
+    ATTACHMENT_PREFIX + r"([0-9a-f]{64}):(0|[1-9][0-9]{0,10}):([^\x00-\x1f\x7f/\\\ud800-\udfff]*)"
 )
-_ENCODED_ATTACHMENT: Final = re.compile(_ATTACHMENT_PREFIX.encode() + rb"([0-9a-f]{64}):([0-9]{1,11}):")
+_ENCODED_ATTACHMENT: Final = re.compile(ATTACHMENT_PREFIX.encode() + rb"([0-9a-f]{64}):([0-9]{1,11}):")
 _SIZE_BYTES: Final = 8
 _PACKED_BYTES: Final = 1 + _SIZE_BYTES + DIGEST_BYTES
 _EXTENSION_CODE: Final = 1  # of a large value in MessagePack
@@ -132,7 +133,7 @@ class Attachment:
         return cls(found[1], int(found[2]), found[3]) if fits else None
 
     def __str__(self) -> str:
-        return f"{_ATTACHMENT_PREFIX}{self.hash}:{self.size}:{self.name}"
+        return f"{ATTACHMENT_PREFIX}{self.hash}:{self.size}:{self.name}"
 
 
 def blob_of(reference: LargeValue | Attachment) -> Blob:
@@ -144,7 +145,7 @@ def blob_of(reference: LargeValue | Attachment) -> Blob:
 def reference_in(value: object) -> LargeValue | Attachment | None:
     """Return the large value or attachment that a cell refers to, or None for an ordinary cell."""
     if type(value) is str:
-        return Attachment.parse(value) if value.startswith(_ATTACHMENT_PREFIX) else None
+        return Attachment.parse(value) if value.startswith(ATTACHMENT_PREFIX) else None
     return value if type(value) is LargeValue else None
 
 

@@ -24,7 +24,7 @@ from meshnode.api.views.history import QueryResult, RevertReport, RowHistory, Ro
 from meshnode.api.views.table_files import ImportOptions, TableExport, TableImport
 from meshnode.control.attached.follower import ProjectionFollower, is_permanent_error, not_running_message
 from meshnode.control.client import ControlClient
-from meshnode.errors import BusyError, ClosedError, MeshError, TransportError, UsageError
+from meshnode.errors import BusyError, ClosedError, ConfigError, MeshError, TransportError, UsageError
 from meshnode.features.apps.projection import Projection
 from meshnode.features.apps.projection_tables import SCHEMA
 from meshnode.features.history.queries import limited_query
@@ -35,6 +35,7 @@ from meshnode.features.tables.row_writes import Intent, RequestedWrite, check_pa
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.features.tables.where import named_key, stored_key
+from meshnode.home import attached_files
 from meshnode.home.app_home import default_home
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.directory import Home
@@ -109,6 +110,8 @@ class Attached(TableAccess):
         self._follower = ProjectionFollower(self._home, projection, self._storage.changed)
         self._following = asyncio.create_task(self._follower.run(), name="meshnode-attached")
         await self.caught_up(timeout_s=None)
+        with suppress(OSError, ConfigError):  # a sandbox may allow only the control socket
+            await asyncio.to_thread(attached_files.add, self._home.path, self._file.path)
 
     async def _lock_database(self) -> HomeLock:
         path = self._file.path.with_name(f"{self._file.path.name}-attached")

@@ -1,17 +1,20 @@
 """Remove the blobs that nothing refers to any more.
 
-A blob without a hash is being uploaded, or is partly removed.
+A blob without a hash is being uploaded, or is partly removed. One with a hash and a `kept_until_ms` is an attachment.
+A local row may refer to it, so `collect` leaves it to `settle_attachments`, which follows a search of the rows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Container, Iterator
+from typing import Final, NamedTuple
 
 import msgspec
 
+from meshnode.limits import UNUSED_ATTACHMENT_MS
 from meshnode.model.blobs import Blob, attachments_in, blobs_in
-from meshnode.store.blobs import holders
+from meshnode.store.blobs import content, holders
+from meshnode.store.blobs.references import EXPIRED_ATTACHMENT
 from meshnode.store.log import history_gaps
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -27,9 +30,35 @@ _UNREFERENCED: Final = """
     WHERE kept_until_ms <= ? AND NOT EXISTS (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = meshnode_blobs.no)"""
 
 
+class _Unused(NamedTuple):
+    no: int
+    blob: Blob
+    is_attachment: bool
+
+
 def exists(tx: Tx, now_ms: int) -> bool:
     """Return whether `collect` has anything to do."""
-    return bool(_unused(tx, now_ms))
+    return any(not each.is_attachment for each in _unused(tx, now_ms))
+
+
+def has_attachments(tx: Tx) -> bool:
+    return tx.execute("SELECT 1 FROM meshnode_blobs WHERE kept_until_ms LIMIT 1").fetchone() is not None
+
+
+def unused_attachments(tx: Tx, now_ms: int) -> set[Blob]:
+    """Return the attachments that only a local row could still need."""
+    return {each.blob for each in _unused(tx, now_ms) if each.is_attachment}
+
+
+def settle_attachments(
+    tx: Tx, expired_ms: int, now_ms: int, *, needed: Container[Blob], unneeded: Container[Blob]
+) -> None:
+    """Keep the attachments that rows need for another day, and hand those that are still unused to `collect`."""
+    for each in _unused(tx, expired_ms):
+        if each.blob in needed:
+            content.keep_until(tx, each.no, now_ms + UNUSED_ATTACHMENT_MS)
+        elif each.blob in unneeded:
+            _remove_address(tx, each.no)
 
 
 def collect(tx: Tx, now_ms: int) -> bool:
@@ -39,19 +68,23 @@ def collect(tx: Tx, now_ms: int) -> bool:
     """
     if remove_abandoned(tx):
         return True
-    unused = _unused(tx, now_ms)
-    sql = "UPDATE meshnode_blobs SET hash = NULL, missing = 0, kept_until_ms = 0 WHERE no = ?"
-    tx.executemany(sql, [(number,) for number in unused])
+    unused = [each.no for each in _unused(tx, now_ms) if not each.is_attachment]
+    for number in unused:
+        _remove_address(tx, number)
     return bool(unused)
 
 
-def release_row(tx: Tx, table_no: int, key: bytes) -> None:
-    """Stop keeping a row's blobs merely because they were added recently."""
-    tx.execute(
-        "UPDATE meshnode_blobs SET kept_until_ms = 0"
-        " WHERE no IN (SELECT blob_no FROM meshnode_blob_refs WHERE table_no = ? AND key = ?)",
+def release_row(tx: Tx, table_no: int, key: bytes, in_other_rows: Container[Blob]) -> None:
+    """Let `collect` remove the blobs that only this row has, as soon as its events are gone."""
+    found = tx.execute(
+        "SELECT no, hash, size FROM meshnode_blobs"
+        " WHERE no IN (SELECT blob_no FROM meshnode_blob_refs WHERE table_no = ?1 AND key = ?2) AND NOT EXISTS"
+        " (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = meshnode_blobs.no AND (table_no, key) <> (?1, ?2))",
         (table_no, key),
     )
+    for number, hash_, size in found.fetchall():
+        if Blob(hash_, size) not in in_other_rows:
+            content.keep_until(tx, number, 0)
 
 
 def pin_unread(tx: Tx, table_no: int) -> None:
@@ -83,6 +116,10 @@ def remove_abandoned(tx: Tx) -> bool:
     return found is not None
 
 
+def _remove_address(tx: Tx, number: int) -> None:
+    tx.execute("UPDATE meshnode_blobs SET hash = NULL, missing = 0, kept_until_ms = 0 WHERE no = ?", (number,))
+
+
 def _remove_some(tx: Tx, number: int) -> None:
     """Delete a few chunks of a blob, to keep the transaction short, and the blob itself after the last."""
     removed = tx.execute(
@@ -97,8 +134,8 @@ def _remove_some(tx: Tx, number: int) -> None:
         tx.execute("DELETE FROM meshnode_blobs WHERE no = ?", (number,))
 
 
-def _unused(tx: Tx, now_ms: int) -> list[int]:
-    """Return the numbers of the blobs that no event, row, conflict, pin or unsigned write needs."""
+def _unused(tx: Tx, now_ms: int) -> list[_Unused]:
+    """Return the blobs that no event, row, conflict, pin or unsigned write needs."""
     unreferenced = tx.execute(_UNREFERENCED, (now_ms,)).fetchall()
     pinned = whole_files.pinned_blobs(tx) if unreferenced else set()
     unreferenced = [each for each in unreferenced if Blob(*each[1:3]) not in pinned]
@@ -112,11 +149,11 @@ def _unused(tx: Tx, now_ms: int) -> list[int]:
     has_unread_file = file_rows.is_scan_due(tx) or any(not file.state.is_being_captured for file in files)
     unused = []
     for number, hash_, size, kept_until_ms in unreferenced:
-        # An upload sets this time, and the first event that refers to the blob clears it.
         # No row can refer to an unfinished upload, which has no hash.
-        awaits_event = hash_ is not None and bool(kept_until_ms)
+        is_attachment = hash_ is not None and bool(kept_until_ms)
+        awaits_event = is_attachment and kept_until_ms != EXPIRED_ATTACHMENT
         if Blob(hash_, size) not in needed and not (awaits_event and has_unread_file):
-            unused.append(number)
+            unused.append(_Unused(number, Blob(hash_, size), is_attachment))
     return unused
 
 

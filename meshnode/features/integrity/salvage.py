@@ -38,6 +38,7 @@ from meshnode.model.policy import TableClass
 from meshnode.model.site import SiteKey
 from meshnode.runtime.engine import Engine
 from meshnode.store.blobs import content
+from meshnode.store.blobs.references import EXPIRED_ATTACHMENT
 from meshnode.store.delivery import bundles, policies
 from meshnode.store.log import event_log, history_gaps, own_events, relay_positions, removed_ranges, replay_bounds
 from meshnode.store.log.notices import NoticeBuffer
@@ -387,9 +388,11 @@ def _recreate_lost_entries(tx: Tx) -> None:
     )
     for number, size in orphans.fetchall():
         blob = Blob.of_digests(content.listed_digests(tx, number), int(size))
-        sql = "INSERT INTO meshnode_blobs (no, hash, size, missing) VALUES (?, ?, ?, 0)"
-        # Hashes are unique. A duplicate gets none, like any blob that is being removed.
-        tx.execute(sql, (number, None if content.find(tx, blob) else blob.hash, blob.size))
+        sql = "INSERT INTO meshnode_blobs (no, hash, size, missing, kept_until_ms) VALUES (?, ?, ?, 0, ?)"
+        if content.find(tx, blob):  # hashes are unique, so a duplicate gets none, like a blob that is being removed
+            tx.execute(sql, (number, None, blob.size, 0))
+        else:  # it may be a local row's attachment
+            tx.execute(sql, (number, blob.hash, blob.size, EXPIRED_ATTACHMENT))
 
 
 def start_stride(tx: Tx, env: Environment) -> None:

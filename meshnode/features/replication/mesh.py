@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
@@ -43,6 +44,7 @@ class Mesh:
         self.lock = asyncio.Lock()  # held while the network is started, stopped or reconfigured
         self.is_online = False  # stays true while the network is restarted, as during a join
         self.network_problem = ""  # why the network failed to start
+        self.folder_lock = asyncio.Lock()  # held while the sync folder is read or written
         self.folder_problem = ""  # why the sync folder cannot be used
         self.folder_inbox: FolderInbox | None = None  # None until the sync folder has been read
         self.folder_read_at = 0.0  # when the last finished reading began, by `time.monotonic`
@@ -83,6 +85,10 @@ class Mesh:
     def config(self) -> Config:
         """The settings in effect, or those in the file if the node is stopped."""
         return self.settings.config if self._runtime.running else self._runtime.home.config
+
+    @property
+    def home_path(self) -> Path:
+        return self._runtime.home.path
 
     @property
     def own_name(self) -> str:

@@ -20,16 +20,21 @@ BACKUPS: Final = "before-adopt"  # the folder in the home
 
 def copies_with_row(home: Path, files: Sequence[AdoptedFile], table: str, key: Values) -> list[str]:
     """Return the copies that have a row with this key, or that cannot be searched for it."""
-    names = {table} | {
+    names = names_in_files(files, table)
+    # An application's file lacks the key columns that the protocol adds.
+    plain_key = {column: value for column, value in key.items() if not is_internal(column)}
+    copies = sorted(each for each in (home / BACKUPS).glob("*") if not each.name.endswith(("-wal", "-shm")))
+    return [str(copy) for copy in copies if any(_may_hold(copy, name, plain_key) for name in names)]
+
+
+def names_in_files(files: Sequence[AdoptedFile], table: str) -> set[str]:
+    """Return the names that a table has in the mesh and, if applications have renamed it, in their files."""
+    return {table} | {
         name_in_file
         for file in files
         for name_in_file, name_in_mesh in file.options.renamed.items()
         if name_in_mesh == table
     }
-    # An application's file lacks the key columns that the protocol adds.
-    plain_key = {column: value for column, value in key.items() if not is_internal(column)}
-    copies = sorted(each for each in (home / BACKUPS).glob("*") if not each.name.endswith(("-wal", "-shm")))
-    return [str(copy) for copy in copies if any(_may_hold(copy, name, plain_key) for name in names)]
 
 
 def _may_hold(copy: Path, table: str, key: Values) -> bool:

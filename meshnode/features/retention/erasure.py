@@ -26,6 +26,7 @@ from meshnode.errors import NotFoundError, ProtocolError, StoreError, UsageError
 from meshnode.features.blobs import garbage
 from meshnode.features.retention.space_queries import vacuum
 from meshnode.merge.rows import RowMerge, RowState
+from meshnode.model.blobs import Blob
 from meshnode.model.event import KeyValue
 from meshnode.model.formatting import value_text
 from meshnode.model.hlc import Hlc
@@ -78,17 +79,18 @@ def forget(
     name: str,
     key: Mapping[str, KeyValue],
     erase_derived: Callable[[Tx, ReplicatedTable], None] | None = None,
+    kept: Container[Blob] = (),
 ) -> int:
     """Erase a row and discard its events until `unforget`. Return the number of events removed.
 
-    `erase_derived` runs in the same transaction, once the row has left its table.
+    `erase_derived` runs in the same transaction, once the row has left its table. The attachments in `kept` stay.
 
     Raises UsageError if the key is invalid or a trigger blocks the delete. Raises StoreError if traces remain on disk;
     the row is still forgotten, and a later `erase` removes them.
     """
 
     def job(tx: Tx) -> int:
-        count = _forget(context, tx, schema, name, key)
+        count = _forget(context, tx, schema, name, key, kept)
         if erase_derived is not None:
             erase_derived(tx, _table(context, tx, schema, name)[1])
         return count
@@ -171,11 +173,13 @@ def _keys_to_unforget(tx: Tx, destination: ReplicatedTable, key: Mapping[str, Ke
     return [_key_bytes(destination, each) for each in keys]
 
 
-def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
+def _forget(
+    context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, KeyValue], kept: Container[Blob]
+) -> int:
     """Forget one row, or every device's version of it if the key omits the origin. Return the events removed."""
     entry, destination = _table(context, tx, schema, name)
     if not _means_every_origin(destination, key):
-        return _forget_row(context, tx, entry, destination, complete_key(tx, destination, key))
+        return _forget_row(context, tx, entry, destination, complete_key(tx, destination, key), kept)
     held.forget(tx, destination.no, cbor.encode(dict(key)))  # also covers origins that write it later
     entry.forgotten = True
     keys = {cbor.encode(each): each for each in _of_every_origin(tx, key)}
@@ -183,7 +187,7 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
     for key_bytes in keys:  # a conflict can hold values of a row that no longer has a state
         conflict_store.remove_row(tx, destination.no, key_bytes)
     record_erasure(tx, REWRITE)
-    return sum(_forget_row(context, tx, entry, destination, keys[each]) for each in sorted(known))
+    return sum(_forget_row(context, tx, entry, destination, keys[each], kept) for each in sorted(known))
 
 
 def _means_every_origin(destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> bool:
@@ -196,11 +200,16 @@ def _of_every_origin(tx: Tx, key: Mapping[str, KeyValue]) -> list[dict[str, KeyV
 
 
 def _forget_row(
-    context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, key: Mapping[str, KeyValue]
+    context: Context,
+    tx: Tx,
+    entry: TableEntry,
+    destination: ReplicatedTable,
+    key: Mapping[str, KeyValue],
+    kept: Container[Blob],
 ) -> int:
     """Remove a row from every table that may hold its key or values. Return the number of events removed."""
     key_bytes = _key_bytes(destination, key)
-    garbage.release_row(tx, destination.no, key_bytes)  # lets `collect` below remove even recently added blobs
+    garbage.release_row(tx, destination.no, key_bytes, kept)  # lets `collect` below remove even attachments
     if entry.name == whole_files.TABLE:
         meta.remove(tx, whole_files.pin_key(entry.schema, str(key.get("id"))))
     events = _remove_events(context, tx, destination.no, key_bytes)

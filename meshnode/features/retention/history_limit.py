@@ -14,6 +14,7 @@ from meshnode.model.hlc import ZERO
 from meshnode.model.policy import DAY_MS
 from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.blobs.references import EXPIRED_ATTACHMENT
 from meshnode.store.log import event_counts, event_log
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -67,8 +68,8 @@ async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:
         for warning in await maintenance.waiting_warnings(storage, [sweep]):
             maintenance.log_deferred("compacting old history", warning)
     # Large values are released from events that stay, so a pass can free space without removing any.
-    # `expired_ms=0` spares the attachments that were added for rows that are not written yet.
-    await maintenance.collect_blobs(storage, expired_ms=0)
+    # This expiry spares the attachments that were added for rows that are not written yet.
+    await maintenance.collect_garbage(storage, mesh, expired_ms=EXPIRED_ATTACHMENT)
     total, free = await storage.read(space_queries.usage)
     if removed_bytes or free >= total * MIN_GAIN:
         for warning in await storage.write(

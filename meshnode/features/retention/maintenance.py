@@ -20,7 +20,7 @@ from meshnode.errors import BusyError, MeshError, StoreError
 from meshnode.features.blobs import garbage
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot
-from meshnode.features.retention import eviction, risks, space_queries
+from meshnode.features.retention import attachment_search, eviction, risks, space_queries
 from meshnode.features.retention.erasure import EMPTY_WAL, erasure_due, resume_erasure
 from meshnode.features.retention.sweep import Sweep
 from meshnode.limits import ERASURE_RETRY_S, ERASURE_WAIT_MS, MIB, SCHEMA_POLL_S
@@ -60,7 +60,7 @@ async def run_maintenance(storage: Storage, mesh: Mesh) -> None:
                 collect_at = loop.time() + COLLECT_S
                 # Judge expiry by the time of the previous pass. After days asleep, an adopted file must be read before
                 # the attachments that only its new rows refer to are removed.
-                await collect_blobs(storage, collected_ms)
+                await collect_garbage(storage, mesh, collected_ms)
                 collected_ms = wall_ms()
         except MeshError as error:
             log_deferred("reading the database", error)
@@ -165,7 +165,7 @@ async def evict(storage: Storage, mesh: Mesh, table: str, before_ms: int, *, eve
         )
     )
     await _run_eviction(storage, schema, name, sweep)
-    report = await _shrink(storage, [(schema, name)], [sweep], size_before)
+    report = await _shrink(storage, mesh, [(schema, name)], [sweep], size_before)
     warnings = [warning, *report.warnings] if warning else report.warnings
     return replace(report, horizon=(before_ms, 0), lacking=lacking, warnings=warnings)
 
@@ -177,7 +177,7 @@ async def finish_evictions(storage: Storage, mesh: Mesh) -> None:
     try:
         for entry, sweep in await storage.write(lambda engine: eviction.pending(engine.context, unconfirmed)):
             await _run_eviction(storage, entry.schema, entry.name, sweep)
-            await _shrink(storage, [(entry.schema, entry.name)], [sweep])
+            await _shrink(storage, mesh, [(entry.schema, entry.name)], [sweep])
     except MeshError as error:
         log_deferred("eviction (resumes at the next start)", error)
 
@@ -187,7 +187,7 @@ async def compact(storage: Storage, mesh: Mesh, table: str | None, *, before_ms:
     names = await storage.read(row_queries.table_names) if table is None else [parse_table(table)]
     size_before = await asyncio.to_thread(size_on_disk, storage.file.path)
     sweeps = [await compact_table(storage, mesh, schema, name, before_ms=before_ms) for schema, name in names]
-    return await _shrink(storage, names, sweeps, size_before)
+    return await _shrink(storage, mesh, names, sweeps, size_before)
 
 
 async def compact_table(
@@ -209,10 +209,10 @@ async def compact_table(
 
 
 async def _shrink(
-    storage: Storage, names: Sequence[tuple[str, str]], sweeps: Sequence[Sweep], size_before: int = 0
+    storage: Storage, mesh: Mesh, names: Sequence[tuple[str, str]], sweeps: Sequence[Sweep], size_before: int = 0
 ) -> RetentionReport:
     """Free the space that the sweeps of these tables left, and report it. `size_before` is in bytes on disk."""
-    await collect_blobs(storage, wall_ms())
+    await collect_garbage(storage, mesh, wall_ms())
     removed = sum(each.bytes for each in sweeps)
     warnings = await storage.write(lambda engine: shrink(engine.context, names, removed))
     size = await asyncio.to_thread(size_on_disk, storage.file.path)
@@ -236,8 +236,21 @@ async def waiting_warnings(storage: Storage, sweeps: Sequence[Sweep]) -> list[st
     ]
 
 
+async def collect_garbage(storage: Storage, mesh: Mesh, expired_ms: int) -> None:
+    """Remove the blobs that no retained event and no row refers to, except those that expire after `expired_ms`."""
+    if unused := await storage.read(lambda tx: garbage.unused_attachments(tx, expired_ms)):
+        found = await attachment_search.search(storage, mesh.home_path)
+        if found.problem:
+            log_deferred("removing unused attachments", found.problem)
+        needed = unused if found.problem else unused & found.attachments
+        await storage.transact(
+            lambda _, tx: garbage.settle_attachments(tx, expired_ms, wall_ms(), needed=needed, unneeded=unused - needed)
+        )
+    await collect_blobs(storage, expired_ms)
+
+
 async def collect_blobs(storage: Storage, expired_ms: int) -> None:
-    """Remove the blobs that no retained event refers to, except added ones that expire after `expired_ms`."""
+    """Do that part of `collect_garbage` which needs no search of the rows: everything but attachments."""
     if await storage.read(lambda tx: garbage.exists(tx, expired_ms)):
         while await storage.transact(lambda _context, tx: garbage.collect(tx, expired_ms)):
             pass

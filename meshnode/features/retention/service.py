@@ -11,10 +11,12 @@ from typing import Any, TypeAlias
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import ForgetReport, HistoryRequest, RetentionReport, Values, parse_table, table_text
 from meshnode.errors import BusyError
+from meshnode.features.blobs import garbage
 from meshnode.features.replication.mesh import Mesh
-from meshnode.features.retention import eviction, maintenance
-from meshnode.features.retention.adoption_copies import copies_with_row
+from meshnode.features.retention import attachment_search, eviction, maintenance
+from meshnode.features.retention.adoption_copies import copies_with_row, names_in_files
 from meshnode.features.retention.erasure import erase, forget, unforget
+from meshnode.model.blobs import Blob
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
@@ -46,7 +48,9 @@ class RetentionService:
         schema, name = parse_table(table)
         checked, text = validate_values(key), table_text(schema, name)
         if not undo:
-            events, table_no, in_store = await self._runtime.write(partial(self._forget, schema, name, checked))
+            files = await self._runtime.storage.read(lambda tx: adopted_files.read_all(tx, released=True))
+            kept = await self._attachments_outside({text, *names_in_files(files, name)})
+            events, table_no, in_store = await self._runtime.write(partial(self._forget, schema, name, checked, kept))
             await self._erase_from_files()
             # The backups made at adoption are not erased, so report those that may still hold the row.
             files = await self._runtime.storage.read(lambda tx: adopted_files.read_all(tx, released=True))
@@ -58,7 +62,16 @@ class RetentionService:
         asked = await self._runtime.write(lambda engine: unforget(engine.context, schema, name, checked))
         return ForgetReport(table=text, undone=True, asked=asked)
 
-    def _forget(self, schema: str, name: str, key: dict[str, Any], engine: Engine) -> tuple[int, int, list[str]]:
+    async def _attachments_outside(self, table_names: set[str]) -> set[Blob]:
+        """Return the attachments in the rows of other tables. An unreadable file must not hold up an erasure."""
+        storage = self._runtime.storage
+        if not await storage.read(garbage.has_attachments):
+            return set()
+        return (await attachment_search.search(storage, self._runtime.home.path, without=table_names)).attachments
+
+    def _forget(
+        self, schema: str, name: str, key: dict[str, Any], kept: set[Blob], engine: Engine
+    ) -> tuple[int, int, list[str]]:
         """Return the number of erased events, that of the table, and the store's tables that may still hold the row."""
         found: tuple[int, list[str]] = 0, []
 
@@ -66,7 +79,7 @@ class RetentionService:
             nonlocal found
             found = table.no, self._erase_remnants(tx, engine.context.env.sqlite, [table.text])[table.text]
 
-        return forget(engine.context, schema, name, key, erase_derived), *found
+        return forget(engine.context, schema, name, key, erase_derived, kept), *found
 
     async def _erase_from_files(self) -> None:
         """Erase a forgotten row from the adopted files. Raises BusyError if one of them still has traces of it.

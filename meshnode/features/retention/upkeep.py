@@ -28,7 +28,7 @@ async def finish_upkeep(runtime: Runtime, mesh: Mesh) -> None:
         factor = await storage.read(lambda tx: meta.read_counter(tx, _FACTOR))
         try:
             async with asyncio.timeout(LEAST_S * factor):
-                await _collect_blobs(runtime)
+                await _collect_garbage(runtime, mesh)
                 await history_limit.compact_if_due(storage, mesh, wall_ms())
                 await maintenance.shrink_old_versions(storage)
         except TimeoutError:
@@ -40,9 +40,11 @@ async def finish_upkeep(runtime: Runtime, mesh: Mesh) -> None:
         maintenance.log_deferred("upkeep", error)
 
 
-async def _collect_blobs(runtime: Runtime) -> None:
+async def _collect_garbage(runtime: Runtime, mesh: Mesh) -> None:
     """Remove unused blobs. One that has expired stays unless the files are read, since a new row may refer to it."""
     now_ms = wall_ms()
-    if await runtime.storage.read(lambda tx: garbage.exists(tx, now_ms)):
+    if await runtime.storage.read(
+        lambda tx: garbage.exists(tx, now_ms) or bool(garbage.unused_attachments(tx, now_ms))
+    ):
         unread = await runtime.files.flush(0)
-        await maintenance.collect_blobs(runtime.storage, 0 if unread else now_ms)
+        await maintenance.collect_garbage(runtime.storage, mesh, 0 if unread else now_ms)

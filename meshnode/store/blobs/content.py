@@ -199,6 +199,11 @@ def known(tx: Tx) -> list[StoredBlob]:
     return [StoredBlob(no, Blob(hash_, size), missing, Problem(problem)) for no, hash_, size, missing, problem in rows]
 
 
+def keep_until(tx: Tx, number: int, until_ms: int) -> None:
+    """Set when a blob expires, if no event refers to it. With 0, it can go at once, without a search of the rows."""
+    tx.execute("UPDATE meshnode_blobs SET kept_until_ms = ? WHERE no = ?", (until_ms, number))
+
+
 def begin_upload(tx: Tx, now_ms: int) -> int:
     sql = "INSERT INTO meshnode_blobs (size, missing, kept_until_ms) VALUES (0, 0, ?)"
     return int(tx.execute(sql, (now_ms + UNUSED_ATTACHMENT_MS,)).lastrowid)

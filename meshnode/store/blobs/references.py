@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from meshnode.model.blobs import Attachment, Blob, blob_of
+from meshnode.model.blobs import VERSIONS_TABLE, Attachment, Blob, blob_of
 from meshnode.model.event import Event
 from meshnode.store.blobs import content, holders
 from meshnode.store.sqlite.database import Tx
+
+EXPIRED_ATTACHMENT: Final = 1
+"""The `kept_until_ms` of an attachment that an event has referred to. It is long past, but marks it as one."""
 
 
 class BlobReference(NamedTuple):
@@ -27,7 +30,8 @@ def add(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> Non
             (position, number, isinstance(each, Attachment), table_no, event.key_bytes),
         )
         # End the grace period that protects an upload until an event refers to it.
-        tx.execute("UPDATE meshnode_blobs SET kept_until_ms = 0 WHERE no = ?", (number,))
+        can_be_in_local_row = isinstance(each, Attachment) and event.table != VERSIONS_TABLE
+        content.keep_until(tx, number, EXPIRED_ATTACHMENT if can_be_in_local_row else 0)
         holders.clear(tx, number)  # peers that once had the blob may have deleted it; only the author surely has it
         holders.add(tx, site_no, [number])
     tx.blobs_touched = True
@@ -67,14 +71,18 @@ def exist(tx: Tx, after: int = 0) -> bool:
     return tx.execute("SELECT 1 FROM meshnode_blob_refs WHERE position > ? LIMIT 1", (after,)).fetchone() is not None
 
 
-def count_missing(tx: Tx, author: bytes | None = None) -> int:
-    """Count the blobs that events refer to and the store lacks, optionally only those of one author's events."""
+def missing(tx: Tx, author: bytes | None = None) -> set[int]:
+    """Return the blobs that events refer to and the store lacks, optionally only those of one author's events."""
     sql = (
-        "SELECT count(DISTINCT blob_no) FROM meshnode_blobs AS blob CROSS JOIN meshnode_blob_refs ON blob_no = blob.no"
+        "SELECT DISTINCT blob_no FROM meshnode_blobs AS blob CROSS JOIN meshnode_blob_refs ON blob_no = blob.no"
         " CROSS JOIN meshnode_log USING (position) JOIN meshnode_sites AS sites ON sites.no = site_no"
         " WHERE missing AND site = coalesce(?, site)"
     )
-    return int(tx.execute(sql, (author,)).fetchone()[0])
+    return {number for (number,) in tx.execute(sql, (author,))}
+
+
+def count_missing(tx: Tx, author: bytes | None = None) -> int:
+    return len(missing(tx, author))
 
 
 def largest_value(tx: Tx, table_no: int, key: bytes) -> int:

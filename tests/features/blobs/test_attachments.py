@@ -9,7 +9,8 @@ from support.command import meshnode
 
 from meshnode import Attachment, BehindError, Node, NoRoomError, NotFoundError, UsageError
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
-from meshnode.features.blobs import garbage, outgoing, upload
+from meshnode.features.blobs import outgoing, upload
+from meshnode.features.retention.maintenance import collect_garbage
 from meshnode.limits import MIB, UNUSED_ATTACHMENT_MS
 from meshnode.model.blobs import blob_of
 from meshnode.model.scope import Scope
@@ -80,8 +81,7 @@ async def test_an_attachment_is_kept_while_a_row_or_a_recent_add_needs_it():
         await ours.upsert(Note("1", file=used))
         await a.evict("notes", before_ms=wall_ms(), everything=True)
         assert await chunks(a) == 2
-        while await a.storage.transact(lambda _, tx: garbage.collect(tx, wall_ms() + UNUSED_ATTACHMENT_MS)):
-            pass
+        await collect_garbage(a.storage, a._mesh, wall_ms() + UNUSED_ATTACHMENT_MS)
         assert await read(a, used) == b"used"
         with pytest.raises(NotFoundError, match="does not have"):
             await ours.upsert(Note("2", file=unused))

@@ -48,9 +48,8 @@ def attach(device, data):
 
 
 def survives_collection(device, attachment):
-    while device.transact(lambda _, tx: garbage.collect(tx, device.time.now_ms + 2 * UNUSED_ATTACHMENT_MS)):
-        pass
-    return device.bench.read(content.has, blob_of(attachment))
+    unused = device.bench.read(garbage.unused_attachments, device.time.now_ms + 2 * UNUSED_ATTACHMENT_MS)
+    return device.bench.read(content.has, blob_of(attachment)) and blob_of(attachment) not in unused
 
 
 @pytest.mark.parametrize("drop", [compact, evict_all])

@@ -1,0 +1,86 @@
+"""Search the rows on this device for attachments, before one that no event refers to is removed.
+
+Local tables and columns have no events, so only their rows tell what they need. Every cell is searched, in the node's
+database, the adopted files and those of attached applications. Text that merely contains an attachment counts too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Collection
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from meshnode.errors import MeshError
+from meshnode.home import attached_files
+from meshnode.home.database_file import DatabaseFile
+from meshnode.model.blobs import ATTACHMENT_PREFIX, Blob, attachments_in
+from meshnode.runtime.storage import Storage
+from meshnode.store.sqlite import migrations
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.definition import quote
+
+_STORED_TABLES: Final = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND rootpage"
+_INDEX_TABLES: Final = "SELECT name FROM pragma_table_list WHERE type = 'shadow'"
+_NOTES: Final = "meshnode_notes"  # the keys of an adopted file's changed rows
+
+
+@dataclass(slots=True)
+class Found:
+    attachments: set[Blob] = field(default_factory=set)
+    problem: str = ""  # why a database could not be searched
+
+
+async def search(storage: Storage, home: Path, *, without: Collection[str] = ()) -> Found:
+    """Search all tables, or all but those named in `without` and the full-text indexes, which copy their text."""
+    files = await storage.read(lambda tx: adopted_files.read_all(tx, released=True))
+    cancelled = threading.Event()
+
+    def run() -> Found:
+        found = Found()
+        for database in (storage.file, *_application_files(home, files)):
+            try:
+                found.attachments |= _search_database(database, without, cancelled)
+            except MeshError as error:
+                found.problem = str(error)
+        return found
+
+    try:
+        return await asyncio.to_thread(run)
+    finally:
+        cancelled.set()  # a node that closes must not wait for a long search
+
+
+def _application_files(home: Path, adopted: list[adopted_files.AdoptedFile]) -> list[DatabaseFile]:
+    """List the files to search. A file that syncs is listed even if it is missing, since its drive may return."""
+    files = [DatabaseFile(path) for path in attached_files.read_all(home) if path.exists()]
+    for each in adopted:
+        path = home / each.path
+        if path.exists() or not each.state.released:
+            files.append(DatabaseFile(path, collations=each.stand_ins))
+    return files
+
+
+def _search_database(database: DatabaseFile, without: Collection[str], cancelled: threading.Event) -> set[Blob]:
+    # A read-only connection that closes last would leave a WAL beside an application's file.
+    with closing(database.reader(mode="rw")) as reader, reader.snapshot() as tx, tx.interrupting(cancelled.is_set):
+        tables = {name for (name,) in tx.execute(_STORED_TABLES)} - migrations.OWN - {_NOTES}
+        if without:
+            tables -= {*without, *(name for (name,) in tx.execute(_INDEX_TABLES))}
+        return {blob for table in tables for blob in _search_table(tx, table)}
+
+
+def _search_table(tx: Tx, table: str) -> set[Blob]:
+    columns = [quote(name) for (name,) in tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (table,))]
+    cells = ", ".join(f"CASE WHEN instr({column}, ?1) THEN {column} END" for column in columns)
+    has_one = f"CASE {' '.join(f'WHEN instr({column}, ?1) THEN 1' for column in columns)} END"
+    sql = f"SELECT {cells} FROM main.{quote(table)} NOT INDEXED WHERE {has_one}"  # noqa: S608
+    found: set[Blob] = set()
+    for row in tx.execute(sql, (ATTACHMENT_PREFIX,)):
+        for cell in filter(None, row):
+            found |= attachments_in(cell.encode() if isinstance(cell, str) else cell)
+    return found
