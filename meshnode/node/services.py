@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from meshnode.features.tables.service import TableService
     from meshnode.features.whole_files.router import FileRouter
     from meshnode.features.whole_files.service import WholeFileService
+    from meshnode.model.membership import Member
 
 OCCASIONAL: Final = frozenset(
     {"adoption", "bundles", "conflicts", "doctor", "files", "history_queries", "integrity", "joining", "reverts"}
@@ -264,7 +265,13 @@ class Services:
     def members(self) -> MemberService:
         from meshnode.features.members.service import MemberService
 
-        return MemberService(self._runtime, self.mesh, self._node)
+        return MemberService(self._runtime, self.mesh, self._node, self._read_last_files)
+
+    async def _read_last_files(self, member: Member) -> None:
+        if self.mesh.config.sync_folder:
+            from meshnode.features.folder.last_files import read_last_files  # most nodes do not need it
+
+            await read_last_files(self._runtime, self.mesh, self.bundles, member)
 
     @cached_property
     def pairing(self) -> PairingService:

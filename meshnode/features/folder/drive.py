@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
+from pathlib import Path
 from threading import Thread
 from typing import Any, Final, TypeVar
 
@@ -63,3 +64,11 @@ class Drive:
         """Make the present call and all later ones fail."""
         if not self._abandoned.done():
             self._abandoned.set_result(None)
+
+
+def device_of(folder: Path, drive: Drive) -> int:
+    """Return the number of the file system that has the folder. Blocks, and raises OSError if the folder is missing."""
+    try:
+        return drive.call(folder.stat).st_dev
+    except FileNotFoundError as error:
+        raise FileNotFoundError(error.errno, "it is missing; plug in its drive, or create it") from error

@@ -16,7 +16,7 @@ from nacl.exceptions import CryptoError
 from meshnode.errors import MeshError, reason_of
 from meshnode.features.bundles.service import BundleService
 from meshnode.features.folder.channel import channels
-from meshnode.features.folder.drive import NO_ANSWER, Drive
+from meshnode.features.folder.drive import NO_ANSWER, Drive, device_of
 from meshnode.features.folder.exchange import PeerExchange, write_retirement
 from meshnode.features.replication.mesh import FolderInbox, Mesh
 from meshnode.home.config import sync_folder_of
@@ -46,7 +46,7 @@ class FolderSync:
         self._device: int | None = None  # of the file system on which the folder was last seen
         self._exchanges: dict[bytes, PeerExchange] = {}
         self._errors: list[str] = []
-        self._lock = asyncio.Lock()
+        self._lock = mesh.folder_lock
         self._linked: frozenset[bytes] = frozenset()
         self._stored: asyncio.Event | None = None  # set once the database has changed since the last round
         self._is_ending = False
@@ -142,10 +142,7 @@ class FolderSync:
         """List the folder, and return whether it has changed. Raises OSError if it is missing."""
         runtime, settings, known_device = self._runtime, self._mesh.settings, self._device
         self._device = None
-        try:
-            self._device = (await in_thread(partial(self._drive.call, folder.stat))).st_dev
-        except FileNotFoundError as error:
-            raise FileNotFoundError(error.errno, "it is missing; plug in its drive, or create it") from error
+        self._device = await in_thread(partial(device_of, folder, self._drive))
         if is_new := self._device != known_device:  # it may be another stick, so nothing is known or postponed
             self._exchanges = {}
         for member in runtime.storage.engine.context.membership.members():

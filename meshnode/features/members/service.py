@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 
 import msgspec
 
@@ -14,8 +15,11 @@ from meshnode.errors import MembershipError
 from meshnode.features.members import administration
 from meshnode.features.members.queries import await_acknowledgements
 from meshnode.features.replication.mesh import Mesh
+from meshnode.features.replication.peer_status import MeshSnapshot
+from meshnode.model.membership import Member
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.delivery.backlog import lacks_own_events
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
@@ -24,10 +28,13 @@ _POLL_S = 1.0
 
 
 class MemberService:
-    def __init__(self, runtime: Runtime, mesh: Mesh, node: Operations) -> None:
+    def __init__(
+        self, runtime: Runtime, mesh: Mesh, node: Operations, read_last_files: Callable[[Member], Awaitable[None]]
+    ) -> None:
         self._runtime = runtime
         self._mesh = mesh
         self._node = node
+        self._read_last_files = read_last_files  # of a member, from the sync folder
 
     async def vouch(
         self, subject: str, *, name: str = "", recovery: str | None = None, passphrase: str | None = None
@@ -51,6 +58,8 @@ class MemberService:
         passphrase: str | None = None,
     ) -> RecordView:
         key = await administration.recovery_signer(recovery, passphrase)
+        if member := await self._mesh.read(lambda now: _active_peer(now, subject)):
+            await self._read_last_files(member)
         # The preview warns of the writes that would be reverted, so it must run before the retirement reverts them.
         preview = await self._node.preview_retirement(subject, at_ms=at_ms, alone=alone)
         await self._runtime.files.flush()  # a recent SQL write may build on an edit that is about to be revoked
@@ -103,3 +112,10 @@ class MemberService:
                 "this device has not left, because no other has confirmed its last changes: sync until one has, or "
                 "leave without them by retiring this device from another, or with `node.leave(timeout_s=0)`"
             )
+
+
+def _active_peer(mesh: MeshSnapshot, subject: str) -> Member | None:
+    """Return the member with this name or id, unless it is this device, or either of the two is retired."""
+    site = find_site(subject, named_sites(mesh.tx, mesh.membership.members()))
+    is_active = mesh.membership.retired(site) is None and mesh.membership.retired(mesh.own) is None
+    return mesh.membership.by_site[site] if is_active and site != mesh.own else None

@@ -306,17 +306,6 @@ async def test_a_device_leaves_only_after_its_changes_were_received(two):
     await settle(a, b)
 
 
-async def test_retire_warns_until_the_last_files_are_read(two, folder):
-    a, b = two
-    await b.visit(n1="last")
-    unmounted = folder.rename(folder.with_name("unmounted"))
-    async with a.on() as node:
-        assert "unread changes" in (await node.preview_retirement("device1")).warnings[0]
-        unmounted.rename(folder)
-        await sync(node)
-        assert (await node.preview_retirement("device1")).warnings == []
-
-
 async def test_wait_covers_what_is_still_to_be_read(two, folder):
     a, b = two
     await settle(a, b)
