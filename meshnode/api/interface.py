@@ -135,7 +135,7 @@ class Operations:
         For an indicator, use `on_status` in Python, or else `follow_status`.
         """
 
-    @operation("status", reads=True)
+    @operation("status", reads=True, endless=True)
     def follow_status(self) -> AsyncIterator[SyncStatus]:
         """Yield the state of sync in brief, for an indicator: now and whenever it changes, until the node closes.
 
@@ -160,7 +160,7 @@ class Operations:
     async def notices(self, *, kind: str | None = None, everything: bool = False) -> list[NoticeView]:
         """Return notices, newest first. `everything` includes acknowledged ones."""
 
-    @operation("log", reads=True)
+    @operation("log", reads=True, endless=True)
     def follow_notices(self, *, kind: str | None = None, everything: bool = False) -> AsyncIterator[NoticeView]:
         """Yield existing notices, oldest first, then each new or recurring notice until the node closes."""
 
@@ -327,7 +327,7 @@ class Operations:
     async def digest(self, table: str | None = None) -> list[TableDigest]:
         """Return the digest of one table, or of every registered table in name order."""
 
-    @operation("change_feed", raises=(NotFoundError,), reads=True)
+    @operation("change_feed", raises=(NotFoundError,), reads=True, endless=True)
     def changes(self, *, since: int | None = None, table: str | None = None) -> AsyncIterator[ChangeView]:
         """Yield every change after the sequence number `since`, or from now on, until the node closes.
 
@@ -401,7 +401,8 @@ class Operations:
     ) -> AsyncIterator[bytes]:
         """Yield an attachment's verified content from `offset` on, in pieces of at most 1 MiB.
 
-        Missing content is downloaded as by `fetch_attachment`, and yielded as it arrives.
+        Missing content is downloaded as by `fetch_attachment`, and yielded as it arrives. The iteration ends with the
+        last byte or with an error, also if the node closes.
         """
 
     @operation("attachments", raises=_DOWNLOADING, waits=True)
@@ -468,7 +469,7 @@ class Operations:
         In Python, use `query`, which returns dicts or your own row type, unless you need a time limit.
         """
 
-    @operation("app_queries", waits=True)
+    @operation("app_queries", waits=True, endless=True)
     def follow_query(
         self, sql: str, params: Sequence[Value] = (), *, timeout_s: float = QUERY_S
     ) -> AsyncIterator[QueryResult]:
@@ -572,7 +573,7 @@ class Operations:
         Raises UsageError unless the table has an origin key (protocol §5.11).
         """
 
-    @operation("conflict_queries", reads=True)
+    @operation("conflict_queries", reads=True, endless=True)
     def conflict_changes(self, *, since: int | None = None) -> AsyncIterator[ConflictView]:
         """Yield conflicts that are recorded or updated after the change `since`, or from now on.
 
@@ -928,6 +929,8 @@ class Operations:
 
         Devices that only this member admitted after that time would lose their membership and writes too. This raises
         MembershipError: `vouch` for them first, or set `alone` to false to remove them.
+
+        The member's files in the sync folder are read first. Raises MembershipError if some cannot be read.
         """
 
     @operation("members", raises=_SIGNING, waits=True)
@@ -985,7 +988,7 @@ class Operations:
 
     # --- Attached apps
 
-    @operation("apps", reads=True)
+    @operation("apps", reads=True, endless=True)
     def project(self, schema: str, *, epoch: str = "", since: int = 0) -> AsyncGenerator[ProjectionPage]:
         """Yield pages of one schema's changes and current rows, for an app that keeps a copy, until the node closes.
 

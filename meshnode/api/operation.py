@@ -20,6 +20,7 @@ class Operation(msgspec.Struct, frozen=True):
     raises: tuple[type[MeshError], ...]  # in addition to UsageError and internal faults
     reads: bool  # changes nothing and its arguments fit a query string, so it is also served by GET
     waits: bool  # may block for long, so the control API cancels it at shutdown
+    endless: bool  # a subscription, which ends with the node; any other stream fails if the node closes first
 
     @property
     def name(self) -> str:
@@ -32,12 +33,17 @@ class Operation(msgspec.Struct, frozen=True):
 
 
 def operation(
-    service: str, *, raises: tuple[type[MeshError], ...] = (), reads: bool = False, waits: bool = False
+    service: str,
+    *,
+    raises: tuple[type[MeshError], ...] = (),
+    reads: bool = False,
+    waits: bool = False,
+    endless: bool = False,
 ) -> Callable[[F], F]:
     """Declare a method whose calls go to `self._handler(operation)`. `Operation` describes the arguments."""
 
     def decorate(declaration: F) -> F:
-        declared = Operation(declaration, service, raises, reads, waits)
+        declared = Operation(declaration, service, raises, reads, waits, endless)
 
         def stream(self: Any, *args: Any, **kwargs: Any) -> Any:
             return self._handler(declared)(*args, **kwargs)

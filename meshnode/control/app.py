@@ -53,7 +53,7 @@ def control_app(
         async with bodies.arguments(request, route.takes) as arguments:
             work = handler(operations, arguments)
             if route.streams:
-                return jsonl_response(work, stopping)
+                return jsonl_response(work, stopping, endless=route.operation.endless)
             result = await (unless_stopped(work, stopping) if route.operation.waits else work)
         if route is METRICS and request.method == "GET":  # as Prometheus scrapes it
             return Response(exposition(result), media_type=CONTENT_TYPE)

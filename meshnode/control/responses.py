@@ -28,8 +28,8 @@ def json_response(value: Any) -> Response:
     return Response(_line(value), media_type=JSON_TYPE)
 
 
-def jsonl_response(views: AsyncIterator[Any], stopping: asyncio.Event) -> Response:
-    return StreamingResponse(_lines(views, stopping), media_type=LINES_TYPE)
+def jsonl_response(views: AsyncIterator[Any], stopping: asyncio.Event, *, endless: bool) -> Response:
+    return StreamingResponse(_lines(views, stopping, endless=endless), media_type=LINES_TYPE)
 
 
 def error_response(error: Exception) -> Response:
@@ -47,7 +47,7 @@ async def unless_stopped(operation: Coroutine[Any, Any, T], stopping: asyncio.Ev
         return answer.result()
 
 
-async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event) -> AsyncIterator[bytes]:
+async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event, *, endless: bool) -> AsyncIterator[bytes]:
     """Yield an empty line to confirm the subscription, then one line per view. An error is the last line."""
     stop = asyncio.ensure_future(stopping.wait())
     next_view: asyncio.Future[Any] | None = None
@@ -56,9 +56,12 @@ async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event) -> AsyncIte
         while True:
             next_view = asyncio.ensure_future(anext(views))
             await asyncio.wait({stop, next_view}, return_when=asyncio.FIRST_COMPLETED)
-            if not next_view.done():  # the node is stopping
+            if next_view.done():
+                yield _line(next_view.result())
+            elif endless:  # the node is stopping
                 return
-            yield _line(next_view.result())
+            else:  # part of a result must not look complete
+                raise TransportError(STOPPED)
     except StopAsyncIteration:
         return
     except Exception as error:

@@ -110,7 +110,7 @@ class BlockingNode(BlockingTables[Node]):
     def changes(self, *, since: int | None = None, table: str | None = None) -> BlockingIterator[ChangeView]:
         """Iterate over the changes after the sequence number `since`, or from now on, waiting for each."""
         since = self.beginning(since)
-        return self.follow(lambda node: node.changes(since=since, table=table))
+        return self.follow(lambda node: node.changes(since=since, table=table), endless=True)
 
     def on_changes(
         self,

@@ -35,7 +35,7 @@ class BlockingTables(Threaded[N], Generic[N]):
         self, sql: str, params: Params = (), *, row: type[RowT] = DICT, misfit: MismatchHandler | None = None
     ) -> BlockingIterator[list[RowT]]:
         """Iterate over the results of a SELECT: the current one, then a new one whenever it changes."""
-        return self.follow(lambda node: live_rows(node, sql, params, row, misfit))
+        return self.follow(lambda node: live_rows(node, sql, params, row, misfit), endless=True)
 
     def query(
         self, sql: str, params: Params = (), *, row: type[RowT] = DICT, misfit: MismatchHandler | None = None
@@ -171,7 +171,7 @@ class BlockingTable(Generic[T]):
     def changes(self, *, since: int | None = None) -> BlockingIterator[Change[T]]:
         """Iterate over the changes after `since`, or from now on, blocking until each arrives."""
         since = self._node.beginning(since)
-        return self._node.follow(lambda _: self._table.changes(since=since))
+        return self._node.follow(lambda _: self._table.changes(since=since), endless=True)
 
     def on_changes(
         self, callback: Callable[[Change[T]], object], *, since: int | None = None, failed: ErrorCallback | None = None

@@ -63,14 +63,17 @@ class Threaded(Generic[N]):
 
         return self._loop.call(work)
 
-    def follow(self, items: Callable[[N], AsyncIterator[T]], *, at_once: int = 1) -> BlockingIterator[T]:
+    def follow(
+        self, items: Callable[[N], AsyncIterator[T]], *, at_once: int = 1, endless: bool = False
+    ) -> BlockingIterator[T]:
         """Wrap one of the node's async iterators in a blocking iterator.
 
         `at_once` items are fetched together; use more than 1 only if the iterator never waits for new items. Raises
-        ClosedError if the node is closed, or closes before such a batched iterator is exhausted.
+        ClosedError if the node is closed, or closes before the iterator is exhausted. Pass `endless` for a
+        subscription, which then ends with the node instead.
         """
         self._loop.check_open()
-        return BlockingIterator(self._loop, items(self._node), at_once)
+        return BlockingIterator(self._loop, items(self._node), at_once, endless=endless)
 
     def seq(self) -> int:
         """Return the current position in the change feed. `changes(since=…)` resumes from it without a gap."""
@@ -132,20 +135,23 @@ class Threaded(Generic[N]):
 class BlockingIterator(Iterator[T], Generic[T]):
     """An iterator that blocks until the next item arrives.
 
-    Iterate from one thread. To stop it, call `cancel` from any thread or use it in a `with` block.
+    Iterate from one thread. To stop it, call `cancel` from any thread or use it in a `with` block. If the node closes,
+    a subscription ends, and any other iterator raises ClosedError.
     """
 
-    def __init__(self, loop: LoopThread, source: AsyncIterator[T], at_once: int) -> None:
+    def __init__(self, loop: LoopThread, source: AsyncIterator[T], at_once: int, *, endless: bool) -> None:
         self._loop = loop
         self._source = source
         self._at_once = at_once
+        self._endless = endless
         self._ready: deque[T] = deque()
         self._pending: Future[list[T]] | None = None
         self._error: MeshError | None = None  # raised after the buffered items
-        self._ended = False
+        self._ended = self._cancelled = False
 
     def cancel(self) -> None:
         """End the iteration and wake a thread that is waiting for an item."""
+        self._cancelled = True
         self._ended, self._error = True, None
         self._ready.clear()
         if self._pending is not None:
@@ -179,15 +185,14 @@ class BlockingIterator(Iterator[T], Generic[T]):
             return
         try:
             self._pending = self._loop.begin(self._next_items)
-            if self._ended:  # just cancelled by another thread
+            if self._cancelled:  # just now, by another thread
                 self._pending.cancel()
             found = self._loop.wait_for_result(self._pending)
             self._ready.extend(found)
         except ClosedError:
-            # A subscription, which is read singly, ends quietly. A list of rows must not look complete.
-            ends_with_the_node = self._at_once == 1 and self._loop.closed
-            if not (self._ended or ends_with_the_node):
-                raise
+            ends_with_the_node = self._endless and self._loop.closed
+            if not (self._cancelled or ends_with_the_node):
+                raise  # part of a result must not look complete
             self._ended = True
 
     async def _next_items(self) -> list[T]:
@@ -227,11 +232,12 @@ def blocking_stream(
     method: Callable[Concatenate[Any, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Threaded[Any], P], BlockingIterator[T]]:
     """Return a method that gives a `BlockingIterator` in place of an async iterator."""
+    endless = hasattr(method, "operation") and method.operation.endless
 
     @wraps(method)
     def stream(self: Threaded[Any], /, *args: P.args, **kwargs: P.kwargs) -> BlockingIterator[T]:
         if method.__name__ in _ROW_WRITES:
             self._check_no_transaction()
-        return self.follow(lambda node: method(node, *args, **kwargs))
+        return self.follow(lambda node: method(node, *args, **kwargs), endless=endless)
 
     return stream

@@ -53,7 +53,7 @@ class BlockingDatabase:
 
     def changes(self) -> BlockingIterator[frozenset[str]]:
         """Iterate over the names of the tables that change from now on, once the file has the rows."""
-        return self._node.follow(lambda _: self._database.changes())
+        return self._node.follow(lambda _: self._database.changes(), endless=True)
 
     def on_changes(
         self, callback: Callable[[frozenset[str]], object], *, failed: ErrorCallback | None = None
@@ -68,7 +68,7 @@ class BlockingDatabase:
 
     def live(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> BlockingIterator[list[RowT]]:
         """Iterate over the results of a SELECT on the file: the current one, then a new one whenever it changes."""
-        return self._node.follow(lambda _: self._database.live(sql, params, row=row))
+        return self._node.follow(lambda _: self._database.live(sql, params, row=row), endless=True)
 
     def on_live(
         self,
