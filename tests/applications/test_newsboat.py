@@ -1,7 +1,9 @@
 """newsboat on two devices that fetch one feed from a file."""
 
+import shlex
+
 import pytest
-from support.applications import IN_DEBIAN, Device, adopt, apart, assert_settled, new_and_used, two_devices
+from support.applications import IN_DEBIAN, Device, adopt, apart, assert_settled, new_and_used, sync, two_devices
 
 
 class Newsboat(Device):
@@ -56,3 +58,34 @@ async def test_article_that_both_fetch_appears_once_and_stays_read(devices, used
         await b.mark_read("fri")
     assert await a.view() == await b.view() == (["fri", "mon", "thu", "wed"], 1 + used)
     await assert_settled(a, b)
+
+
+class UsualNewsboat(Device):
+    database = ".newsboat/cache.db"
+
+    async def subscribe(self, feed):
+        (self.folder / ".newsboat").mkdir(exist_ok=True)
+        feed.write_text(f'<rss version="2.0"><channel><item><guid>{feed.stem}</guid></item></channel></rss>')
+        with self.file.with_name("urls").open("a") as urls:
+            print(feed.as_uri(), file=urls)
+        await self.run(*IN_DEBIAN, "newsboat", "-x", "reload")
+
+    async def unread_after_quitting(self):
+        """Start newsboat in a terminal, quit it, and count the articles that are left."""
+        command = shlex.join(["env", "TERM=xterm", *map(str, IN_DEBIAN), "newsboat"])
+        await self.run("script", "--quiet", "--return", "--command", command, "/dev/null", stdin="Q")
+        return int((await self.run(*IN_DEBIAN, "newsboat", "-x", "print-unread")).split()[0])
+
+
+async def test_articles_of_a_new_feed_survive_on_the_other_device(tmp_path):
+    async with two_devices(tmp_path, UsualNewsboat) as (a, b):
+        for device in (a, b):
+            await device.subscribe(tmp_path / "news.xml")
+        await a.node.adopt_file(a.file)
+        await b.node.adopt_file(b.file, existing="replace")
+        await sync(a, b)
+        await a.subscribe(tmp_path / "blog.xml")
+        await sync(a, b)
+        assert await b.unread_after_quitting() == 2
+        await sync(b, a)
+        assert await a.unread_after_quitting() == 2

@@ -50,7 +50,7 @@ def of_application(ours: FoundDatabase, schema: str, status: Status) -> UsualOpt
         companions = [each for each in ours.companions if PurePath(each).name in theirs.companions]
         return UsualOptions(whole=theirs.whole, mesh_name=theirs.schema, companions=companions, risk=application.risk)
     return UsualOptions(
-        whole=not catalog.is_name(application.name),
+        whole=application.whole or not catalog.is_name(application.name),
         own_name=unused_name(application.name, status),
         companions=ours.companions,
         risk=application.risk,

@@ -81,6 +81,17 @@ async def test_the_other_devices_name_and_files_come_before_the_usual_ones(mesh,
     assert (view.whole, view.schema, view.companions) == (True, "main", [])
 
 
+async def test_a_missing_file_gets_its_companions_at_their_usual_place(mesh, tmp_path):
+    a, b = mesh
+    path = create(tmp_path / "a/.newsboat/cache.db")
+    path.with_name("urls").write_text("file:///news.xml\n")
+    assert (await a.adopt_file(path)).whole
+    await mesh.wait_synced()
+    await b.adopt_file(tmp_path / ".local/share/newsboat/cache.db")
+    await mesh.wait_synced()
+    assert (tmp_path / ".config/newsboat/urls").read_text() == "file:///news.xml\n"
+
+
 async def test_a_named_companion_takes_the_place_of_the_usual_one(node, tmp_path):
     icons = create(tmp_path / "favicons.sqlite")
     assert (await node.adopt_file(firefox(tmp_path), companions=[icons])).companions == [str(icons)]

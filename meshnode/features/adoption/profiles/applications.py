@@ -23,7 +23,9 @@ class Application(Struct, frozen=True, forbid_unknown_fields=True):
     title: str
     about: str = ""
     places: tuple[str, ...] = ()
+    whole: bool = False  # although it has a profile
     companions: tuple[str, ...] = ()
+    companions_at: dict[str, tuple[str, ...]] = {}  # by place
     risk: str = ""  # how syncing can make it lose data, which is why it is not offered
 
 
@@ -60,14 +62,13 @@ def title_of(file: str, schema: str = "", profile: str = "") -> str:
 def find_databases() -> list[FoundDatabase]:
     """Return the databases at the usual places, by application and newest first. This blocks, but opens none."""
     found: dict[str, FoundDatabase] = {}
-    for folders in _user_folders(Path(os.path.expanduser("~")), os.environ):
-        for application in known().values():
-            for root, _, pattern in (place.partition("/") for place in application.places):
-                for path in _matches(folders[root], pattern):
-                    companions = [str(_companion(each, path, folders)) for each in application.companions]
-                    with suppress(OSError):
-                        database = FoundDatabase(application, str(path), companions, int(path.stat().st_mtime * 1000))
-                        found.setdefault(os.path.realpath(path), database)
+    for application, place, folders in _places():
+        root, _, pattern = place.partition("/")
+        for path in _matches(folders[root], pattern):
+            companions = _companions(application, place, path, folders)
+            with suppress(OSError):
+                database = FoundDatabase(application, str(path), companions, int(path.stat().st_mtime * 1000))
+                found.setdefault(os.path.realpath(path), database)
     return sorted(found.values(), key=lambda each: (each.application.name, -each.changed_ms))
 
 
@@ -76,11 +77,27 @@ def recognize(path: Path, schema: str) -> FoundDatabase | None:
     for found in find_databases():
         if os.path.realpath(found.path) == os.path.realpath(path):
             return found
-    application = application_of(str(path), schema)
-    if application is None:
-        return None
-    beside = [str(path.with_name(name)) for name in application.companions if "/" not in name]
-    return FoundDatabase(application, str(path), beside)
+    for application, place, folders in _places():
+        root, _, pattern = place.partition("/")
+        if path == folders[root] / pattern:  # it is missing, so only its place tells where its companions belong
+            return FoundDatabase(application, str(path), _companions(application, place, path, folders))
+    if moved := application_of(str(path), schema):
+        beside = [str(path.with_name(name)) for name in moved.companions if "/" not in name]
+        return FoundDatabase(moved, str(path), beside)
+    return None
+
+
+def _places() -> Iterator[tuple[Application, str, Mapping[str, Path]]]:
+    """Yield each application's places, with each set of folders that they may be in."""
+    for folders in _user_folders(Path(os.path.expanduser("~")), os.environ):
+        for application in known().values():
+            for place in application.places:
+                yield application, place, folders
+
+
+def _companions(application: Application, place: str, database: Path, folders: Mapping[str, Path]) -> list[str]:
+    places = application.companions_at.get(place, application.companions)
+    return [str(_companion(each, database, folders)) for each in places]
 
 
 def _companion(place: str, database: Path, folders: Mapping[str, Path]) -> Path:
