@@ -28,7 +28,7 @@ from meshnode.features.retention.maintenance import log_deferred
 from meshnode.features.whole_files import handles, pages, snapshots, state, status, version_table, writing
 from meshnode.features.whole_files.follower import Follower
 from meshnode.features.whole_files.state import Defect, FileState, Reading
-from meshnode.features.whole_files.versions import MAX_FILES, PAGE_SIZES, PLAIN_BYTES, Graph
+from meshnode.features.whole_files.versions import MAX_FILES, PAGE_SIZES, PLAIN_BYTES, Content, Graph
 from meshnode.home.database_file import adopted_paths, is_encrypted
 from meshnode.home.directory import state_files
 from meshnode.home.output_file import database_files
@@ -89,6 +89,8 @@ class WholeFileService:
         if known and existing == "edited" and isinstance(reading, Defect):
             raise StoreError(f"{path} cannot be sent, because {status.defect_problem(reading)}")
         graph = (await runtime.storage.read(partial(version_table.read, schema=spec.schema))).graph
+        if known is None and existing != "edited":
+            _check_related(path, reading, graph, spec.schema)
         if added:
             await asyncio.to_thread(_check_unit, paths, reading, graph, existing)
         view = await asyncio.to_thread(_preview, paths, reading, graph)
@@ -273,6 +275,15 @@ def _is_database(path: Path) -> bool:
     with suppress(MeshError, OSError), handles.open_all([path]) as opened:
         return any(pages.page_size_of(each.header()) for each in opened.values())
     return False
+
+
+def _check_related(path: Path, reading: Reading | None, graph: Graph, schema: str) -> None:
+    """Raise if a new file would take the place of another application's, or be replaced by it."""
+    if isinstance(reading, Content) and graph.heads and reading.is_unrelated_to(graph.heads[0].record.content):
+        raise UsageError(
+            f"{path} has no table in common with {quoted(graph.file_name)}, which syncs under the name "
+            f"{quoted(schema)}: choose another name with --schema, or move the file away to get that one in its place"
+        )
 
 
 def _check_unit(paths: Sequence[Path], reading: Reading | None, graph: Graph, existing: str | None) -> None:

@@ -190,17 +190,22 @@ async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh,
         assert (await device.node.check()).count == 0
 
 
-@pytest.mark.parametrize("is_known", [True, False], ids=["version has arrived", "version arrives later"])
-async def test_replacing_the_file_of_another_application_warns(mesh, tmp_path, is_known):
+@pytest.mark.parametrize("existing", [None, "replace"])
+async def test_the_file_of_another_application_is_refused(mesh, tmp_path, existing):
     a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
     a.do(SCHEMA), b.do("CREATE TABLE blob(content); INSERT INTO blob VALUES (1)")
-    if is_known:
-        await a.adopt()
-        await mesh.wait_synced()
-    for dry_run in (True, False):
-        view = await b.adopt(existing="replace", dry_run=dry_run)
-        assert view.mesh_file_name == ("bookmarks.db" if is_known else "")
-        assert any("no table in common with 'bookmarks.db'" in each for each in view.warnings) == is_known
+    await a.adopt()
+    await mesh.wait_synced()
+    with pytest.raises(UsageError, match=r"no table in common with 'bookmarks.db'.*--schema"):
+        await b.adopt(existing=existing)
+    assert (query(b.path, "SELECT * FROM blob"), await b.node.adopted_files()) == ([(1,)], [])
+
+
+async def test_replacing_the_file_of_another_application_later_warns(mesh, tmp_path):
+    a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
+    a.do(SCHEMA), b.do("CREATE TABLE blob(content); INSERT INTO blob VALUES (1)")
+    view = await b.adopt(existing="replace")
+    assert (view.mesh_file_name, view.warnings) == ("", [])
     await a.adopt()
     await sync(a, b)
     assert "no table in common with 'bookmarks.db'" in (await b.node.notices(kind="replaced"))[0].sample
@@ -210,7 +215,7 @@ async def test_replacing_the_file_of_another_application_warns(mesh, tmp_path, i
 async def test_a_conflict_names_files_whose_names_differ(mesh, tmp_path):
     a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
     a.do(SCHEMA), b.do("CREATE TABLE blob(content)")
-    await a.adopt(), await b.adopt()
+    await a.adopt(), await b.adopt(existing="edited")
     card = await a.conflict()
     assert {side.heading for side in card.sides} == {
         "Changed on a (in 'bookmarks.db')",
