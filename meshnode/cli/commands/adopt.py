@@ -118,8 +118,8 @@ def run_adopt(options: argparse.Namespace) -> None:
 
     With --rows, changes merge. That is right only if the schema or a profile states the application's rules.
 
-    With neither, a file syncs as it does on the other devices, by rows if it has a profile, or whole if it is a known
-    application's. For any other file a terminal asks, and a script must say which.
+    With neither, a file syncs as it does on the other devices, as suits a known application, or by rows if it has a
+    profile. For any other file a terminal asks, and a script must say which.
 
     To sync rows, the file is backed up, and gets triggers, two small tables and WAL mode. Tables that cannot
     sync are listed with the reason. Run the command again to add tables, or to answer a question that `status` shows.
@@ -141,12 +141,9 @@ def run_adopt(options: argparse.Namespace) -> None:
     is_interactive = sys.stdin.isatty() and sys.stderr.isatty() and not options.as_json
     view = (_adopt_asking if is_interactive and not options.dry_run else _adopt_once)(options, references)
     print_with(_print_whole if view.whole else _print, view, options.output)
-    # A root is a named folder under which the paths stored in the database lie. Each device sets its own.
-    warnings = [
-        f"the root {quoted(root)} has no folder here: if it differs between devices, add `--root {root}=DIR` on each"
-        for root, folder in view.roots.items()
-        if not folder
-    ]
+    warnings = []
+    if view.dry_run:  # otherwise the file asks for it
+        warnings += [f"name this device's folder with `--root {root}=DIR`" for root in _without_folder(view)]
     if view.readable_by_others:
         warnings.append(f"other users of this device can read {view.database}: use chmod 600 to prevent that")
     if view.whole_recommended and options.whole is None:
@@ -154,6 +151,11 @@ def run_adopt(options: argparse.Namespace) -> None:
     print_warnings([*view.warnings, *warnings])
     if view.waiting:
         print_note(f"meshnode: the file does not sync yet: {printable(view.waiting)}")
+
+
+def _without_folder(view: AdoptedView) -> list[str]:
+    """Return the roots that this device has not set. A root is a folder under which the database's paths lie."""
+    return [root for root, folder in view.roots.items() if not folder]
 
 
 def _parse_reference(text: str) -> tuple[str, str]:
@@ -194,7 +196,7 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
     """Adopt the file, and again with the user's answer to each question that adoption returns.
 
     The question `existing` asks where the file's rows came from. A dry run finds it before the file is changed.
-    `references` asks which columns are undeclared foreign keys.
+    `references` asks which columns are undeclared foreign keys, and `folder` where this device has a root's files.
     """
     preview = _preview_asking(options, references)
     if options.existing is None and preview.question == "existing":
@@ -209,6 +211,8 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
             options.existing = _ask_origin("This database does not match the mesh's rows.", may_be_edited=True)
         elif view.question == "references":
             references.update(_ask_references(view.suspects))
+        elif view.question == "folder" and (roots := _without_folder(view)):
+            options.root = [*options.root, *map(_ask_folder, roots)]
         else:
             break
         view = _adopt_once(options, references)
@@ -221,6 +225,13 @@ def _ask_origin(reason: str, *, may_be_edited: bool) -> str:
     """Ask where the file's rows came from, and return the answer as a value of --existing."""
     choices = {name: meaning for name, meaning in _ORIGINS.items() if may_be_edited or name != "edited"}
     return choose(f"{reason} What is it?", choices)
+
+
+def _ask_folder(root: str) -> tuple[str, str]:
+    """Ask for a root's folder, and return the answer as a value of --root."""
+    while not (folder := read_answer(printable(f"Which folder holds the application's {root} on this device?"))):
+        pass
+    return root, os.path.abspath(os.path.expanduser(folder))
 
 
 def _ask_references(suspects: Sequence[SuspectView]) -> dict[str, str]:

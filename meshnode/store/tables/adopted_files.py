@@ -50,6 +50,7 @@ class Question(StrEnum):
     REFERENCES = "references"  # which tables some columns refer to
     MISSING = "missing"  # what becomes of the rows that a rebuild left out
     TABLE = "table"  # whether two run-time tables with one name are the same
+    FOLDER = "folder"  # where this device has the files under one of the profile's roots
 
 
 class Wait(StrEnum):

@@ -109,6 +109,20 @@ def test_a_new_device_finds_adopts_and_releases_a_database(desk, lap, page, tmp_
     assert read(path, SONGS) == [("Blue", "/media/blue")]
 
 
+def test_the_question_about_a_roots_folder(desk, lap, page, tmp_path):
+    (tmp_path / "player.toml").write_text(PROFILE)
+    share(desk, write(tmp_path / "desk.db", MUSIC + BLUE), profile=tmp_path / "player.toml", roots={"music": "/music"})
+    path = write(tmp_path / "lap.db", MUSIC)
+    assert lap.do(lap.node.adopt_file(path)).question == "folder"
+    page.goto(lap.origin + "/databases")
+    page.get_by_label("folder for music").fill("/media")
+    check_layout(page)
+    assert read(path, SONGS) == []
+    page.get_by_role("button", name="Continue").click()
+    expect(page.locator(".database .badge")).to_have_text("up to date")
+    assert read(path, SONGS) == [("Blue", "/media/blue")]
+
+
 def test_questions_about_existing_rows_and_references(desk, lap, page, tmp_path):
     share(desk, write(tmp_path / "desk.db", MUSIC + BLUE))
     path = write(tmp_path / "lap.db", MUSIC + RED)

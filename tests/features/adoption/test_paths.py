@@ -8,7 +8,7 @@ from itertools import count, product
 
 import pytest
 from support.command import meshnode
-from support.working_copies import Killed, agreed, devices, sync
+from support.working_copies import Killed, agreed, devices, sync, with_profile
 
 from meshnode.errors import MeshError
 from meshnode.features.app_files.paths import Root
@@ -30,7 +30,15 @@ def library(folder, schema, *roots):
     made = devices(folder, len(roots))
     for device, root in zip(made, roots, strict=True):
         device.do(schema)
-        device.adopt(PROFILE if device is made[0] else None, roots=root and {"music": root})  # the profile comes later
+        device.adopt(PROFILE if device is made[0] else None, roots={"music": root})  # the profile comes later
+    sync(*made)
+    return made
+
+
+def library_without_roots(folder, schema, keys=""):
+    """Return two devices whose files synced before their profile had `paths`."""
+    made = with_profile(folder, schema, f"tables.cache.local = true\n{keys}")
+    made[0].adopt(f"{PROFILE}\n{keys}")
     sync(*made)
     return made
 
@@ -68,13 +76,12 @@ def test_a_path_that_could_leave_the_root_is_not_put_under_it(folder, path):
 
 @schemas
 def test_each_device_has_the_paths_under_its_own_root(tmp_path, schema):
-    a, b, c = library(tmp_path, schema, "/a", "D:\\Music", None)
+    a, b, c = library(tmp_path, schema, "/a", "D:\\Music", "/c")
     others = {"/another/x", "relative/x", "/a/../x", 7}
     add(a, "/a/x/1.ogg", b"/a/\xff.ogg", *others)
     sync(a, b, c)
     assert paths(b) == {"D:\\Music\\x\\1.ogg", b"D:\\Music\\\xff.ogg", *others}
-    assert paths(c) == {"<music>/x/1.ogg", b"<music>/\xff.ogg", *others}
-    assert "--root music=DIR" in str(c.bench.sql("SELECT * FROM meshnode_notices"))
+    assert paths(c) == {"/c/x/1.ogg", b"/c/\xff.ogg", *others}
     c.do("UPDATE song SET stars = 5")
     sync(a, b, c)
     b.do("UPDATE song SET path = 'D:\\Music\\2.ogg' WHERE path LIKE '%1.ogg'")
@@ -82,6 +89,25 @@ def test_each_device_has_the_paths_under_its_own_root(tmp_path, schema):
     assert paths(a) == {"/a/2.ogg", b"/a/\xff.ogg", *others}
     a.release()
     assert a.query("SELECT name FROM sqlite_master WHERE name LIKE 'meshnode%'") == []
+
+
+@pytest.mark.parametrize("profile", [PROFILE, None], ids=["own profile", "the mesh's profile"])
+def test_a_new_file_neither_sends_nor_gets_paths_without_its_root(tmp_path, profile):
+    a, b = devices(tmp_path)
+    for device, path in ((a, "/a/1"), (b, "/b/2")):
+        device.do(KEYED)
+        add(device, path)
+    a.adopt(PROFILE, roots={"music": "/a"})
+    b.is_caught_up = False
+    b.adopt(profile, existing=Existing.MERGE)
+    b.receive(a)
+    b.is_caught_up = True
+    sync(a, b, strict=False)
+    assert "--root music=DIR" in b.settle(strict=False)
+    assert (paths(a), b.query("SELECT path FROM song")) == ({"/a/1"}, [("/b/2",)])
+    b.adopt(roots={"music": "/b"})
+    sync(a, b)
+    assert (paths(a), paths(b)) == ({"/a/1", "/a/2"}, {"/b/1", "/b/2"})
 
 
 @schemas
@@ -115,11 +141,13 @@ def test_an_absolute_path_under_another_devices_root_stays_absolute(tmp_path, sc
 
 @schemas
 def test_roots_can_be_set_and_changed_later(tmp_path, schema):
-    a, b = library(tmp_path, schema, None, None)
+    a, b = library_without_roots(tmp_path, schema)
     add(a, "/a/1")
     sync(a, b)
     a.adopt(roots={"music": "/a"})
-    sync(a, b)
+    sync(a, b, strict=False)
+    assert "--root music=DIR" in b.settle(strict=False)
+    assert b.query("SELECT path FROM song") == [("/a/1",)]
     add(b, "/b/2")
     b.adopt(roots={"music": "/b"})
     sync(a, b)
@@ -134,9 +162,9 @@ def test_roots_can_be_set_and_changed_later(tmp_path, schema):
 
 @schemas
 def test_a_root_waits_while_two_rows_would_name_one_file(tmp_path, schema):
-    a, b = library(tmp_path, schema, "/a", None)
-    add(a, "/a/1")
-    add(b, "/b/1")
+    a, b = library_without_roots(tmp_path, schema)
+    a.adopt(roots={"music": "/a"})
+    add(b, "<music>/1", "/b/1")  # the first is as release 0.5.0 wrote it without a root
     sync(a, b)
     b.adopt(roots={"music": "/b"})
     assert "the root 'music' cannot be set to /b yet" in b.settle(strict=False)
@@ -146,12 +174,9 @@ def test_a_root_waits_while_two_rows_would_name_one_file(tmp_path, schema):
 
 
 def test_a_root_also_waits_if_no_index_enforces_the_key(tmp_path):
-    a, b = devices(tmp_path)
-    for device, path, roots in ((a, "/a/1", {"music": "/a"}), (b, "/b/1", None)):
-        device.do("CREATE TABLE song (path)")
-        device.adopt(PROFILE + '\ntables.song.key = ["path"]', roots=roots)
-        device.query("INSERT INTO song VALUES (?)", path)
-    sync(a, b)
+    _, b = library_without_roots(tmp_path, "CREATE TABLE song (path)", 'tables.song.key = ["path"]')
+    b.do("INSERT INTO song VALUES ('<music>/1'), ('/b/1')")
+    b.settle()
     assert "meshnode_roots" in str(b.adopt(roots={"music": "/b"}).changes)
     assert "cannot be set to /b yet" in b.settle(strict=False)
 

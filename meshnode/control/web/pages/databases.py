@@ -67,7 +67,7 @@ async def databases(web: Web, _query: Query) -> Context:
 def _displayed(file: AdoptedFileView, tables: dict[str, TableView], advice: str) -> DisplayedFile:
     names = {name: table_text(file.schema, name) for name in file.tables}
     only_others_must_upgrade = file.state == states.VERSIONS_DIFFER and not file.versions_here
-    question = (file.database, file.question, [each.column for each in file.suspects])
+    question = (file.database, file.question, [each.column for each in file.suspects], file.cause and file.cause.data)
     return DisplayedFile(
         view=file,
         name=title_of(file.database, file.schema, file.profile),

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
-from typing import Final
 
+from meshnode.features.adoption.state import questions
+from meshnode.features.adoption.state.bindings import Scan
 from meshnode.features.adoption.state.session import FileChangedError, Session
 from meshnode.features.app_files import app_file, index_order, roots, schema
 from meshnode.features.app_files.paths import is_relative_to
 from meshnode.features.app_files.writer import Edit
-
-NO_ROOT: Final = "no-root"
-"""The notice kind for paths that are relative to a root which this device has not set."""
 
 
 class RootChanges:
@@ -27,6 +25,8 @@ class RootChanges:
         """Rewrite the file's paths if their roots have changed, and raise FileChangedError to restart the round."""
         session, options = self._session, self._session.options
         is_scan_due = bool(session.scans)
+        if is_scan_due:
+            self._check_new_tables()
         if self._followed == (options, session.schema_version) and not is_scan_due:  # checked already
             return
         with session.verified(db):
@@ -48,14 +48,28 @@ class RootChanges:
             raise FileChangedError
 
     def report_missing(self, edits: Sequence[Edit]) -> None:
-        """Record a notice if a checkout writes paths that the application cannot open for lack of a root."""
-        session, options = self._session, self._session.options
-        missing = (
-            root
-            for edit in edits
-            for column, root in options.profile.table(edit.table.name).paths.items()
-            if root not in options.roots and edit.after and is_relative_to(edit.after.get(column), root)
-        )
-        if root := next(missing, None):
-            sample = f"some paths in {session.path} lead nowhere: run `meshnode adopt` with `--root {root}=DIR`"
-            session.run(lambda workspace: workspace.context.record_notice(workspace.tx, NO_ROOT, None, sample))
+        """Raise QuestionError instead of writing a path under a root that has no folder here.
+
+        The application would not find that file, and might delete its row on every device.
+        """
+        for edit in edits:
+            for column, root in self._missing(edit.table.name).items():
+                if edit.after and is_relative_to(edit.after.get(column), root):
+                    raise questions.about_folder(root)
+
+    def _check_new_tables(self) -> None:
+        """Raise QuestionError before a table's paths first sync without their root, and so lead nowhere elsewhere."""
+        session = self._session
+        if session.options.own:  # its program can handle its own paths
+            return
+        for table in session.tables:
+            missing = self._missing(table.app.name)
+            if missing and session.bindings[table.no].scan is Scan.MATCH:
+                raise questions.about_folder(min(missing.values()))
+
+    def _missing(self, table: str) -> dict[str, str]:
+        """Return the roots that have no folder on this device, by column."""
+        options = self._session.options
+        return {
+            column: root for column, root in options.profile.table(table).paths.items() if root not in options.roots
+        }

@@ -96,6 +96,12 @@ def about_missing_rows(table: str, missing: int, total: int) -> QuestionError:
     return _ask(Question.MISSING, f"table {table!r} was rebuilt without {missing} of its {total} rows", answers)
 
 
+def about_folder(root: str) -> QuestionError:
+    text = f"the root {root!r} has no folder on this device, so the application would not find other devices' files"
+    remedy = Remedy("adopt", after=f"again with {flags('--root', [f'{root}=DIR'])}")
+    return QuestionError(Problem("question-folder", text, remedy, data={"root": root}), Question.FOLDER)
+
+
 def flags(flag: str, values: Iterable[str]) -> str:
     """Format a repeated flag so that it can be pasted into a shell."""
     return f"`{' '.join(f'{flag} {shlex.quote(value)}' for value in values)}`"
