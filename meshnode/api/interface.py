@@ -661,7 +661,7 @@ class Operations:
         """Back up an application's SQLite file, and sync it from now on. `adopted_files` shows the progress.
 
         `whole=False` merges rows, and `whole=True` never merges. Without it, a file syncs as it does on the other
-        devices, by rows if it has a profile, or whole if it is a known application's. Any other raises UsageError. An
+        devices, as suits a known application, or by rows if it has a profile. Any other raises UsageError. An
         adopted file keeps its mode until it is released.
 
         A whole file syncs as a unit under the name `schema`, and nothing is added to it. A missing file is created.
