@@ -164,10 +164,7 @@ def run_on_sqlite3(path, mode, program):
 def test_a_random_program(desk, tmp_path, mode, number):
     rng = random.Random(f"{SEED} {mode} {number}")
     program = [(rng.randrange(3), random_step(rng)) for _ in range(STEPS)]
-    program += [
-        (0, ("ROLLBACK", lambda db, _cursor: db.execute("ROLLBACK").fetchall())),
-        (0, ("last blob", lambda db, _cursor: with_blob(db, b"end", "REPLACE INTO lids VALUES ('last', NULL)"))),
-    ]
+    program += [(0, ("ROLLBACK", lambda db, _cursor: db.execute("ROLLBACK").fetchall()))]
     expected, states = run_on_sqlite3(tmp_path / "plain.db", mode, program)
 
     db = desk.database(tmp_path / "a.db")
@@ -187,3 +184,17 @@ def test_a_random_program(desk, tmp_path, mode, number):
             db.redo()
             assert state(observer) == later
         assert not db.can_redo
+
+
+@pytest.mark.parametrize("mode", MODES, ids=str)
+def test_a_write_through_a_blob_outside_a_transaction(desk, tmp_path, mode):
+    program = [(0, ("blob", lambda db, _cursor: with_blob(db, b"end", "REPLACE INTO lids VALUES ('last', NULL)")))]
+    expected, states = run_on_sqlite3(tmp_path / "plain.db", mode, program)
+
+    db = desk.database(tmp_path / "a.db")
+    with closing(db.connect()) as observer:
+        with db.migration():
+            observer.executescript(SCHEMA)
+        with closing(sqlite3.connect(db.path, factory=db.connection_class, **mode)) as synced:
+            assert run(synced, program) == expected
+        assert state(observer) == states[-1]

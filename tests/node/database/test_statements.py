@@ -103,8 +103,8 @@ def test_a_write_through_a_blob_syncs_in_an_attached_file(desk, connection, tmp_
     connection.execute("ATTACH ? AS other", [str(other.path)])
     with connection.blobopen("entries", "memo", sql(other, "SELECT id FROM entries")[0][0], name="other") as blob:
         blob.write(b"new")
-    other.undo()
-    assert memos(other) == ["old"]
+    desk.wait_synced()
+    assert [row.columns["memo"] for row in desk.rows("other.entries")] == ["new"]
 
 
 def test_a_function_can_write_to_a_table_that_the_node_has_not_seen(desk, db, connection):
