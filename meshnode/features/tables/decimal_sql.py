@@ -46,10 +46,18 @@ class _Term(NamedTuple):
 
 def mark_parameters(sql: str, params: Sequence[Any] | Mapping[str, Any], kind: type = Decimal) -> str:
     """Mark the placeholders whose values are Decimals, or of another `kind`."""
-    values = params.items() if isinstance(params, Mapping) else enumerate(params, 1)
-    if not (decimals := {key for key, value in values if isinstance(value, kind)}):
+    if not any(isinstance(value, kind) for value in (params.values() if isinstance(params, Mapping) else params)):
         return sql
-    terms, numbers, highest = [], dict[str, int](), 0
+    terms = []
+    for term, value in bound_tokens(sql, params):
+        terms.append(term._replace(text=_BEFORE + term.text + _AFTER) if isinstance(value, kind) else term)
+    return _joined(terms)
+
+
+def bound_tokens(sql: str, params: Sequence[Any] | Mapping[str, Any]) -> Iterator[tuple[_Term, Any]]:
+    """Yield each token with its parameter's value, or with None unless it is a placeholder."""
+    values: Mapping[Any, Any] = params if isinstance(params, Mapping) else dict(enumerate(params, 1))
+    numbers, highest = dict[str, int](), 0
     for term in _tokens(sql):
         number = 0  # as SQLite numbers placeholders
         if term.text.startswith("?"):
@@ -57,9 +65,7 @@ def mark_parameters(sql: str, params: Sequence[Any] | Mapping[str, Any], kind: t
         elif term.text.startswith((":", "@", "$")):
             number = numbers.setdefault(term.text, highest + 1)
         highest = max(highest, number)
-        is_decimal = number and (number in decimals or term.text[1:] in decimals)
-        terms.append(term._replace(text=_BEFORE + term.text + _AFTER) if is_decimal else term)
-    return _joined(terms)
+        yield term, values.get(number, values.get(term.text[1:])) if number else None
 
 
 def texts_before(sql: str, params: Sequence[Any] | Mapping[str, Any], kind: type) -> list[str]:

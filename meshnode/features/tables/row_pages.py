@@ -15,6 +15,7 @@ from meshnode.errors import RowError, UsageError
 from meshnode.features.tables.decimal_sql import mark_expressions, without_marks
 from meshnode.features.tables.read_cache import CachedTable, ReadCache
 from meshnode.features.tables.row_types import Page, RowType
+from meshnode.features.tables.time_comparisons import check_times
 from meshnode.features.tables.typed_sql import TypedView
 from meshnode.features.tables.where import Condition, named_key
 from meshnode.model.event import Scalar
@@ -270,10 +271,13 @@ class RowPages:
 
     def _selection(self, tx: Tx, cache: ReadCache) -> _Selection:
         condition, order, hidden = self._condition, self._order, self._hidden
-        return cache.plan(
+        selection = cache.plan(
             (self._name, condition.row_type.python, condition.sql, tuple(condition.columns), order, hidden),
             lambda: _Selection(tx, _layout(tx, cache, self._name, condition.row_type), condition, order, hidden=hidden),
         )
+        table = selection.layout.table.definition.text
+        check_times(tx, cache, condition.sql, condition.given, table, condition.row_type.fields)
+        return selection
 
 
 def matching_keys(tx: Tx, table: queries.Table, condition: Condition) -> list[dict[str, Any]]:

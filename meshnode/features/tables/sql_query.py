@@ -23,6 +23,7 @@ from meshnode.features.tables.field_types import to_column_value
 from meshnode.features.tables.indexes import decimal_columns
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_types import Page, RowType
+from meshnode.features.tables.time_comparisons import check_times
 from meshnode.features.tables.typed_sql import (
     STATES_TABLE,
     TypedView,
@@ -143,6 +144,7 @@ class SqlQuery:
         self.reads: frozenset[str] = frozenset()  # the tables that the last run read
         self._sql = sql
         self._params = _convert_params(sql, params)
+        self._given = params
         self._marked = mark_parameters(sql, params)
         self._row_type: RowType[Any] = RowType.of(_short(sql), row)
         self._limits = limits
@@ -153,6 +155,7 @@ class SqlQuery:
         while True:
             sql = plan.sql(tx)
             try:
+                check_times(tx, cache, self._sql, self._given)
                 statement, cursor = self._execute(tx, plan, sql)
                 with closing(cursor):
                     rows = self._fetch(cursor, statement.columns)

@@ -21,7 +21,7 @@ class Where:
 
     Pass values as parameters, which are converted like column values. The SQL runs as written, so never format
     untrusted text into it. Columns have the values that the row type reads: an unwritten one has its field's default,
-    and a Decimal compares as a number.
+    and a Decimal compares as a number. Comparing a date with a time raises UsageError.
     """
 
     __slots__ = ("_given", "parameters", "sql")
@@ -47,6 +47,7 @@ class Condition(NamedTuple):
     sql: str = ""
     parameters: Sequence[Scalar] = ()
     columns: Sequence[str] = ()  # must exist in the table; if there are any, each is compared with one parameter
+    given: Sequence[Any] = ()  # the parameters before their conversion
 
     def parameters_for(self, table: ReplicatedTable) -> Sequence[Scalar]:
         """Return the parameters, converted as they would be if they were written to their columns."""
@@ -62,12 +63,12 @@ def condition_of(where: Where | Mapping[str, Any] | None, row_type: RowType[Any]
     if where is None:
         return Condition(row_type)
     if isinstance(where, Where):
-        return Condition(row_type, mark_parameters(where.sql, where._given), where.parameters)
+        return Condition(row_type, mark_parameters(where.sql, where._given), where.parameters, given=where._given)
     if not isinstance(where, Mapping):
         raise UsageError(f"`where` must be a mapping of columns to values or a Where(…), not {where!r}")
     values = {name: None if value is None else row_type.value(name, value) for name, value in where.items()}
     sql = " AND ".join(f"{quote(name)} IS ?" for name in values)
-    return Condition(row_type, sql, tuple(values.values()), tuple(values))
+    return Condition(row_type, sql, tuple(values.values()), tuple(values), tuple(where.values()))
 
 
 def stored_key(table: str, key: Key) -> Scalar | dict[str, Scalar]:
