@@ -6,6 +6,7 @@ import argparse
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 
+from meshnode.api.times import local_iso
 from meshnode.api.views.backup import BackupView, Progress, RestoreView
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument, descriptor, flag
@@ -15,7 +16,7 @@ from meshnode.cli.progress import Advance, progress
 from meshnode.errors import UsageError
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
-from meshnode.model.formatting import pluralize, time_text
+from meshnode.model.formatting import pluralize
 
 _PASSPHRASE = descriptor("--backup-passphrase-fd", "the backup's passphrase", "same as --passphrase-fd")
 
@@ -130,7 +131,7 @@ def run_restore(options: argparse.Namespace) -> None:
 
 
 def _restore_lines(view: RestoreView) -> Iterator[str]:
-    date = f" as of {time_text(view.created_ms)}" if view.created_ms else ""
+    date = f" as of {local_iso(view.created_ms)}" if view.created_ms else ""
     yield f"{'Would restore' if view.dry_run else 'Restored'} {_describe(view)}{date} to {view.home}."
     # `adopted` files are in the backup. `unchanged` files already exist here and are not replaced.
     for path in dict.fromkeys([view.database, *view.adopted, *view.unchanged]):

@@ -7,6 +7,7 @@ import sys
 from functools import partial
 
 from meshnode.api.json_values import to_json_builtins
+from meshnode.api.times import local_iso
 from meshnode.api.views.common import CheckReport
 from meshnode.cli import connect
 from meshnode.cli.arguments import YES, flag
@@ -15,7 +16,7 @@ from meshnode.cli.passphrase import RECOVERY, recovery_from_options
 from meshnode.cli.progress import progress
 from meshnode.cli.prompts import require_yes
 from meshnode.errors import UsageError
-from meshnode.model.formatting import pluralize, time_text
+from meshnode.model.formatting import pluralize
 
 
 @flag("--repair", "repair the damage, and fetch lost changes from other devices")
@@ -102,11 +103,11 @@ def run_clock(options: argparse.Namespace) -> None:
     """
     view = connect.read(options, lambda node: node.clock(), with_engine=True)
     if not options.repair:
-        clocks = f"System clock:  {time_text(view.wall_ms)}\nLogical clock: {time_text(view.hlc[0])}"
+        clocks = f"System clock:  {local_iso(view.wall_ms)}\nLogical clock: {local_iso(view.hlc[0])}"
         verdict = f"Warning: {printable(view.warning)}." if view.warning else "No clock problem found."
         print_result(view, options.output, f"{clocks}\n{verdict}")
         return
-    require_yes(options, f"The system clock shows {time_text(view.wall_ms)}. Is that right?")
+    require_yes(options, f"The system clock shows {local_iso(view.wall_ms)}. Is that right?")
     if sys.stderr.isatty():
         print_note("Reissuing future-dated changes …")
     done = connect.write(options, "clock", lambda node: node.repair_clock(**recovery_from_options(options)))

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE, Operations
 from meshnode.api.json_values import parse_value
-from meshnode.api.times import local_text
+from meshnode.api.times import local_iso, local_text
 from meshnode.api.views.conflicts import (
     CardChoice,
     CardField,
@@ -25,7 +25,7 @@ from meshnode.cli.arguments import argument, flag, has_subcommands, number, one_
 from meshnode.cli.output import message, print_many, print_note, print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import UsageError
-from meshnode.model.formatting import first_names, key_text, pluralize, time_text
+from meshnode.model.formatting import first_names, key_text, pluralize
 
 _SHORT = 8  # digits of a conflict id in table output
 _TABLES_NAMED = 8
@@ -70,7 +70,7 @@ async def run_conflicts(options: argparse.Namespace) -> None:
         print_many(conflicts, options.output)
         return
     for first, *rest in _by_cause(conflicts):
-        when = time_text(max(first.ours.hlc, first.theirs.hlc)[0])
+        when = local_iso(max(first.ours.hlc, first.theirs.hlc)[0])
         print(printable(f"{first.id[:_SHORT]}  {first.table} {first.row_name or key_text(first.key)}  {when}"))
         cells = {(each.table, each.content_id, each.column) for each in (first, *rest) if each.column}
         for each in (first, *rest):

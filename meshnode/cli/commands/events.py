@@ -8,14 +8,14 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from meshnode.api.interface import Operations
-from meshnode.api.times import TIME_FORMS, parse_time
+from meshnode.api.times import TIME_FORMS, local_iso, parse_time
 from meshnode.api.views.common import NoticeView
 from meshnode.api.views.events import EVENTS_PER_PAGE, VERDICTS, EventPage, EventQuery, EventView
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument, flag, number
 from meshnode.cli.output import JsonRows, TableRows, message, print_many, print_note, print_one, print_progress
 from meshnode.errors import UsageError
-from meshnode.model.formatting import pluralize, time_text
+from meshnode.model.formatting import pluralize
 from meshnode.model.tokens import is_internal, without_internal
 
 _EVENT_COLUMNS = (
@@ -47,7 +47,7 @@ async def run_events(options: argparse.Namespace) -> int:
         table=options.table,
         site=options.site,
         since_ms=None if options.since is None else parse_time(options.since),
-        until_ms=None if options.until is None else parse_time(options.until),
+        until_ms=None if options.until is None else parse_time(options.until, may_be_future=True),
         verdict=options.verdict,
         bytes=options.bytes,
         verify=options.verify,
@@ -88,7 +88,7 @@ def _event_row(event: EventView) -> dict[str, Any]:
         "position": event.position,
         "id": event.id[:_SHORT_ID],
         "device": event.site[:8],
-        "time": time_text(event.hlc[0]),
+        "time": local_iso(event.hlc[0]),
         "logical": event.hlc[1],
         "table": event.table,
         "key": event.key and without_internal(event.key),
@@ -145,7 +145,7 @@ def _notice_row(notice: NoticeView) -> dict[str, Any]:
     return {
         "id": notice.id,
         "kind": notice.kind,
-        "when": time_text(notice.last_ms),
+        "when": local_iso(notice.last_ms),
         "device": notice.site[:8],
         "table": notice.table,
         "count": notice.count,

@@ -9,7 +9,7 @@ from typing import Any
 
 from meshnode.api.interface import ACTIVITY_PER_PAGE, HISTORY_PER_PAGE
 from meshnode.api.json_values import to_json_builtins
-from meshnode.api.times import TIME_FORMS, parse_time
+from meshnode.api.times import TIME_FORMS, local_iso, parse_time
 from meshnode.api.views.history import HistoryEntry, RevertedRow, RevertReport, TransactionView
 from meshnode.cli import connect
 from meshnode.cli.arguments import YES, argument, flag, number
@@ -18,7 +18,7 @@ from meshnode.cli.output import Row, cell, print_many, print_note, print_result,
 from meshnode.cli.progress import status_line
 from meshnode.cli.prompts import require_yes
 from meshnode.errors import UsageError
-from meshnode.model.formatting import key_text, time_text
+from meshnode.model.formatting import key_text
 
 _SHORT = 8  # digits of a site id
 _ROWS_LISTED = 20
@@ -36,7 +36,7 @@ def run_history(options: argparse.Namespace) -> None:
     old and new values. The row may be deleted. The versions of a whole file are listed too, and
     `history ID --save PATH` writes one out.
 
-    Times are in UTC, and can be passed to `rows --at` and `revert --to`. A `?` marks an old value that may be wrong
+    Times are local, and can be passed to `rows --at` and `revert --to`. A `?` marks an old value that may be wrong
     because earlier changes are missing on this device.
     """
     if options.save is not None:
@@ -95,7 +95,7 @@ def _print_transactions(transactions: list[TransactionView], output: str) -> Non
 
 def _transaction_lines(each: TransactionView) -> Iterator[Row]:
     """Yield one line per listed row, then one for the rest. Only the first names the transaction."""
-    head = {"id": each.id, "time": time_text(each.time_ms), "device": each.name or each.site[:_SHORT]}
+    head = {"id": each.id, "time": local_iso(each.time_ms), "device": each.name or each.site[:_SHORT]}
     for row in each.rows:
         columns = f" ({', '.join(row.columns)})" if row.columns else ""
         yield {**head, "action": row.action, "table": row.table, "row": row.label + columns}
@@ -120,7 +120,7 @@ async def _history(options: argparse.Namespace) -> tuple[list[HistoryEntry], lis
 def _entry_lines(entry: HistoryEntry) -> Iterator[Row]:
     """Yield one line per column. Only the first names the time and the device."""
     head = {
-        "time": time_text(entry.time_ms),
+        "time": local_iso(entry.time_ms),
         "device": "(merged)" if entry.merged else entry.name or entry.site[:_SHORT],
         "row": entry.incarnation,  # tells apart successive rows that had the same id
         "action": entry.action,
@@ -205,7 +205,7 @@ async def _preview(options: argparse.Namespace, scope: dict[str, Any]) -> tuple[
 
 def _preview_text(preview: RevertReport, scope: dict[str, Any]) -> str:
     """Describe the changes that a revert would make. `scope` holds the arguments that select what to revert."""
-    subject = f"{printable(preview.table or scope['file'] or 'every table')} to {time_text(preview.to_ms)}"
+    subject = f"{printable(preview.table or scope['file'] or 'every table')} to {local_iso(preview.to_ms)}"
     if "transaction" in scope:
         subject = f"{'to version' if preview.files else 'transaction'} {scope['transaction']}"
     if not preview.rows:

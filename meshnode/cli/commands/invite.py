@@ -6,6 +6,7 @@ import argparse
 import sys
 
 from meshnode.api.interface import Operations
+from meshnode.api.times import local_iso
 from meshnode.api.views.pairing import CandidateView, InviteView, NearbyView, OpenInviteView
 from meshnode.cli import connect
 from meshnode.cli.arguments import Arguments, argument, flag, number
@@ -14,7 +15,6 @@ from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
 from meshnode.features.pairing.dialogue import follow_invite, follow_nearby, format_pairing_code, namesakes
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
-from meshnode.model.formatting import time_text
 from meshnode.model.record import MEMBER, ROLES
 
 _FAILURES = {
@@ -99,7 +99,7 @@ def _row(view: OpenInviteView) -> dict[str, str]:
     who = "" if view.who is None else _label(view.who)  # the device that awaits approval, if any
     return {
         "id": view.id,
-        "expires": time_text(view.expires_ms),
+        "expires": local_iso(view.expires_ms),
         "needs approval": "yes" if view.confirm else "no",
         "pending": who,
         "role": view.role,

@@ -5,15 +5,14 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from meshnode.api.times import TIME_FORMS, parse_time
+from meshnode.api.times import TIME_FORMS, local_iso, local_text, parse_time
 from meshnode.api.views.members import MemberView, RecordView, is_only_authority, only_authority
 from meshnode.cli import connect
 from meshnode.cli.arguments import YES, argument, flag
 from meshnode.cli.output import message, print_many, print_one, print_result, print_table, print_warnings, printable
 from meshnode.cli.passphrase import RECOVERY, recovery_from_options
 from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, require_yes
-from meshnode.errors import MeshError
-from meshnode.model.formatting import time_text
+from meshnode.errors import MeshError, UsageError
 from meshnode.runtime.site_lookup import find_member_view
 
 _SITE = argument("site", metavar="DEVICE", help="the device: name or id")
@@ -68,9 +67,9 @@ def _seen(view: MemberView) -> str:
 
 
 def _minute(at_ms: int) -> str:
-    """Format a time in UTC. A peer's timestamp may be outside the range of dates."""
-    day, _, time = time_text(at_ms).partition("T")
-    return f"{day} {time[:5]}Z" if time else f"{at_ms} ms"
+    """Format a local time. A peer's timestamp may be outside the range of dates."""
+    day, _, time = local_iso(at_ms, "minutes").partition("T")
+    return f"{day} {time}" if time else f"{at_ms} ms"
 
 
 @_SITE
@@ -131,11 +130,12 @@ def run_retire(options: argparse.Namespace) -> None:
     alone = not options.and_whom_it_let_in  # refuse if devices that it admitted would lose their membership
     authority_warning = f" {LAST_AUTHORITY_WARNING}" if only_authority(views) == member else ""
     own_warning = " This is the local device: `meshnode leave` delivers its pending writes first." if member.own else ""
+    cutoff = "now" if at_ms is None else local_text(at_ms)
     warnings = _warnings(options, member.site, at_ms, alone=alone)
     print_warnings(warnings)
     require_yes(
         options,
-        f"Retire {printable(member.name)!r} ({member.short}) as of {options.at or 'now'}? Its later writes will be "
+        f"Retire {printable(member.name)!r} ({member.short}) as of {cutoff}? Its later writes will be "
         f"dropped on every device. This cannot be undone.{authority_warning}{own_warning}",
     )
     view = connect.write(
@@ -157,6 +157,8 @@ def run_retire(options: argparse.Namespace) -> None:
 def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *, alone: bool) -> list[str]:
     try:
         return connect.read(options, lambda node: node.preview_retirement(site, at_ms=at_ms, alone=alone)).warnings
+    except UsageError:
+        raise
     except MeshError as error:  # an older running node has no preview; a lost device must still be retired
         return [f"could not check whether this retirement loses data: {error}"]
 

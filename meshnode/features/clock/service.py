@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from meshnode.api.times import local_iso
 from meshnode.api.views.clock import ClockRepair, ClockStatus
 from meshnode.engine.members.authority import HOW_TO_REPAIR
 from meshnode.features.clock.recovery import FutureData
 from meshnode.limits import EARLIEST_PLAUSIBLE_MS, SKEW_MS
-from meshnode.model.formatting import time_text
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
 from meshnode.runtime.runtime import Runtime
@@ -50,11 +50,11 @@ class ClockService:
 def clock_warning(tx: Tx, membership: Membership, now_ms: int) -> str:
     """Return how a wrong clock affects this device's writes, or "" if no clock looks wrong."""
     if now_ms < EARLIEST_PLAUSIBLE_MS:
-        return f"the system clock shows {time_text(now_ms)}; set it, or this device will reject other devices' changes"
+        return f"the system clock shows {local_iso(now_ms)}; set it, or this device will reject other devices' changes"
     future, hlc = FutureData(tx, membership, now_ms), meta.read_clock(tx)
     if hlc > future.limit:
         return (
-            f"this device dates its changes {time_text(hlc.physical)}, but its system clock shows {time_text(now_ms)}. "
+            f"this device dates its changes {local_iso(hlc.physical)}, but its system clock shows {local_iso(now_ms)}. "
             f"Other devices reject changes from the future. {HOW_TO_REPAIR}; otherwise set it"
         )
     if others := future.other_authors():

@@ -19,11 +19,11 @@ from subprocess import DEVNULL, PIPE, Popen
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from meshnode.api.times import checked_time
 from meshnode.api.views.history import RowPage
 from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import MeshError, StoreError, UsageError, reason_of
 from meshnode.features.history.row_search import RowSource, Search, matching_pages
-from meshnode.features.history.table_history import checked_time
 from meshnode.features.tables.live_query import LiveQuery, run_once
 from meshnode.features.tables.sql_query import Params, QueryLimits, short_sql
 from meshnode.home.database_file import DatabaseFile

@@ -10,8 +10,8 @@ from functools import cached_property
 from pathlib import PurePath
 from typing import Final
 
+from meshnode.api.times import local_iso
 from meshnode.model.event import Event
-from meshnode.model.formatting import time_text
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
 from meshnode.model.schema_records import TableDefinition
@@ -137,7 +137,7 @@ class Completeness:
             # If the replayed rows never become exact, the warning names the time of the last missing event instead.
             end_ms = gap.until_ms if gap.exact_from_ms == history_gaps.NEVER else gap.exact_from_ms
             ends[cause] = max(ends.get(cause, 0), end_ms)
-        return [f"history before {time_text(end_ms)} may be incomplete: {cause}" for cause, end_ms in ends.items()]
+        return [f"history before {local_iso(end_ms)} may be incomplete: {cause}" for cause, end_ms in ends.items()]
 
 
 def _first_event_ms(tx: Tx, table_no: int | None) -> list[int]:

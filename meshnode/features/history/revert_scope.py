@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from meshnode.api.interface import PAGE_BYTES, values_size
+from meshnode.api.times import checked_time
 from meshnode.api.views.common import Key
 from meshnode.api.views.history import RevertedRow, RevertReport
 from meshnode.errors import NotFoundError, UsageError
@@ -15,7 +16,7 @@ from meshnode.features.history import transactions
 from meshnode.features.history.completeness import file_warnings, tables_of
 from meshnode.features.history.listings import changes_size
 from meshnode.features.history.revert_plan import RevertPlan, RevertStep, UndoPlan
-from meshnode.features.history.table_history import Cutoff, TableHistory, checked_time, usable_tables
+from meshnode.features.history.table_history import Cutoff, TableHistory, usable_tables
 from meshnode.features.whole_files import history as whole_history
 from meshnode.model.formatting import pluralize
 from meshnode.model.problems import Problem, Remedy
@@ -147,16 +148,20 @@ class Orphans:
         elif step.view.action == "update":
             self._new_parents[row] = [parent for _, parent in self._family.parents(row, step.cells)]
 
-    def warnings(self) -> list[str]:
+    def counts(self) -> dict[str, int]:
+        """Count them by the name of their table."""
         names = usable_tables(self._tx)
         children = set(self._family.children(self._deleted)) - self._deleted
         # The revert may also move a child to another parent.
         orphans = (row for row in children if not self._deleted.isdisjoint(self._parents_after_revert(row)))
         counts = Counter(table_no for table_no, _ in orphans)
+        return {names[no]: count for no, count in sorted(counts.items())}
+
+    def warnings(self) -> list[str]:
         return [
-            f"this deletes the parent of {pluralize(count, 'row')} of {names[no]}: the foreign key then hides such a "
+            f"this deletes the parent of {pluralize(count, 'row')} of {table}: the foreign key then hides such a "
             "row, clears its reference or keeps the parent"
-            for no, count in sorted(counts.items())
+            for table, count in self.counts().items()
         ]
 
     def _parents_after_revert(self, row: RowId) -> list[RowId]:

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Key, Values, parse_table
 from meshnode.codec import cbor
-from meshnode.errors import NotFoundError, UsageError
+from meshnode.errors import NotFoundError
 from meshnode.features.history.completeness import Completeness
 from meshnode.features.history.transactions import LoggedTransaction
 from meshnode.features.tables.where import named_key, stored_key
@@ -82,13 +82,6 @@ def time_of(rank: Rank | None) -> int:
 def is_settled(row: RowMerge, rank: Rank, columns: Collection[str]) -> bool:
     """Return whether no event below `rank` can change these columns of a row that is being merged newest first."""
     return rank <= (row.state.tombstone or b"") or all(row.state.columns.get(name, b"") >= rank for name in columns)
-
-
-def checked_time(name: str, value: int | None) -> int:
-    """Return an argument that is a time. Raises UsageError."""
-    if type(value) is not int or value < 0:
-        raise UsageError(f"`{name}` must be a whole number of milliseconds since 1970, not {value!r}")
-    return value
 
 
 def usable_tables(tx: Tx) -> dict[int, str]:

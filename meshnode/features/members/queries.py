@@ -11,9 +11,11 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
+from meshnode.api.times import checked_time, local_iso
 from meshnode.api.views.common import RetirementPreview
 from meshnode.api.views.members import MemberView, RecordView
 from meshnode.engine.members.membership import stored_records
+from meshnode.errors import UsageError
 from meshnode.features.members.record_acks import is_acknowledged
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot
@@ -53,12 +55,24 @@ class MemberQueries:
     ) -> RetirementPreview:
         def read(mesh: MeshSnapshot) -> RetirementPreview:
             site = find_site(subject, named_sites(mesh.tx, mesh.membership.members()))
+            if at_ms is not None:
+                _check_cutoff(mesh, site, checked_time("at_ms", at_ms))
             preview = self._preview(mesh, site, at_ms, alone=alone)
             if site != mesh.own and self._mesh.unread_files_reason({site_text(site): subject}):
                 return replace(preview, warnings=[*preview.warnings, _UNREAD_FILES])
             return preview
 
         return await self._mesh.read(read)
+
+
+def _check_cutoff(mesh: MeshSnapshot, site: bytes, at_ms: int) -> None:
+    """Refuse a cutoff from before a device joined. A slip in the year or the unit would revoke all of its writes."""
+    joined_ms = mesh.membership.by_site[site].admitted_at.physical
+    if at_ms < joined_ms <= mesh.now_ms:  # an inviter's clock that was ahead must not rule out every cutoff
+        raise UsageError(
+            f"the cutoff {local_iso(at_ms)} is before {mesh.name_of(site)} joined: to revoke all of its writes, give "
+            f"the time when it did, {local_iso(joined_ms)}"
+        )
 
 
 def member_views(mesh: MeshSnapshot) -> list[MemberView]:

@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from meshnode.api.interface import ALL_EVENTS
+from meshnode.api.times import checked_time
 from meshnode.api.views.common import AcknowledgedView, NoticeView, parse_table, table_text
 from meshnode.api.views.events import EVENTS_PER_PAGE, VERDICTS, EventPage, EventQuery, EventView
 from meshnode.codec.digest import blake3_256
@@ -119,8 +120,8 @@ def _log_filter(tx: Tx, membership: Membership, query: EventQuery) -> LogFilter:
     return LogFilter(
         None if query.table is None else _table_no(tx, query.table),
         None if query.site is None else _site_no(tx, find_site(query.site, named_sites(tx, membership.members()))),
-        query.since_ms,
-        query.until_ms,
+        None if query.since_ms is None else checked_time("since_ms", query.since_ms),
+        None if query.until_ms is None else checked_time("until_ms", query.until_ms),
         None if query.verdict is None else states[query.verdict],
     )
 

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from meshnode.api.times import local_text
+from meshnode.api.times import local_iso, local_text
 from meshnode.api.views.conflicts import CardChoice, CardField, CardSide, ConflictCard, ConflictView, SideView, TextPart
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import UsageError
@@ -23,7 +23,7 @@ from meshnode.features.whole_files.differences import Changes
 from meshnode.features.whole_files.version_table import VersionTable, device_names
 from meshnode.features.whole_files.versions import Side, Stored, Version, common_ancestor
 from meshnode.model.conflict import ID_BYTES, Status
-from meshnode.model.formatting import first_names, pluralize, quoted, size_text, time_text
+from meshnode.model.formatting import first_names, pluralize, quoted, size_text
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.site_lookup import find_site, named_sites
@@ -117,7 +117,7 @@ class FileConflict:
             kind=KIND,
             content_id=self.table.schema,
             row_name=self.name,
-            summary=self._summary(time_text),
+            summary=self._summary(local_iso),
             group=self.id,
         )
 

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from meshnode.api.times import local_iso
 from meshnode.api.views.history import CellChange, ChangedRow, RevertedRow, RevertReport, TransactionView
 from meshnode.codec import cbor
 from meshnode.errors import NotFoundError, UsageError
@@ -20,7 +21,7 @@ from meshnode.features.whole_files.version_table import VersionTable, device_nam
 from meshnode.features.whole_files.versions import Stored, Version, line_of
 from meshnode.home.directory import Home
 from meshnode.home.output_file import OutputFile, check_output_path
-from meshnode.model.formatting import first_names, pluralize, quoted, time_text
+from meshnode.model.formatting import first_names, pluralize, quoted
 from meshnode.model.membership import Membership
 from meshnode.model.site import site_text
 from meshnode.store.log import event_log
@@ -176,7 +177,7 @@ def _reported(revert: FileRevert) -> RevertedRow | None:
     if revert.target is None or revert.current is None:
         return row if revert.reason else None
     old, new = revert.current, revert.target.version
-    written = CellChange(column="written", old=time_text(old.record.time_ms), new=time_text(new.record.time_ms))
+    written = CellChange(column="written", old=local_iso(old.record.time_ms), new=local_iso(new.record.time_ms))
     return replace(row, action="update", changes=[CellChange(column="version", old=old.id, new=new.id), written])
 
 

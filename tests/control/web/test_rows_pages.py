@@ -18,7 +18,7 @@ from meshnode import Node
 from meshnode.api.times import local_text, parse_time
 from meshnode.api.views.common import RowChange
 from meshnode.control.web import live
-from meshnode.control.web.display.texts import absolute, exact_time, parse_local_time
+from meshnode.control.web.display.texts import absolute, exact_time
 from meshnode.control.web.display.values import CLEARED, UNMATERIALIZED, cells_of, display_value, key_of, key_token
 from meshnode.control.web.pages.rows import ROWS
 from meshnode.errors import UsageError
@@ -250,7 +250,7 @@ def test_days_and_times_of_day_are_local_in_commands_and_pages() -> None:
         "last wednesday": "03:43 IST on 8 Nov 2023",
         "last week": "03:43 IST on 8 Nov 2023",
     }.items():
-        assert [local_text(parse(text, now_ms)) for parse in (parse_time, parse_local_time)] == [expected] * 2
+        assert local_text(parse_time(text, now_ms)) == expected
     for text in ("yesterday 24:00", "13pm", "yesterday 5", "at", ",", "last", "tomorrow"):
         with pytest.raises(UsageError):
             parse_time(text, now_ms)
@@ -261,9 +261,9 @@ def test_typed_times_are_local_unless_they_name_an_offset() -> None:
     at_ms = 1_700_000_000_000
     local = absolute(at_ms)
     for text in (local, local[:19], "2023-11-14 18:43:20 UTC-3:30", "2023-11-14T22:13:20Z", str(at_ms), "1 min ago"):
-        assert parse_local_time(text, at_ms + 60_000) == at_ms
+        assert parse_time(text, at_ms + 60_000) == at_ms
     assert exact_time(at_ms + 7) == "2023-11-15 03:43:20.007 UTC+5:30"
-    assert parse_local_time(exact_time(at_ms + 7), 0) == at_ms + 7
+    assert parse_time(exact_time(at_ms + 7), at_ms) == at_ms + 7
 
 
 def test_digest_sync_and_class_actions_work(browser: Browser, served: Served) -> None:

@@ -244,16 +244,33 @@ async def test_a_record_issued_offline_is_sent_at_the_next_start(tmp_path: Path)
         assert (await of(b, "b")).role == "authority"
 
 
+def joined_ms(node: Node, member: Node) -> int:
+    return node.storage.engine.context.membership.by_site[member.storage.engine.context.site].admitted_at.physical
+
+
+async def test_a_time_that_cannot_be_meant_changes_nothing(tmp_path: Path) -> None:
+    async with mesh(tmp_path, "a", "b") as (a, b):
+        await b.put(TABLE, {"id": "b"}, {"title": "by b"})
+        await agree(a, b)
+        with pytest.raises(UsageError, match="before b joined"):
+            await a.retire("b", at_ms=joined_ms(a, b) - 1)
+        with pytest.raises(UsageError, match="in seconds"):
+            await a.retire("b", at_ms=wall_ms() // 1000)
+        with pytest.raises(UsageError, match="in seconds"):
+            await a.revert(to_ms=wall_ms() // 1000)
+        assert (await a.get(TABLE, {"id": "b"})) is not None
+
+
 async def test_rows_of_devices_added_by_a_stolen_device_survive_its_retirement(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b") as (a, b):
         recovery = str(tmp_path / "recovery")
         await b.put(TABLE, {"id": "b"}, {"title": "by b"})
         await agree(a, b)
         with pytest.raises(MembershipError, match=r"also remove .*'b'"):
-            await b.retire("a", at_ms=1, recovery=recovery)
+            await b.retire("a", at_ms=joined_ms(b, a), recovery=recovery)
         assert (await b.get(TABLE, {"id": "b"})) is not None, "nothing was taken back"
         await b.vouch("b", recovery=recovery)
-        assert (await b.retire("a", at_ms=1, recovery=recovery)).lost == ()
+        assert (await b.retire("a", at_ms=joined_ms(b, a), recovery=recovery)).lost == ()
         assert (await b.get(TABLE, {"id": "b"})) is not None
 
 
@@ -272,9 +289,9 @@ async def test_a_proven_retirement_is_not_reported_as_a_claim(tmp_path: Path) ->
 
 
 async def test_a_device_without_a_valid_vouch_is_warned(tmp_path: Path) -> None:
-    async with mesh(tmp_path, "a", "b") as (_, b):
+    async with mesh(tmp_path, "a", "b") as (a, b):
         recovery = str(tmp_path / "recovery")
-        await b.retire("a", at_ms=1, alone=False, recovery=recovery)
+        await b.retire("a", at_ms=joined_ms(b, a), alone=False, recovery=recovery)
         assert "no longer a member" in (await b.status()).warnings[0]
         with pytest.raises(MembershipError, match="no longer a member"):
             await b.put(TABLE, {"id": "b"}, {"title": "by b"})

@@ -13,7 +13,6 @@ from contextlib import suppress
 from typing import Final
 from urllib.parse import unquote
 
-from meshnode.api.times import parse_time
 from meshnode.errors import UsageError
 from meshnode.model.formatting import TIME_UNITS, pluralize, size_text, span
 
@@ -22,7 +21,6 @@ _CONTROLS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028
 _KEEPS: Final = frozenset("\n\t")
 _HUES: Final = 12
 _LATEST_MS: Final = 253_402_300_799_999  # the end of year 9999, the limit of `datetime`
-_ZONE: Final = re.compile(r" UTC(?:([+-])([0-9]{1,2})(?::([0-9]{2}))?)?$")  # as `zone` writes it
 
 
 def shown(value: object, most: int = SHOWN) -> str:
@@ -138,19 +136,9 @@ def _escape(found: re.Match[str]) -> str:
 
 
 def exact_time(ms: int) -> str:
-    """Format a local time with milliseconds, so that `parse_local_time` returns the same value."""
+    """Format a local time with milliseconds, so that `parse_time` returns the same value."""
     text = absolute(ms)
     return text.replace(" UTC", f".{ms % 1000:03} UTC")
-
-
-def parse_local_time(text: str, now_ms: int) -> int:
-    """Parse like `parse_time`, but read a time without an offset as local, and accept a time copied from a page."""
-    # Turn a suffix such as " UTC+2" into the ISO offset "+02:00".
-    text = _ZONE.sub(lambda zone: f"{zone[1] or '+'}{int(zone[2] or 0):02}:{zone[3] or '00'}", text.strip())
-    if "-" in text:  # digits alone can be milliseconds
-        with suppress(ValueError, OverflowError, OSError):  # `parse_time` reads or reports anything else
-            text = datetime.datetime.fromisoformat(text).astimezone().isoformat()
-    return parse_time(text, now_ms)
 
 
 def parse_number(text: str) -> int | None:

@@ -10,9 +10,10 @@ from typing import Any, Final
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshnode.api.times import parse_time
 from meshnode.api.views.history import RevertReport
 from meshnode.control.web.display.roster import SiteLabels
-from meshnode.control.web.display.texts import parse_local_time, parse_number, shown
+from meshnode.control.web.display.texts import parse_number, shown
 from meshnode.control.web.display.values import address, display_changes, display_value, key_of, key_token
 from meshnode.control.web.page_context import OVERVIEW, Context, Form, Page, Query, Web, action_response
 from meshnode.control.web.pages.rows import table_named
@@ -38,7 +39,7 @@ async def _preview(web: Web, query: Query) -> Context:
     scope, report, problem = _scope(query), None, None
     if chosen["to"] or chosen["transaction"]:
         try:
-            to_ms = parse_local_time(chosen["to"], web.now_ms()) if chosen["to"] else None
+            to_ms = parse_time(chosen["to"], web.now_ms()) if chosen["to"] else None
             report = await web.operations.preview_revert(**scope, to_ms=to_ms)
         except (UsageError, BusyError) as error:
             problem = error

@@ -7,9 +7,10 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final, NamedTuple
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE
+from meshnode.api.times import parse_time
 from meshnode.api.views.common import RowView, TableView, Values
 from meshnode.control.web.display.pagination import number_of
-from meshnode.control.web.display.texts import parse_local_time, shown
+from meshnode.control.web.display.texts import shown
 from meshnode.control.web.display.values import (
     DisplayValue,
     address,
@@ -95,7 +96,7 @@ def selection_of(table: TableView, query: Query, now_ms: int) -> RowSelection | 
         where=f"1 IN ({conditions})" if searched else "",
         params=[text] * len(searched),
         order_by=[("-" if query.get("descending") else "+") + sort] if sort else [],
-        at_ms=parse_local_time(at, now_ms) if at else None,
+        at_ms=parse_time(at, now_ms) if at else None,
     )
 
 
