@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from support.nodes import PATIENCE_S
 
+from meshnode.errors import UsageError
 from meshnode.testing import BlockingLocalMesh
 
 pytestmark = pytest.mark.slow
@@ -131,6 +132,7 @@ def test_an_account_that_another_device_has_used_survives_an_undo(example, mesh,
     mesh.wait_synced()
     lap.add_transfer(DAY, "May", "Bank", "Rent", 500)
     mesh.wait_synced()
-    desk.db.undo()
+    with pytest.raises(UsageError, match="cannot be undone"):
+        desk.db.undo()
     mesh.wait_synced()
     assert balances(example, desk) == balances(example, lap) == {"Bank": -500, "Rent": 500}

@@ -51,10 +51,13 @@ Store: TypeAlias = Callable[[str | bytes], LargeValue]
 _DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 
 
-def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, changeset: bool = False) -> list[Event]:
+def write_changes(
+    context: Context, tx: Tx, changes: Sequence[LocalChange], *, changeset: bool = False, ends_undo: bool = True
+) -> list[Event]:
     """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed.
 
-    With `changeset`, adopted files show the events together or not at all.
+    With `changeset`, adopted files show the events together or not at all. With `ends_undo`, an application can no
+    longer undo its earlier commits to a file that has one of these tables.
     """
     key = context.key
     if key is None:
@@ -88,6 +91,8 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange], *, c
     batch = IngestBatch(context, tx, author_stream=True, scope=Scope(), peer=None)
     results = batch.run([VerifiedEvent(event, context.generation) for event in events])
     _check_applied(batch, events, results)
+    if ends_undo:
+        context.user_writes.update((entry.no, context.clock) for entry, _ in tables.values())
     return [event for event in events if not event.is_annotation]
 
 

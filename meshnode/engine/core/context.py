@@ -82,6 +82,7 @@ class Context:
         self.blob_changes = 0  # transactions that changed the blobs to download or to serve
         self.file_changes = 0  # transactions that may have given an adopted file something new to show
         self.last_change = 0  # the last committed sequence number of the change feed
+        self.user_writes: dict[int, Hlc] = {}  # by table, the clock after the last write or decision through the API
         self._members = MembershipState(load_membership)
         self._caches: dict[type[Cache], Cache] = {}
         self._hooks = hooks or Hooks()

@@ -6,13 +6,16 @@ from meshnode.features.adoption.declarations import arguments, findings
 from meshnode.features.adoption.declarations.sections import with_sections
 from meshnode.features.adoption.migrations import blocks
 from meshnode.features.adoption.rounds.follower import Follower
+from meshnode.features.adoption.rounds.undo_stack import Barrier, UndoStep
 from meshnode.features.adoption.state import empty_file
 from meshnode.features.adoption.state.bindings import has_events, mesh_name
 from meshnode.features.adoption.state.session import Session
 
 __all__ = [
+    "Barrier",
     "Follower",
     "Session",
+    "UndoStep",
     "arguments",
     "blocks",
     "empty_file",

@@ -84,15 +84,18 @@ class Recorder:
         self._last_note = last_note or _NO_NOTE
         self._after: int | None = None
 
-    def record(self, db: sqlite3.Cursor, captured: NoteId | None) -> None:
-        """Add the boundary, or move it if the last commit failed. Remove those up to the `captured` note."""
+    def record(self, db: sqlite3.Cursor, captured: NoteId | None) -> tuple[int, NoteId] | None:
+        """Add the boundary, or move it if the last commit failed. Remove those up to the `captured` note.
+
+        Return the number of the note before the transaction's first, and its last note. Return None if it has none.
+        """
         ((after, changes),) = db.execute(f"SELECT {_START}, changes()", self._last_note).fetchall()
         self._after = after = after if self._after is None else self._after
         longest_key = max((len(table.key) for table in self.tables.values()), default=0)
         key_columns = "".join(f", k{at}" for at in range(longest_key))
         sql = f"SELECT +seq, +at, +tbl{key_columns} FROM main.meshnode_notes WHERE seq > ? ORDER BY seq DESC LIMIT ?"  # noqa: S608
         if not (notes := db.execute(sql, (after, IMAGE_ROWS + 1)).fetchall()):
-            return
+            return None
         last, last_at, *_ = notes[0]
         written = {(number, tuple(key)) for _, _, number, *key in notes}
         images = self._images(db, written) if len(notes) <= IMAGE_ROWS else {}
@@ -105,6 +108,7 @@ class Recorder:
         db.execute("REPLACE INTO main.meshnode_commits VALUES (?, ?, ?, ?, ?, ?)", boundary)
         if changes != 1:
             restore_changes(db, changes)
+        return after, (last, last_at)
 
     def _images(self, db: sqlite3.Cursor, written: set[NotedRow]) -> Images:
         """Return the images of the written rows, or none if they are too large. Their keys are padded with nulls."""

@@ -41,6 +41,7 @@ from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables import whole_rows
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import lookup_side
 
 T = TypeVar("T")
@@ -176,12 +177,13 @@ class ConflictService:
         if await self._whole_file_cards([conflict_id]):
             raise UsageError(_WHOLE_FILE)
 
-        def decide(tx: Tx) -> ConflictReceipt:
+        def decide(context: Context, tx: Tx) -> ConflictReceipt:
             found = _find_by_any_id(tx, conflict_id)
             acknowledge(tx, found)
+            _end_undo(context, found.row)
             return _receipt(tx, found.id, None, None)
 
-        return await self._runtime.write(lambda engine: engine.context.transact(decide))
+        return await self._runtime.transact(decide)
 
     async def _whole_file_cards(
         self, conflict_ids: Sequence[str], folder: Path | None = None
@@ -211,6 +213,8 @@ class ConflictService:
         """Run a job on each card, and return the results in their order."""
 
         def run(indexes: list[int], scope: Scope) -> dict[int, T]:
+            if writes:
+                _end_undo(scope.context, cards[indexes[0]][0].row)
             return {at: job(card_for(scope, _reloaded(scope.causes.tx, cards[at]))) for at in indexes}
 
         batches, results = defaultdict(list), dict[int, T]()
@@ -276,7 +280,13 @@ def _resolve(scope: Scope, conflict_id: bytes, choice: bytes | Values) -> Event 
     """Resolve one conflict with a site's side or the user's own cells, and return the last event that it signs."""
     entry = _find_conflict(scope.causes.tx, conflict_id.hex())
     pick = Pick(entry, choice if isinstance(choice, dict) else _side_of(scope.causes, entry, choice))
+    _end_undo(scope.context, entry.row)
     return Plan(scope, [pick]).carry_out()
+
+
+def _end_undo(context: Context, row: RowId) -> None:
+    """Keep an application's undo from skipping a decision, which may sign no event, and reverting the commit before."""
+    context.user_writes[row.table_no] = context.clock
 
 
 def _side_of(causes: Causes, entry: Conflict, site: bytes) -> Side:

@@ -94,7 +94,8 @@ class RevertService:
     async def revert_commit(self, span: Span) -> tuple[RevertReport, Span]:
         """Revert this device's events in a span, and return the span of the new ones too.
 
-        The application wrote its rows to hold together, so this raises UsageError rather than skip one.
+        The application wrote its rows to hold together, so this raises UsageError rather than skip one, or take
+        the parent from a row that was added since.
         """
         self._transactions.check_outside()
         runtime = self._runtime
@@ -106,12 +107,14 @@ class RevertService:
             for step in chain(*steps):
                 _check_reverted(step.view)
                 orphans.add(step)
-            tally.add_warnings([*scope.warnings(), *orphans.warnings()])
+            if tables := orphans.counts():
+                raise UsageError(f"the last change cannot be undone: rows of {min(tables)} refer to one that it added")
+            tally.add_warnings(scope.warnings())
             return tally, steps
 
         def write(context: Context, tx: Tx) -> Span:
             before = context.clock
-            for row in _write_batch(steps, context, tx):
+            for row in _write_batch(steps, context, tx, ends_undo=False):
                 _check_reverted(row)  # it may have changed since the plan
                 tally.add(row)
             return before, context.clock
@@ -133,7 +136,9 @@ def _check_reverted(row: RevertedRow) -> None:
         raise UsageError(f"the last change cannot be undone: {row.table} {row.label}: {row.reason}")
 
 
-def _write_batch(batch: Sequence[Sequence[RevertStep]], context: Context, tx: Tx) -> list[RevertedRow]:
+def _write_batch(
+    batch: Sequence[Sequence[RevertStep]], context: Context, tx: Tx, *, ends_undo: bool = True
+) -> list[RevertedRow]:
     """Write the rows that have not changed since they were planned, as one changeset.
 
     Each item of `batch` has the steps for one key, which are all written or all skipped. An event that waits for a
@@ -153,7 +158,7 @@ def _write_batch(batch: Sequence[Sequence[RevertStep]], context: Context, tx: Tx
         else:
             rows.append(steps[0].skipped(CHANGED_SINCE).view)
     if changes:
-        write_changes(context, tx, changes, changeset=True)
+        write_changes(context, tx, changes, changeset=True, ends_undo=ends_undo)
     return rows
 
 

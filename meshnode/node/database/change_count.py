@@ -24,6 +24,7 @@ class ChangeCount:
     def __init__(self, cursor: Callable[[sqlite3.Connection], sqlite3.Cursor]) -> None:
         self.is_watched = False  # the application reads the count, so it is settled after each statement
         self.has_notes = False  # the transaction may have left some
+        self.has_foreign_notes = False  # another program has committed just before the transaction got its lock
         self.last_note: NoteId | None = None  # the newest that is left out, or is from before the transaction
         self._cursor = cursor
         self._is_settled = True  # the count includes no notes
@@ -38,7 +39,8 @@ class ChangeCount:
         """Start on a new transaction."""
         if not self._is_settled:  # the last one has ended unnoticed, as by setting `isolation_level`
             self._leave_out_notes(db, can_count=False)
-        self.has_notes, self._certain = False, self.total(db)
+        self.has_notes = self.has_foreign_notes = False
+        self._certain = self.total(db)
 
     def add_write(self, db: sqlite3.Connection, before: int, rowcount: int = 0) -> None:
         """Count a statement that has written to the main file, and before which the total was `before`."""
@@ -73,7 +75,8 @@ class ChangeCount:
                 self.last_note = newest or self.last_note
             except sqlite3.Error as error:  # as on the wrong thread, from which aiosqlite reads `total_changes`
                 notes = 0 if str(error).startswith("no such table") else most
-        self._certain = total - min(notes, most)  # another program's notes may precede the transaction's first
+        self.has_foreign_notes |= notes > most
+        self._certain = total - min(notes, most)
         self.reset_to(db, self._certain)
         self._is_settled = True
 

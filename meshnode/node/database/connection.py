@@ -5,7 +5,8 @@ It does not wait for the node, except as `new_tables.py` says. It steps in at th
 - Before a transaction, it buffers its unfinished reads and prepares any new table. A read holds a snapshot, on which
   SQLite refuses to write once the node has written another device's change.
 - After a write, it takes the node's rows out of `total_changes`.
-- Before a commit, it adds the boundary. A statement that would commit by itself gets a transaction for that.
+- Before a commit, it adds the boundary, and tells the undo stack. A statement that would commit by itself gets a
+  transaction for that.
 """
 
 from __future__ import annotations
@@ -21,13 +22,16 @@ from typing import Any, ClassVar, Final, Self, TypeVar
 from weakref import WeakSet, proxy
 
 from meshnode.errors import MeshError
+from meshnode.features.adoption.embedding import Barrier
 from meshnode.features.app_files import sql_text
+from meshnode.features.app_files.app_file import NoteId
 from meshnode.features.app_files.commits import Recorder, restore_changes
 from meshnode.home.application_setup import Setup, keep_file_shared
 from meshnode.model.collations import define_collations
 from meshnode.node.database import blobs
 from meshnode.node.database.change_count import ChangeCount, sqlite_total
 from meshnode.node.database.drops import run_alter, run_drop
+from meshnode.node.database.local_data import LocalWrites
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.database.statements import NO_BEGIN, READ, ROW_VERBS, Authorizer, Statement, Statements
 from meshnode.store.sqlite.connection import flush_fully
@@ -53,6 +57,7 @@ class Connection(sqlite3.Connection):
         self._blobs, self._writable_blobs = blobs.OpenBlobs(), blobs.OpenBlobs()
         self._statements = Statements()
         self._changes = ChangeCount(self._statements.own_cursor)
+        self._local = LocalWrites(self._statements)
         self._recorder: Recorder | None = None
         self._begun_by = ""  # the verb of the transaction's first statement; empty until there is one
         self._has_only_read = True
@@ -128,6 +133,9 @@ class Connection(sqlite3.Connection):
                 self._writable_blobs.add(blob)
                 self._note_blob(blob, name, table, row)
             if writes_rows:
+                self._local.add_blob(self.file.local_data, table, column)
+                if not self.in_transaction and (follower := self.file.follower):  # its commit gets no boundary
+                    follower.copy.undo_stack.bar_all(Barrier.UNKNOWN_COMMIT)
                 self._changes.has_notes = True
                 self._changes.skip_notes(self)
             return blob
@@ -184,6 +192,7 @@ class Connection(sqlite3.Connection):
     def _reset_transaction(self, begun_by: str) -> None:
         self._recorder, self._begun_by, self._earlier_changes = None, begun_by, sqlite_total(self)
         self._changes.begin(self)
+        self._local.begin(self)
 
     def _is_writing(self) -> bool:
         """Return whether a write is in progress. SQLite commits nothing until it ends, even without a BEGIN."""
@@ -288,15 +297,25 @@ class Connection(sqlite3.Connection):
     def _record_boundary(self) -> None:
         self._changes.settle(self)
         recorder, follower = self._recorder, self.file.follower
-        if not (recorder and follower and self.in_transaction and self._changes.has_notes):
+        if not (recorder and follower and self.in_transaction):
             return
+        stack, has_local_changes = follower.copy.undo_stack, self._local.has_changed(self)
+        notes = self._record(recorder, follower.copy.session.state.note) if self._changes.has_notes else None
+        if notes and not self._changes.has_foreign_notes:
+            stack.announce(*notes, can_redo=not self._local.inserts_values(self))
+        if has_local_changes:
+            stack.bar_all(Barrier.LOCAL_DATA)
+
+    def _record(self, recorder: Recorder, captured: NoteId | None) -> tuple[int, NoteId] | None:
+        """Add the boundary, and return the range of its notes."""
         text_factory, self.text_factory = self.text_factory, str
         try:
             with self._changes.paused(self):
-                recorder.record(self._plain(), follower.copy.session.state.note)
+                return recorder.record(self._plain(), captured)
         except sqlite3.Error:
             if recorder.stale or not self.in_transaction:  # otherwise the commit can do without a boundary
                 raise
+            return None
         finally:
             self.text_factory = text_factory
 
@@ -423,6 +442,7 @@ class _Cursor(sqlite3.Cursor):
         if statement is not READ:
             db._may_defer |= statement.pragma == "defer_foreign_keys"
             db.file.notice_statement(statement, sql)
+            db._local.add_statement(db, db.file.local_data, statement, sql)
         return statement
 
     # --- Buffered reads

@@ -127,11 +127,11 @@ class Database:
         return undo.has_step(self._file, redo=True)
 
     async def undo(self) -> RevertReport:
-        """Revert the last commit to the file's synced tables that is not undone yet. Later changes are kept.
+        """Revert the last commit that is not undone yet, wholly and nothing more. Other devices' changes are kept.
 
-        Raises NotFoundError if there is none since the node started, joined a mesh, or saw the schema change, and
-        BusyError if the file is paused. Raises UsageError if only some of the commit's rows could be reverted. If that
-        is still so at the next call, it goes on to the commit before.
+        Raises NotFoundError if there is none since the node started, or since a write that cannot be undone, such as
+        one to local data or a choice in a conflict. Raises UsageError if another device has since changed the commit's
+        rows or added to them, and BusyError if the file is paused. A refusal changes nothing.
         """
         return await undo.revert_step(self._file, self._services, redo=False)
 

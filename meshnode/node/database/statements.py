@@ -37,7 +37,7 @@ _CAPTURE_ACTIONS: Final = frozenset(  # what the node's triggers do, apart from 
 )
 # A literal. It cannot cover the written table's name, which comes first or after the parenthesis that ends a WITH.
 _VALUE: Final = re.compile(r"(?<=[(,=<>])\s*(?:'[^')]*'|-?[0-9][0-9.]*)")
-_REMEMBERED: Final = 256  # statements
+REMEMBERED: Final = 256  # statements
 
 
 class Statement(NamedTuple):
@@ -51,6 +51,16 @@ class Statement(NamedTuple):
 
 
 READ: Final = Statement("SELECT")
+
+
+class Write(NamedTuple):
+    """A write that a statement may make, by itself or through a trigger or a foreign key."""
+
+    action: int  # such as SQLITE_INSERT
+    schema: str
+    table: str
+    column: str  # only for an update
+    is_by_trigger: bool
 
 
 class Statements:
@@ -80,7 +90,7 @@ class Statements:
         if verb == "PRAGMA":
             return self._compile(db, verb, sql, key=sql)
         if verb == "WITH" or (verb in ROW_VERBS and self._has_other_schemas):
-            key = _VALUE.sub(" ?", sql)  # so that a program that formats values into its SQL compiles it only once
+            key = without_values(sql)
             return self._known.get(key) or self._compile(db, verb, sql, key)
         if verb in _SCHEMA_VERBS:
             self._known.clear()  # a name may come to mean another schema's table
@@ -121,8 +131,26 @@ class Statements:
             return assumed
         return self._remember(key, found)
 
+    def writes(self, db: sqlite3.Connection, sql: str) -> list[Write]:
+        """Return the writes that a statement may make, or none if it does not compile."""
+        found = []
+
+        def collect(action: int, name: str | None, column: str | None, schema: str | None, source: str | None) -> int:
+            if action in _WRITE_ACTIONS and name != "sqlite_master":
+                found.append(Write(action, schema or "", name or "", column or "", source is not None))
+            return sqlite3.SQLITE_OK
+
+        sqlite3.Connection.set_authorizer(db, collect)
+        try:
+            db(sql)
+        except sqlite3.Error:
+            return []
+        finally:
+            self.set_authorizer(db, self._application)
+        return found
+
     def _remember(self, sql: str, statement: Statement) -> Statement:
-        if len(self._known) >= _REMEMBERED:
+        if len(self._known) >= REMEMBERED:
             self._known.clear()
         self._known[sql] = statement
         return statement
@@ -191,6 +219,11 @@ class _OwnCursor(sqlite3.Cursor):
             return super().execute(f"{sql} -- meshnode", parameters)
         finally:
             self._statements._is_own = False
+
+
+def without_values(sql: str) -> str:
+    """Return a cache key, so that a program that formats values into its SQL compiles it only once."""
+    return _VALUE.sub(" ?", sql)
 
 
 def _by_keyword(verb: str, sql: str) -> Statement:

@@ -162,7 +162,7 @@ def test_commits_that_are_signed_together_end_as_if_signed_in_turn(mesh, desk, t
         mesh.wait_synced()
         assert not desk.check().differences
         transactions = desk.activity(f"{name}.items", limit=100).transactions
-        steps = len(here.connection_class.file.follower.copy.undo_stack.undo)
+        steps = len(here.connection_class.file.follower.copy.undo_stack._undo)
         return [each.count for each in transactions], steps, *(sql(db, "SELECT * FROM items") for db in (here, there))
 
     monkeypatch.setattr(signing, "sign_commits", recorded)

@@ -6,7 +6,7 @@ from contextlib import closing
 from datetime import UTC, datetime
 
 import pytest
-from support.own_database import ENTRIES, LEGS, held_back, insert, memos, sql
+from support.own_database import ENTRIES, held_back, insert, memos, sql
 
 from meshnode import NotFoundError, UsageError
 from meshnode.features.adoption.rounds import actions
@@ -68,7 +68,7 @@ def test_commits_without_images_join_only_those_that_overlap_them(desk, db, monk
         sql(db, rename("b", "d"))
         sql(db, rename("d", "e"))
         other.execute(rename("e", "f"))
-    assert undo_all(db) == ["a c e", "a c d", "a", ""]
+    assert [each.count for each in desk.activity("entries").transactions] == [1, 1, 2, 1]
 
 
 def test_the_oldest_commits_of_a_long_backlog_are_joined(desk, db, monkeypatch):
@@ -76,7 +76,7 @@ def test_the_oldest_commits_of_a_long_backlog_are_joined(desk, db, monkeypatch):
     with held_back(desk, db):
         for each in insert("a"), *map(rename, "abcd", "bcde"):
             sql(db, each)
-    assert undo_all(db) == ["d", "c", ""]
+    assert undo_all(db) == ["d", "c"]
     sql(db, insert("f"))
     desk.wait_synced()
     sql(db, insert("g"))
@@ -145,22 +145,6 @@ def test_a_loop_over_a_select_commits_while_the_node_writes(desk, db, mode):
                 connection.execute(rename(memo, "seen"))
             desk.table("entries").patch(key, memo=memo.upper())
     assert memos(db) == [*"ABCD"]
-
-
-def test_a_step_that_cannot_be_undone_is_passed_over_the_second_time(desk, db):
-    sql(db, insert("a"))
-    sql(db, insert("b"))
-    desk.table("entries").patch(2, memo="c")
-    with pytest.raises(UsageError, match="changed again"):
-        db.undo()
-    assert undo_all(db) == ["c"]
-
-
-def test_undo_warns_if_it_deletes_a_row_that_has_gained_a_child(desk, db):
-    sql(db, LEGS, insert("a"))
-    desk.wait_synced()
-    desk.table("legs").upsert({"id": 1, "entry": 1})
-    assert "deletes the parent of 1 row of legs" in " ".join(db.undo().warnings)
 
 
 def test_edits_under_merge_rules_can_be_undone_and_redone_repeatedly(desk, tmp_path):

@@ -21,6 +21,7 @@ from meshnode.features.adoption.authoring import signing
 from meshnode.features.adoption.authoring.signing import Signed
 from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.rounds.reading import PAGE_BYTES, PAGE_ROWS, FileReader
+from meshnode.features.adoption.rounds.undo_stack import Barrier
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
@@ -32,7 +33,7 @@ GROUP_COMMITS: Final = 64  # the store's other jobs wait for a group
 
 class SignedCommit(NamedTuple):
     changed: list[BoundTable]
-    is_partial: bool  # see `UndoStack`
+    undo_barrier: Barrier | None
     pages: list[Signed]
 
 
@@ -59,10 +60,10 @@ def _sign_together(
     reader = FileReader(session, db, parts[count - 1]._replace(images={}))
     reader.capture()
     signed = session.run(lambda workspace: signing.sign_commits(workspace, rows[:count]))
-    if signed is None or reader.unsynced.has_met_one:
+    if signed is None or reader.undo_barrier:
         raise _NotSeparateError
     session.signed.extend((each.span[0], session.now_ms) for each in signed if each.span)
-    return [SignedCommit(reader.changed, False, [each]) for each in signed]
+    return [SignedCommit(reader.changed, None, [each]) for each in signed]
 
 
 def _count_signable_now(parts: Sequence[Part], workspace: Workspace) -> int:
@@ -84,7 +85,7 @@ def _sign_in_turn(db: sqlite3.Connection, parts: Sequence[Part], session: Sessio
         pages = list[Signed]()
         while not pages or pages[-1].more:
             pages.append(session.run(lambda workspace: sign_page(session, workspace, is_commit=True)))
-        done.append(SignedCommit(reader.changed, reader.unsynced.has_met_one, pages))
+        done.append(SignedCommit(reader.changed, reader.undo_barrier, pages))
         size += reader.size
         if size > PAGE_BYTES or session.scans or not session.is_announced:  # the store may have asked for long work
             break
