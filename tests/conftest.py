@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -35,6 +36,11 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # Desktop notifications go to this bus on every platform, so no test shows one to the developer.
 os.environ["DBUS_SESSION_BUS_ADDRESS"] = "disabled:"
+
+# Commands read and show local times, so results would otherwise depend on the developer's zone.
+os.environ["TZ"] = "UTC0"
+if sys.platform != "win32":
+    time.tzset()
 
 # A shell starts background jobs with SIGINT ignored, and every process below would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
