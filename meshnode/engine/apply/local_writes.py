@@ -92,7 +92,7 @@ def write_changes(
     results = batch.run([VerifiedEvent(event, context.generation) for event in events])
     _check_applied(batch, events, results)
     if ends_undo:
-        context.user_writes.update((entry.no, context.clock) for entry, _ in tables.values())
+        context.user_writes.update((table.no, context.clock) for _, table in tables.values())
     return [event for event in events if not event.is_annotation]
 
 

@@ -7,7 +7,6 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
-from meshnode.api.times import local_iso
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.apply.rebuild import drop_horizon
 from meshnode.engine.core.context import Context
@@ -19,7 +18,7 @@ from meshnode.engine.members.membership import add_records, stored_records
 from meshnode.engine.members.reissue import own_writes
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, EARLIEST_PLAUSIBLE_MS
-from meshnode.model.formatting import pluralize
+from meshnode.model.formatting import pluralize, time_text
 from meshnode.model.hlc import ZERO, Hlc, future_limit, tick
 from meshnode.model.membership import Membership
 from meshnode.model.record import READER, Record, Retirement, Role, Void, Vouch, seal_record
@@ -184,7 +183,7 @@ def _check_recoverable(context: Context, future: FutureData, recovery_key: SiteK
     The recovery key is the mesh's `founder` key, and only it can reissue the records that it signed.
     """
     if now_ms < EARLIEST_PLAUSIBLE_MS:
-        raise UsageError(f"the system clock shows {local_iso(now_ms)}, which cannot be right; set it first")
+        raise UsageError(f"the system clock shows {time_text(now_ms)}, which cannot be right; set it first")
     if recovery_key is not None and recovery_key.public_key != context.founder:
         raise MembershipError("the key in that file is not the recovery key of this mesh")
     if recovery_key is None and any(record.signer == context.membership.founder for record in future.records):
@@ -276,7 +275,7 @@ def _report(context: Context, tx: Tx, events: int, records: Sequence[Record]) ->
     for site in (record.body.site for record in records if isinstance(record.body, Retirement)):
         if cutoff := context.membership.retired(site):
             text += (
-                f". {site_label(tx, context.membership, site)} is retired as of {local_iso(cutoff.physical)}; "
+                f". {site_label(tx, context.membership, site)} is retired as of {time_text(cutoff.physical)}; "
                 "`meshnode retire DEVICE --at TIME` sets an earlier cutoff"
             )
     context.record_notice(tx, "clock-recovered", None, text)
