@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from meshnode.api.times import checked_time
 from meshnode.api.views.common import RetentionReport, parse_table, table_text
 from meshnode.engine.apply import old_versions
 from meshnode.engine.core.context import Context
@@ -141,7 +142,7 @@ async def evict(storage: Storage, mesh: Mesh, table: str, before_ms: int, *, eve
     only compacts, and sets no horizon.
     """
     schema, name = parse_table(table)
-    horizon = Hlc(before_ms, 0)
+    horizon = Hlc(checked_time("before_ms", before_ms), 0)
     if members := await mesh.read(risks.members_to_fetch_from):
         report = await compact(storage, mesh, table, before_ms=before_ms)
         advice = (

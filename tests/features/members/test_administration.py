@@ -258,6 +258,8 @@ async def test_a_time_that_cannot_be_meant_changes_nothing(tmp_path: Path) -> No
             await a.retire("b", at_ms=wall_ms() // 1000)
         with pytest.raises(UsageError, match="in seconds"):
             await a.revert(to_ms=wall_ms() // 1000)
+        with pytest.raises(UsageError, match="in seconds"):
+            await a.evict(TABLE, before_ms=wall_ms() // 1000)
         assert (await a.get(TABLE, {"id": "b"})) is not None
 
 
