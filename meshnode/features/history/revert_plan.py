@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from meshnode.api.views.common import Key, Values
 from meshnode.api.views.history import RevertedRow
 from meshnode.engine.conflicts.records import Conflict
-from meshnode.errors import BusyError
+from meshnode.errors import BusyError, UsageError
 from meshnode.features.adoption.rows import base_of
 from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.features.definitions.versions import AppVersion, Order
@@ -320,6 +320,8 @@ class UndoPlan(RevertPlan):
 
     def _plan_write(self, state: RowState, current: Values, past: PastRow, merged: CellReverts) -> _Write | None:
         """Return the write that undoes only this transaction, with an obstacle if a later change overlaps it."""
+        if self._previewed is not None and past.last_position > self._previewed:  # nobody has agreed to undo a part
+            raise UsageError("a row of that transaction has changed since the preview: preview the undo again")
         if merged.problems:
             return _Write("update", obstacle=_MERGED.format(min(merged.problems.values())))
         if (full_revert := super()._plan_write(state, current, past, merged)) is None:

@@ -157,3 +157,14 @@ async def test_an_edit_that_was_merged_is_undone_and_the_merge_is_not_listed(tmp
         await a.revert(to_ms=insert.time_ms)
         assert (await a.run_query("SELECT n FROM counts")).rows == [{"n": 10}]
         assert (await a.revert(to_ms=insert.time_ms, by="b")).rows == []
+
+
+async def test_a_transaction_is_not_undone_in_part_if_a_row_changes_after_the_preview(pair, write):
+    a, _ = pair
+    await a.import_rows("tasks", [RowChange(key={"id": key}, columns={"n": 1}) for key in "xy"])
+    (imported,) = (await a.activity()).transactions
+    preview = await a.preview_revert(transaction=imported.id)
+    await write(a, "y", "tasks", n=2)
+    with pytest.raises(UsageError, match="changed since the preview"):
+        await a.revert(transaction=imported.id, previewed=preview.position)
+    assert await rows(a) == [("x", None, 1, None), ("y", None, 2, None)]
