@@ -47,7 +47,7 @@ class RootChanges:
         else:
             raise FileChangedError
 
-    def report_missing(self, edits: Sequence[Edit]) -> None:
+    def check_edits(self, edits: Sequence[Edit]) -> None:
         """Raise QuestionError instead of writing a path under a root that has no folder here.
 
         The application would not find that file, and might delete its row on every device.
