@@ -21,6 +21,9 @@ class Files(Protocol):
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         """Bring the store and the files up to date with each other. Return why a file is not, by path."""
 
+    async def note_blob_writes(self) -> None:
+        """Let the next `flush` include the blobs that were written in place. It reads all blobs of a changed file."""
+
     async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:
         """Do as much of `flush` as a write to these tables needs. That is nothing if no file can have one of them."""
 
@@ -52,6 +55,9 @@ class NoFiles:
 
     def refuses_edit(self, table_no: int, row: Mapping[str, object], cells: Mapping[str, object]) -> bool:
         return False
+
+    async def note_blob_writes(self) -> None:
+        pass
 
     async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:
         pass

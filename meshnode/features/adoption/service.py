@@ -268,6 +268,10 @@ class AdoptionService:
                 reasons[str(follower.path)] = "some rows wait for changes that have not arrived"
         return reasons
 
+    async def note_blob_writes(self) -> None:
+        for follower in list(self._followers.values()):
+            await follower.note_blob_writes()
+
     async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:
         """Sync the files with the store around a write to these tables, each given as its schema and name."""
         context = self._runtime.storage.engine.context if self._followers else None

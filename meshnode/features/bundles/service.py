@@ -51,6 +51,7 @@ class BundleService:
         The command line passes `spool_key` to encrypt the temporary file that it copies to a pipe.
         """
         to = await self._recipient(peer)
+        await self._runtime.files.note_blob_writes()
         await self._runtime.files.flush()  # include recent SQL writes to adopted files
         await self._runtime.sync_whole_files(math.inf)
         await self._runtime.publish_states()

@@ -65,6 +65,7 @@ class WaitService:
         self._dialed_at = -_REDIAL_S
 
     async def wait(self, *, timeout_s: float, live_only: bool = False, sent: bool = False) -> WaitResult:
+        await self._runtime.files.note_blob_writes()
         deadline = time.monotonic() + timeout_s
         if not self._runtime.running:
             result = await self._mesh.read(partial(self._stored_result, live_only=live_only, sent=sent))
@@ -81,6 +82,7 @@ class WaitService:
 
     async def wait_synced(self, peer: str | None, timeout_s: float) -> WaitResult:
         only = None if peer is None else await self._mesh.read(lambda mesh: self._mesh.others(mesh.tx, peer)[0].site)
+        await self._runtime.files.note_blob_writes()
         result = await self._finish(await self._until_complete(timeout_s, only=only, require_contact=True))
         if not result.complete:
             raise BehindError(f"sync is incomplete after {timeout_s:g} s: {wait_text(result)}")

@@ -20,6 +20,7 @@ from support.waiting import eventually
 from meshnode import Home, Node, join
 from meshnode.errors import RegistrationError, StoreError
 from meshnode.features.adoption.rounds.follower import LoopHost
+from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.needs("sqlite3")
 
@@ -54,6 +55,24 @@ async def adopted_pair(folder: Path, ports: list[int], there: str = "") -> tuple
     for home, app in zip(homes, apps, strict=True):
         await asyncio.to_thread(done, home, "adopt", str(app), "--rows")
     return homes, apps
+
+
+@pytest.mark.parametrize("waits", [True, False])
+async def test_a_blob_that_is_filled_in_place_syncs(tmp_path: Path, waits: bool) -> None:
+    async with LocalMesh("desk", "lap") as mesh:
+        apps = [tmp_path / "desk.db", tmp_path / "lap.db"]
+        for node, app in zip(mesh, apps, strict=True):
+            shell(app, "CREATE TABLE scans (id INTEGER PRIMARY KEY, image BLOB)")
+            await node.adopt_file(app, whole=False)
+        shell(apps[0], "INSERT INTO scans VALUES (1, zeroblob(4))")
+        await mesh.wait_synced()
+        with closing(sqlite3.connect(apps[0])) as db, db.blobopen("scans", "image", 1) as blob:
+            blob.write(b"scan")
+        if waits:
+            await mesh.wait_synced()
+        else:
+            await eventually(lambda: rows(apps[1], "SELECT image FROM scans") == [(b"scan",)])
+        assert rows(apps[1], "SELECT image FROM scans") == [(b"scan",)]
 
 
 async def test_two_plain_sql_applications_sync(tmp_path: Path) -> None:
