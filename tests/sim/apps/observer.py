@@ -79,7 +79,7 @@ class Observer:
                 self._check_rows(device, mesh.history.rows(db))
                 if mesh.has("starter_rows") and starter_rows.is_half_migrated(db):
                     self._report("rows_were_written", f"{device.name} shows a lane from the middle of a migration")
-                for key, column in pages.unconverted(db) if mesh.has("accepts") else ():
+                for key, column in pages.unconverted(db) if mesh.has("database") and mesh.has("pages") else ():
                     if not mesh.pages.was_missed(db, key, column):  # `pages_are_migrated` checks that it is listed
                         self._report("values_are_converted", f"{device.name} shows {key} with an unconverted {column}")
                 if mesh.has("tasks"):
@@ -148,10 +148,7 @@ class Observer:
         later = writing[writing.index(transaction) + 1 :]
         was_replaced = any(each.device == transaction.device and each.at_s <= mesh.compacted_s for each in later)
         version = mesh.version(device)
-        # Without `accepts`, a task waits only together with a rewritten column's row, as when a catch-up brings both.
-        has_rewritten = any(kind in ("convert", "derive") for kind, _ in mesh.schema.migrations[:version])
-        may_wait = mesh.has("accepts") or has_rewritten
-        return was_replaced and may_wait and any(each.version < version for each in writing)
+        return was_replaced and mesh.has("database") and any(each.version < version for each in writing)
 
     def _has_given_up(self, device: Device, transaction: Transaction) -> bool:
         """Return whether a device has waited its 24 hours for an author that is away (docs/reference/sync.md)."""
