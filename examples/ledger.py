@@ -143,7 +143,8 @@ class Ledger:
 
     def _migrate(self) -> None:
         """Upgrade the file. Changes from a device with a newer version wait until this one has been upgraded too."""
-        with self.db.migration(), self._engine.begin() as connection:
+        # A transfer of version 1 simply is not cleared, so its changes need not wait.
+        with self.db.migration(VERSION, accepts=1), self._engine.begin() as connection:
             version = connection.exec_driver_sql("PRAGMA user_version").scalar_one()
             if version > VERSION:
                 raise LedgerError("This ledger needs a newer version of the program.")

@@ -59,6 +59,7 @@ def _end(tx: Tx, peer: bytes) -> None:
     catch_ups.save_receiving(tx, peer, None)
     if not catch_ups.all_receiving(tx):
         history_gaps.end_arriving(tx)
+        tx.files_touched = True  # a checkout may be waiting for the history
 
 
 def _end_changesets(context: Context, tx: Tx, peer: bytes, until: Hlc) -> None:

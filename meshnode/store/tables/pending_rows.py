@@ -27,11 +27,18 @@ ALONE: Final = b""
 FIRST: Final = b"first"
 """The changeset of the rows that must leave the file before any others enter it."""
 
+HELD: Final = b"held for "
+"""With a site id, the changeset of the rows that have been checked out without that site's awaited writes."""
+
+RELEASED: Final = b"released"
+"""The changeset of the rows that were held, and must be checked out again."""
+
 BATCH_ROWS: Final = 2048
 """The rows of one checkout. The application cannot write meanwhile, so only a changeset may make it longer."""
 
 # The second condition lets SQLite use the partial index on `changeset`.
 _OF_CHANGESET: Final = "SELECT table_no, key FROM meshnode_pending WHERE changeset = ? AND changeset <> x''"
+_IS_HELD: Final = f"changeset BETWEEN x'{HELD.hex()}' AND x'{HELD.hex()}{'ff' * 16}'"
 
 
 def row_ids(found: Iterable[tuple[int, bytes]]) -> list[RowId]:
@@ -75,6 +82,19 @@ def add_first(tx: Tx, row: RowId, changeset: bytes) -> None:
     )
 
 
+def hold(tx: Tx, row: RowId, sites: Iterable[bytes]) -> None:
+    """Keep a row pending for these sites' writes. No checkout reads it until it is queued again, or released."""
+    for site in sites:
+        sql = "INSERT OR IGNORE INTO meshnode_pending (table_no, key, changeset) VALUES (?, ?, ?)"
+        tx.execute(sql, (*row, HELD + site))
+
+
+def release_held(tx: Tx, file_no: int) -> None:
+    """Queue a file's held rows for one checkout, since they no longer have their own changesets."""
+    sql = f"UPDATE OR REPLACE meshnode_pending SET changeset = ? WHERE {_IS_HELD} AND changeset <> x'' AND {OF_FILE}"  # noqa: S608
+    tx.execute(sql, (RELEASED, file_no))
+
+
 def add_table(tx: Tx, table_no: int) -> None:
     tx.files_touched = True
     tx.execute(
@@ -98,9 +118,10 @@ class QueueReader:
         self._runs: dict[tuple[bytes, int], int] = {}
 
     def rows(self, tx: Tx, file_no: int, arriving: Collection[bytes]) -> Iterator[RowId]:
-        """Like `of_file`, but skip the rows of the `arriving` changesets."""
+        """Like `of_file`, but skip the rows that are only held, and those of the `arriving` changesets."""
         self._runs = {run: last for run, last in self._runs.items() if run[0] in arriving}
-        sql = f"SELECT seq, table_no, key FROM meshnode_pending NOT INDEXED WHERE {OF_FILE} AND seq > ? ORDER BY seq"  # noqa: S608
+        where = f"{OF_FILE} AND seq > ? AND NOT {_IS_HELD}"
+        sql = f"SELECT seq, table_no, key FROM meshnode_pending NOT INDEXED WHERE {where} ORDER BY seq"  # noqa: S608
         entries = tx.execute(sql, (file_no, -math.inf))
         while entry := entries.fetchone():
             seq, row = entry[0], RowId(*entry[1:])

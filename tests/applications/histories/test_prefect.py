@@ -18,7 +18,6 @@ SCHEDULES = "c63a0a6dc787"  # they move schedules and concurrency limits into ta
 
 class Prefect(Application):
     releases = (BLOCK_TYPES, ARTIFACTS, SCHEDULES, "head")
-    declares_accepts = True
     generated = ("*.id", "*.created", "*.updated")
 
     def migrate(self, file, release):

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from support.own_database import held_back, signed, sql, sync_status, until
 
 from meshnode import UsageError
+from meshnode.engine.delivery import catch_up
 from meshnode.features.adoption.migrations import announce, blocks
 from meshnode.features.app_files import app_file
 from meshnode.store.log import schema_records
@@ -23,12 +24,10 @@ STEPS = [
 ]
 EUROS, CENTS = {"Tea": 3, "Water": 0}, {"Tea": 300, "Water": 0}
 
-with_and_without_accepts = pytest.mark.parametrize("accepts", [None, 2])
 
-
-def start(node, version, accepts=None):
+def start(node, version, accepts=None, *, declares_version=True):
     db = node.database(node.home.path / "shop.db")
-    with db.migration(version=version, accepts=accepts), closing(db.connect()) as connection:
+    with db.migration(version if declares_version else None, accepts=accepts), closing(db.connect()) as connection:
         (done,) = connection.execute("PRAGMA user_version").fetchone()
         connection.executescript(";".join(["BEGIN", *STEPS[done:version], f"PRAGMA user_version = {version}; COMMIT"]))
     return db
@@ -53,8 +52,9 @@ def old(mesh, desk):
     return db
 
 
-def test_a_new_installation_stays_empty_until_the_old_device_has_migrated(mesh, desk, old):
-    new = start(lap := mesh.add("lap"), 2, accepts=2)
+@pytest.mark.parametrize("declares_version", [True, False])
+def test_a_new_installation_stays_empty_until_the_old_device_has_migrated(mesh, desk, old, declares_version):
+    new = start(lap := mesh.add("lap"), 2, declares_version=declares_version)
     mesh.wait_synced()
     assert prices(new) == {}
     assert "from desk once the application is upgraded there" in sync_status(lap).text
@@ -68,17 +68,16 @@ def test_a_new_installation_stays_empty_until_the_old_device_has_migrated(mesh, 
     assert (lap.conflicts(), desk.conflicts(), sync_status(lap).text) == ([], [], "Up to date")
 
 
-@with_and_without_accepts
-def test_a_transaction_waits_whole_with_the_rows_that_depend_on_it(mesh, desk, old, accepts):
+def test_a_transaction_waits_whole_with_the_rows_that_depend_on_it(mesh, desk, old):
     sql(old, "INSERT INTO wishes (name) VALUES ('Honey')")
     new = start(lap := mesh.add("lap"), 1)
     mesh.wait_synced()
-    start(lap, 2, accepts)
+    start(lap, 2)
     sql(old, "DELETE FROM wishes", "INSERT INTO products (name, price) VALUES ('Honey', 7)")
     sql(old, "INSERT INTO orders (product) SELECT max(id) FROM products", "INSERT INTO wishes (name) VALUES ('Jam')")
     mesh.wait_synced()
     assert (prices(new), sql(new, "SELECT name FROM wishes UNION ALL SELECT id FROM orders")) == (CENTS, [("Honey",)])
-    start(desk, 2, accepts)
+    start(desk, 2)
     mesh.wait_synced()
     assert sql(new, "SELECT wishes.name, price FROM wishes, orders JOIN products ON products.id = product") == [
         ("Jam", 700)
@@ -86,8 +85,8 @@ def test_a_transaction_waits_whole_with_the_rows_that_depend_on_it(mesh, desk, o
     assert lap.conflicts() == []
 
 
-@pytest.mark.parametrize(("accepts", "shown"), [(None, True), (2, True), (3, False)])
-def test_an_added_column_delays_nothing_unless_the_release_says_so(mesh, desk, accepts, shown):
+@pytest.mark.parametrize(("accepts", "shown"), [(None, False), (2, True), (3, False)])
+def test_an_older_versions_row_waits_unless_the_release_accepts_it(mesh, desk, accepts, shown):
     old, new = start(desk, 2), start(lap := mesh.add("lap"), 2)
     add(old, CENTS)
     mesh.wait_synced()
@@ -97,19 +96,18 @@ def test_an_added_column_delays_nothing_unless_the_release_says_so(mesh, desk, a
     assert ("Jam" in prices(new), lap.conflicts()) == (shown, [])
 
 
-@with_and_without_accepts
-def test_another_devices_migration_releases_only_what_its_file_had(mesh, desk, old, accepts):
+def test_another_devices_migration_releases_only_what_its_file_had(mesh, desk, old):
     start(lap := mesh.add("lap"), 1)
     mesh.wait_synced()
     mesh.partition(desk)
     add(old, {"Air": 0, "Jam": 5})
-    start(lap, 2, accepts)
+    start(lap, 2)
     mesh.heal()
-    new = start(tab := mesh.add("tab"), 2, accepts)
+    new = start(tab := mesh.add("tab"), 2)
     mesh.wait_synced()
     assert prices(new) == CENTS  # although no event says that the water's price is in cents
     assert (listed(lap), listed(tab)) == ([], [])
-    start(desk, 2, accepts)
+    start(desk, 2)
     mesh.wait_synced()
     assert (prices(new), tab.conflicts()) == (CENTS | {"Air": 0, "Jam": 500}, [])
 
@@ -122,8 +120,8 @@ def test_a_change_that_arrives_during_a_killed_block_is_no_input(mesh, desk, old
         file.executescript(f"{STEPS[1]}; PRAGMA user_version = 2")
     add(old, {"Jam": 5})
     until(lambda: lap.status().events == desk.status().events == 3)
-    there = start(lap := mesh.restart(lap), 2, accepts=2)
-    new = start(mesh.add("tab"), 2, accepts=2)
+    there = start(lap := mesh.restart(lap), 2)
+    new = start(mesh.add("tab"), 2)
     mesh.wait_synced()
     assert prices(there) == prices(new) == CENTS
 
@@ -131,7 +129,7 @@ def test_a_change_that_arrives_during_a_killed_block_is_no_input(mesh, desk, old
 def test_a_device_that_skips_a_version_meets_one_that_did_not(mesh, desk, old):
     there = start(lap := mesh.add("lap"), 1)
     mesh.wait_synced()
-    start(lap, 2, accepts=2)
+    start(lap, 2)
     start(desk, 3, accepts=2)
     add(there, {"Jam": 500})
     sql(there, "UPDATE products SET price = 350 WHERE name = 'Tea'")
@@ -148,11 +146,11 @@ def test_a_readers_migration_releases_nothing_and_keeps_its_own_results(mesh, de
     reader.join(desk.invite(role="reader").invite)
     read = start(reader, 1)
     mesh.wait_synced()
-    start(reader, 2, accepts=2)
-    new = start(mesh.add("tab"), 2, accepts=2)
+    start(reader, 2)
+    new = start(mesh.add("tab"), 2)
     until(lambda: "upgraded there" in sync_status(list(mesh)[-1]).text)
     assert (prices(read), listed(reader), prices(new)) == (CENTS, [], {})
-    start(desk, 2, accepts=2)
+    start(desk, 2)
     mesh.wait_synced()
     assert prices(read) == prices(new) == CENTS
 
@@ -162,21 +160,20 @@ def test_only_the_author_releases_a_change_if_migrations_name_no_input(mesh, des
     monkeypatch.setattr(announce, "announce_version", lambda each, change: publish(each, replace(change, input=None)))
     there = start(lap := mesh.add("lap"), 1)
     mesh.wait_synced()
-    start(lap, 2, accepts=2)
-    new = start(tab := mesh.add("tab"), 2, accepts=2)
+    start(lap, 2)
+    new = start(tab := mesh.add("tab"), 2)
     mesh.wait_synced()
     assert (prices(there), listed(lap), prices(new)) == (CENTS, [], {})
-    start(desk, 2, accepts=2)
+    start(desk, 2)
     mesh.wait_synced()
     assert (prices(new), tab.conflicts()) == (CENTS, [])
 
 
-@with_and_without_accepts
-def test_retiring_the_author_shows_its_rows_and_lists_their_values(mesh, desk, accepts):
+def test_retiring_the_author_shows_its_rows_and_lists_their_values(mesh, desk):
     add(start(desk, 1), EUROS)
     old = start(mesh.add("lap"), 1)
     mesh.wait_synced()
-    here = start(desk, 2, accepts)
+    here = start(desk, 2)
     add(old, {"Jam": 5})
     mesh.wait_synced()
     desk.retire("lap")
@@ -187,7 +184,7 @@ def test_retiring_the_author_shows_its_rows_and_lists_their_values(mesh, desk, a
 
 
 def test_retiring_the_author_leaves_a_notice_if_no_column_is_known(mesh, desk):
-    new = start(desk, 2, accepts=2)
+    new = start(desk, 2)
     add(start(mesh.add("lap"), 1), EUROS)
     mesh.wait_synced()
     desk.retire("lap")
@@ -197,7 +194,7 @@ def test_retiring_the_author_leaves_a_notice_if_no_column_is_known(mesh, desk):
 
 def test_a_shown_value_is_listed_once_its_column_is_known_to_be_rewritten(mesh, desk, old):
     other = start(lap := mesh.add("lap"), 1)
-    new = start(tab := mesh.add("tab"), 2)
+    new = start(tab := mesh.add("tab"), 2, accepts=1)  # wrongly
     mesh.wait_synced()
     mesh.partition(lap)
     add(old, {"Jam": 5})
@@ -214,14 +211,14 @@ def test_a_shown_value_is_listed_once_its_column_is_known_to_be_rewritten(mesh, 
 
 def test_joining_another_mesh_drops_the_input(mesh, desk):
     add(start(lap := mesh.add("lap", paired=False), 1), EUROS)
-    start(lap, 2, accepts=2)
+    start(lap, 2)
 
     def inputs():
         changes = lap.run(lambda node: node.storage.read(schema_records.version_changes))
         return [body.input for site, body in changes if site.hex() == lap.status().site]
 
     assert any(inputs())
-    new = start(desk, 2, accepts=2)
+    new = start(desk, 2)
     lap.join(desk.invite().invite)
     mesh.wait_synced()
     assert set(inputs()) == {None}
@@ -239,12 +236,12 @@ def test_a_later_migration_does_not_end_the_listing_of_a_value(mesh, desk):
     add(start(desk, 1), EUROS)
     old = start(lap := mesh.add("lap"), 1)
     mesh.wait_synced()
-    here = start(desk, 2, accepts=2)
+    here = start(desk, 2)
     add(old, {"Jam": 5})
     mesh.wait_synced()
     desk.set_role("lap", "reader")
     until(lambda: lap.status().role == "reader")
-    start(lap, 2, accepts=2)
+    start(lap, 2)
     until(lambda: listed(desk) == [5])
     start(desk, 4, accepts=4)
     assert (prices(here), listed(desk)) == ({"Tea": 3000, "Water": 0, "Jam": 5}, [5])
@@ -254,7 +251,7 @@ def test_a_known_column_in_one_table_does_not_replace_the_notice_for_another(mes
     add(start(desk, 1), EUROS)
     old = start(mesh.add("lap"), 1)
     mesh.wait_synced()
-    here = start(desk, 2, accepts=2)
+    here = start(desk, 2)
     sql(old, "INSERT INTO wishes (name) VALUES ('Jam')")
     mesh.wait_synced()
     desk.retire("lap")
@@ -297,7 +294,7 @@ def test_rows_that_were_queued_before_an_old_change_wait_for_it(mesh, desk, old,
 
 
 def test_joining_another_mesh_does_not_pass_waiting_changes_off_as_converted(mesh, desk, old):
-    new = start(lap := mesh.add("lap"), 2, accepts=2)
+    new = start(lap := mesh.add("lap"), 2)
     add(old, {"Jam": 5})
     mesh.wait_synced()
     lap.leave()
@@ -309,7 +306,7 @@ def test_joining_another_mesh_does_not_pass_waiting_changes_off_as_converted(mes
 def test_retiring_a_device_with_fewer_migrations_keeps_the_converted_values(mesh, desk, old):
     start(lap := mesh.add("lap"), 1)
     mesh.wait_synced()
-    start(lap, 2, accepts=2)
+    start(lap, 2)
     mesh.wait_synced()
     with old.migration(version=3, accepts=3):
         sql(old, "UPDATE products SET price = price * 1000", "PRAGMA user_version = 3")
@@ -326,6 +323,128 @@ def test_a_conflict_does_not_hide_why_a_new_installation_is_empty(mesh, desk, ol
     for price, db in enumerate((old, there), 4):
         sql(db, f"UPDATE products SET price = {price} WHERE name = 'Tea'")
     mesh.heal()
-    start(tab := mesh.add("tab"), 2, accepts=2)
+    start(tab := mesh.add("tab"), 2)
     mesh.wait_synced()
     assert sync_status(tab).text.startswith("1 conflict; shop.db gets the changes from ")
+
+
+@pytest.fixture(params=["in log order", "current rows first"])
+def order(request, monkeypatch):
+    if request.param == "current rows first":
+        monkeypatch.setattr(catch_up.CatchUp, "_is_worthwhile", lambda _self, sent_to: not sent_to)
+
+
+LAST_WRITES = {
+    "insert": ([HONEY, "INSERT INTO orders (product) SELECT max(id) FROM products"], CENTS | {"Honey": 700}),
+    "price": (["UPDATE products SET price = 4 WHERE name = 'Tea'"], CENTS | {"Tea": 400}),
+    "unchanged price": (["UPDATE products SET price = 4 WHERE name = 'Water'"], CENTS | {"Water": 400}),
+    "name": (["UPDATE products SET name = 'Chai' WHERE name = 'Tea'", HONEY], {"Chai": 300, "Water": 0, "Honey": 700}),
+    "delete": (["DELETE FROM products WHERE name = 'Tea'"], {"Water": 0}),
+}
+ORDERED = "SELECT name FROM orders LEFT JOIN products ON products.id = product"
+
+
+@pytest.mark.usefixtures("order")
+@pytest.mark.parametrize(("statements", "converted"), LAST_WRITES.values(), ids=LAST_WRITES)
+def test_a_catch_up_lacks_only_the_last_write_of_an_old_device_that_is_off(mesh, desk, statements, converted):
+    there, old = start(desk, 1), start(lap := mesh.add("lap"), 1)
+    sql(old, "INSERT INTO products VALUES (1, 'Tea', 3), (2, 'Water', 0)", "INSERT INTO orders (product) VALUES (1)")
+    mesh.wait_synced()
+    start(desk, 2)
+    sql(old, *statements)
+    mesh.wait_synced()
+    sql(there, "INSERT INTO wishes (name) VALUES ('Jam')")
+    lap.set_online(False)
+    new = start(tab := mesh.add("tab", paired=False), 2)
+    tab.join(desk.invite().invite)
+    until(lambda: sql(new, "SELECT name FROM wishes"))
+    assert (prices(new), sql(new, ORDERED)) == (prices(there), sql(there, ORDERED)) == (CENTS, [("Tea",)])
+    until(lambda: tab.status().files[0].awaits_upgrade == ["lap"])
+    start(lap, 2)
+    lap.set_online(True)
+    mesh.heal()
+    mesh.wait_synced()
+    assert prices(new) == prices(there) == prices(old) == converted
+    assert sql(new, ORDERED) == sql(old, ORDERED)
+    assert tab.status().files[0].awaits_upgrade == []
+
+
+def test_upgraded_devices_go_on_syncing_a_row_with_an_awaited_edit(mesh, desk, old):
+    there = start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    start(lap, 2)
+    new = start(tab := mesh.add("tab"), 2)
+    sql(old, "UPDATE products SET name = 'Chai' WHERE name = 'Tea'")
+    mesh.wait_synced()
+    new = start(tab := mesh.restart(tab), 2)
+    sql(there, "UPDATE products SET price = price + 1")
+    mesh.wait_synced()
+    assert (prices(new), tab.status().files[0].awaits_upgrade) == ({"Tea": 301, "Water": 1}, ["desk"])
+    start(desk, 2)
+    mesh.wait_synced()
+    assert prices(new) == prices(there) == prices(old) == {"Chai": 301, "Water": 1}
+
+
+@pytest.mark.usefixtures("order")
+@pytest.mark.parametrize(
+    "dependent",
+    ["UPDATE products SET note = 'raw' WHERE name = 'Honey'", "INSERT INTO orders (product) SELECT id FROM products"],
+)
+def test_a_newer_transaction_waits_whole_if_it_depends_on_an_awaited_row(mesh, desk, dependent):
+    old, there = start(desk, 2), start(mesh.add("lap"), 3, accepts=2)
+    sql(old, HONEY)
+    mesh.wait_synced()
+    sql(there, dependent, "INSERT INTO wishes (name) VALUES ('Spoon')")
+    signed(there)
+    sql(there, "INSERT INTO wishes (name) VALUES ('Jam')")
+    mesh.wait_synced()
+    new = start(tab := mesh.add("tab"), 3)
+    mesh.wait_synced()
+    assert (prices(new), sql(new, "SELECT name FROM wishes"), tab.conflicts()) == ({}, [("Jam",)], [])
+    start(desk, 3)
+    mesh.wait_synced()
+    assert (prices(new), len(sql(new, "SELECT name FROM wishes"))) == ({"Honey": 7}, 2)
+
+
+def test_a_replaced_edit_that_a_migration_lacked_does_not_pass_for_converted(mesh, desk, old):
+    there = start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    with held_back(lap, there), closing(app_file.connect(there.path)) as file:
+        blocks.begin(file, there.connection_class.file.follower.copy.session.options, 2)
+        file.executescript(f"{STEPS[1]}; PRAGMA user_version = 2")
+    for price in (4, 5):
+        sql(old, f"UPDATE products SET price = {price} WHERE name = 'Water'")
+        signed(old)
+    until(lambda: lap.status().events == desk.status().events == 4)
+    there, new = start(mesh.restart(lap), 2), start(mesh.add("tab"), 2)
+    mesh.wait_synced()
+    assert prices(there) == prices(new) == CENTS
+
+
+def test_a_delete_that_a_reader_showed_before_its_migration_stays(mesh, desk, old):
+    reader = mesh.add("reader", paired=False)
+    reader.join(desk.invite(role="reader").invite)
+    read, _ = start(reader, 1), start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    start(lap, 2)
+    sql(old, "DELETE FROM products WHERE name = 'Tea'")
+    mesh.wait_synced()
+    start(reader, 2)
+    mesh.wait_synced()
+    assert prices(read) == {"Water": 0}
+
+
+def test_a_row_waits_alone_if_compaction_has_dropped_its_converted_value(mesh, desk, old):
+    there = start(lap := mesh.add("lap"), 1)
+    mesh.wait_synced()
+    start(lap, 2)
+    mesh.wait_synced()
+    sql(old, "UPDATE products SET price = 4 WHERE name = 'Tea'")
+    mesh.wait_synced()
+    for node in (desk, lap):
+        for conflict in node.conflicts():
+            node.resolve_conflict(conflict.id, prefer="desk")
+        node.compact()
+    new = start(mesh.add("tab"), 2)
+    mesh.wait_synced()
+    assert (prices(there), prices(new)) == (CENTS, {"Water": 0})

@@ -206,8 +206,8 @@ def failed_migrations_count_as_complete() -> Patch:
 
 
 def accepts_ignored() -> Patch:
-    """A block's `accepts` is not recorded, so a row waits only for a column that is known to be rewritten."""
-    return _around(blocks, "end", lambda end, *args, **options: end(*args, **options | {"accepts": None}))
+    """Every release is taken to read all older versions."""
+    return _around(blocks, "end", lambda end, *args, **options: end(*args, **options | {"accepts": 0}))
 
 
 def checksums_count_as_generated() -> Patch:

@@ -48,7 +48,7 @@ PROGRAM_FEATURES: Final = {
     "failed_migrations": {"fail_to_migrate": 2},
     "starter_rows": {"change_starter_row": 6},
     "pages": {"write_page": 10, "migrate": 1},  # its migrations derive, convert and number a further table's rows
-    "accepts": {},  # each release says which versions it reads
+    "accepts": {},  # a release also reads the older versions since the last that converted values
     "late_pairing": {},  # devices are paired after the application was installed and used
     "tasks": {"write_tasks": 20, "interrupt": 3},  # further tables show whether transactions are whole
 }

@@ -17,7 +17,6 @@ class Application:
     releases = ()  # the migration tool's target for each
     local = ()  # for `node.database`
     profile = None  # likewise
-    declares_accepts = False  # each release says that it reads only its own version
     per_device = ()  # patterns of the tables whose rows are not compared
     generated = ()  # patterns of "table.column", where the plain file has another random value or time
 
@@ -98,7 +97,7 @@ class Rollout:
 
     def _start(self, name, release):
         _, file = self._devices[name]
-        with file.migration(version=release, accepts=release if self._application.declares_accepts else None):
+        with file.migration(version=release):
             self._application.migrate(file, release)
 
     def _edit(self, name, release):

@@ -15,10 +15,10 @@ from meshnode.features.adoption.state import base_rows, file_conflicts, store_ro
 from meshnode.features.adoption.state.bindings import BoundTable, Scan
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK
-from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
+from meshnode.model.hlc import CLOCK_BYTES, U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.schema_records import MAX_INPUTS
 from meshnode.store.blobs import waiting_rows
-from meshnode.store.log import watermarks
+from meshnode.store.log import event_log, watermarks
 from meshnode.store.tables import pending_rows, row_states
 from meshnode.store.tables.adopted_files import FileState, Queue
 
@@ -62,9 +62,19 @@ def _unshown_writes(workspace: Workspace, state: FileState) -> Iterator[Rank]:
 
 
 def _unshown_in(workspace: Workspace, table: BoundTable, keys: list[bytes]) -> Iterator[Rank]:
-    bases = base_rows.load(workspace.tx, table.no, keys)
-    for key, stored in store_rows.load_all(workspace.tx, table, keys).items():
-        yield from (rank for rank, _ in store_rows.unshown_writes(workspace.tx, table, bases.get(key), stored))
+    tx = workspace.tx
+    bases = base_rows.load(tx, table.no, keys)
+    for key, stored in store_rows.load_all(tx, table, keys).items():
+        base = bases.get(key)
+        if not (unshown := store_rows.unshown_writes(tx, table, base, stored)):
+            continue
+        yield from (rank for rank, _ in unshown)
+        # The file also lacked any writes that those have replaced, which a member may show while it awaits them.
+        shown = store_rows.shown_clocks(tx, table, base, stored) if base else {}
+        names = {name for _, name in unshown} if stored.state.exists else set(table.cells)
+        for _, event in event_log.of_row(tx, table.no, key):
+            if any(shown.get(name, b"") < event.rank[:CLOCK_BYTES] for name in names.intersection(event.columns or ())):
+                yield event.rank
 
 
 def _just_before(hlc: Hlc) -> Hlc:

@@ -97,16 +97,17 @@ def plan(
     batch = next_batch(workspace, tables, old, queue)
     arrivals.observe(workspace, batch)
     former_keys.correct_copies(workspace, batch.rows)
-    incoming = Incoming(workspace, rejected, old.conversions)
+    incoming = Incoming(workspace, rejected, old)
     postponed = [row for row in file_conflicts.awaiting_repair(tx) if row.table_no in workspace.tables]
     # A row that is hidden over its id can be renumbered once a neighboring id shows that the ids are a counter.
-    others = (row for row in (*postponed, *id_clashes.hidden_neighbors(workspace, batch.rows)) if row not in old.rows)
-    rows = list(dict.fromkeys([*batch.rows, *others]))
+    others = (*postponed, *id_clashes.hidden_neighbors(workspace, batch.rows))
+    rows = list(dict.fromkeys([*batch.rows, *(row for row in others if row not in old.blocked)]))
     result = Plan(more=batch.more, delayed=batch.delayed, unmigrated=incoming.unmigrated, awaited=tables.awaited)
     result.is_behind = arrivals.is_behind
     remaining = pages(workspace, rows)
     while remaining:
         _plan_page(workspace, incoming, remaining, gap, result)
+    old.update_authors(workspace)
     result.has_unlisted = arrivals.list_overdue(workspace)
     return result
 

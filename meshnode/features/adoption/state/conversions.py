@@ -16,14 +16,16 @@ A reader cannot sign the values that its migration computes, so they stay in its
 table is *final* once every writer has migrated it and those events have arrived. The reader then clears the values that
 no writer has sent, as in a row that was hidden in the writers' files when they migrated.
 
+A release reads the writes of its own version, and those of an older one only if its `accepts` says so.
+
 A table can be final in any file, but a write is awaited or missed only in one that declares its migrations. Nothing
 here discards a write.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Iterator
+from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
@@ -63,6 +65,8 @@ class Conversions:
         self._mesh, self._own, self._site = workspace.mesh, workspace.version, workspace.context.site
         self._accepts = state.accepts
         self._compare = self._mesh.versions.compare
+        self.awaits_history = history_gaps.is_arriving(workspace.tx)
+        """A catch-up has yet to bring the writes that the current ones have replaced."""
         membership = workspace.context.membership
         self._retired = {site for site in membership.by_site if membership.retired(site)}
         self._writers = {site for site in membership.by_site if membership.judge(site, _LATEST) is None}
@@ -87,23 +91,21 @@ class Conversions:
         is_same = self._inputs == _inputs(workspace, state)
         return is_same and not any(self._has_arrived(workspace, each) for each in self._arriving)
 
+    @cached_property
     def digest(self) -> bytes:
         """Return a hash that changes when a write may get another verdict. It is empty if none can."""
-        columns = ((no, name, found) for no in self.unsettled for name, found in self._rewrites[no].items())
-        rewrites = sorted((no, name, each.after.id) for no, name, found in columns for each in found)
+        if not (self.unsettled or self.final):
+            return b""
         arrived = [(each.site, each.change.issued) for each in self._arrived]
-        facts = [rewrites, arrived, self._accepts, *sorted(self.final)]
-        return blake3_256(msgpack.encode(facts)) if self.unsettled or self.final else b""
+        sets = [sorted(each) for each in (self.unsettled, self.final, self._retired, self._writers)]
+        return blake3_256(msgpack.encode([self._mesh.digest(), arrived, self._accepts, self.awaits_history, sets]))
 
     # --- Verdicts
 
-    def is_awaited(self, table: BoundTable, rank: Rank, column: str | None) -> bool:
-        """Return whether a write must stay out of the file for now. `column` is None unless it has set a value."""
+    def is_awaited(self, table: BoundTable, rank: Rank) -> bool:
+        """Return whether a write must stay out of the file for now."""
         write = self._write(table.no, rank)
-        if self._accepts is not None:
-            return self._is_unreadable(table.no, write) and self._will_reach(table.no, write, self._is_accepted)
-        missed = self._missed(table.no, write, column or "")
-        return any(self._will_reach(table.no, write, partial(self._has, migration=each.after)) for each, _ in missed)
+        return self._is_unreadable(table.no, write) and self._will_be_converted(table.no, write)
 
     def is_unreadable(self, table: BoundTable, rank: Rank) -> bool:
         """Return whether a write is older than the release accepts, and has not been converted."""
@@ -113,18 +115,16 @@ class Conversions:
         """Return whether a value has missed a rewrite of its column. With `was_shown`, the file has it unlisted."""
         write = self._write(table.no, rank)
         missed = [is_certain for _, is_certain in self._missed(table.no, write, column, was_shown=was_shown)]
-        is_accepted = self._accepts is not None and not self._is_unreadable(table.no, write)
-        return any(missed) if is_accepted else bool(missed)  # in doubt, the release knows best
+        return bool(missed) if self._is_unreadable(table.no, write) else any(missed)  # in doubt, the release knows best
 
     def may_show(self, table: BoundTable, rank: Rank, column: str) -> bool:
         """Return whether an older version's edit may replace a converted value: it is accepted, or converted too."""
         if not self._is_declared or table.no not in self._tables:
             return False
-        write = self._write(table.no, rank)
         # Another device's result for an earlier version is no edit, and this file has its own.
-        if self._accepts is not None and not self._tables[table.no].came_with_migration(rank):
-            return not self.is_awaited(table, rank, column)
-        return not any(self._missed(table.no, write, column))
+        if self._tables[table.no].came_with_migration(rank):
+            return not any(self._missed(table.no, self._write(table.no, rank), column))
+        return not self.is_awaited(table, rank)
 
     def knows_column(self, table: BoundTable, rank: Rank) -> bool:
         """Return whether a write is older than a known rewrite of any of the table's columns."""
@@ -159,8 +159,10 @@ class Conversions:
 
     def _is_accepted(self, version: AppVersion | None) -> bool:
         own = self._own
-        if version is None or own is None or self._accepts is None or self._compare(version, own) is not Order.OLDER:
+        if version is None or own is None or self._compare(version, own) is not Order.OLDER:
             return True
+        if self._accepts is None:
+            return False
         # A release from before the application declared its versions may have used the same numbers in `user_version`.
         undeclared = version.number if own.number == own.declared else -1
         return (undeclared if version.declared is None else version.declared) >= self._accepts
@@ -204,16 +206,16 @@ class Conversions:
             if not self._has(reached, rewrite.after):
                 yield rewrite, reached == rewrite.before
 
-    def _will_reach(self, table_no: int, write: _Write, is_enough: Callable[[AppVersion | None], bool]) -> bool:
+    def _will_be_converted(self, table_no: int, write: _Write) -> bool:
         """Return whether a write's author has yet to migrate far enough, or the results are still on their way."""
         table = self._tables[table_no]
         if write.site in self._retired or write.site == self._site:
             return False
-        if any(each.site == write.site and not is_enough(each.before) for each in self._arriving):
+        if any(each.site == write.site and not self._is_accepted(each.before) for each in self._arriving):
             return True
         version = table.version_at(write.site)
         has_table = any(site == write.site for site, _, _ in table.in_files())
-        return has_table and version is not None and not is_enough(version)
+        return has_table and not self._is_accepted(version)
 
     # --- Setting up
 
@@ -237,7 +239,7 @@ class Conversions:
     def _has_unconverted_period(self, table_no: int) -> bool:
         """Test the last write that each period can have. If that is converted, so are the earlier ones."""
         columns = self._rewrites[table_no]
-        for site, file in self._tables[table_no].files if columns or self._accepts is not None else ():
+        for site, file in self._tables[table_no].files if self._is_declared else ():
             periods = self._mesh.versions.periods(site, file)
             for period, end in zip(periods, [*(each.change.after for each in periods[1:]), _LATEST], strict=False):
                 write = _Write(site, end, period.version)
@@ -298,4 +300,5 @@ class Conversions:
 
 def _inputs(workspace: Workspace, state: FileState) -> object:
     declared = state.declares_migrations, state.accepts
-    return workspace.mesh, workspace.context.generation, workspace.version, declared, [*workspace.tables]
+    is_arriving = history_gaps.is_arriving(workspace.tx)
+    return workspace.mesh, workspace.context.generation, workspace.version, declared, is_arriving, [*workspace.tables]
