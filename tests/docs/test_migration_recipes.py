@@ -60,7 +60,7 @@ def test_an_alembic_rebuild_keeps_the_children(start, tmp_path):
     (tmp_path / "alembic.ini").write_text("[alembic]\nscript_location = .\n")
     (tmp_path / "env.py").write_text(ALEMBIC_ENV)
     (versions / "first.py").write_text(FIRST_REVISION)
-    start(ALEMBIC.replace("version=2, accepts=2", "version=1"))
+    start(ALEMBIC.replace("version=2", "version=1"))
     (versions / "second.py").write_text(REBUILDING_REVISION)
     start(ALEMBIC)
     assert count(tmp_path / "shop.db", "alembic_version WHERE version_num = '2b7e'") == 1

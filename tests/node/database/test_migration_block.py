@@ -29,8 +29,8 @@ def database(node):
     return node.database(node.home.path / "ledger.db")
 
 
-def migrate(db, version, *statements):
-    with db.migration(version=version):
+def migrate(db, version, *statements, accepts=None):
+    with db.migration(version=version, accepts=accepts):
         for statement in statements:
             sql(db, statement)
     return db
@@ -257,7 +257,7 @@ def test_the_nodes_triggers_do_not_keep_a_column_from_being_dropped(desk, here):
 def test_the_version_orders_ledgers_that_have_nothing_in_common(desk, lap):
     ledger = "CREATE TABLE alembic_version AS SELECT '{}' AS version_num"
     old = migrate(database(desk), 1, ENTRIES, ledger.format("9f1c"))
-    new = migrate(database(lap), 2, ENTRIES, ledger.format("2b7e"))
+    new = migrate(database(lap), 2, ENTRIES, ledger.format("2b7e"), accepts=1)
     migrate(new, 1)  # an older release opens the file
     sql(old, insert("Bus"))
     with new.live("SELECT memo FROM entries") as results:
