@@ -86,7 +86,7 @@ def test_setting_a_value_back_under_its_former_name_conflicts_with_an_edit_under
     assert play(script, "migrations", schema=RENAME).findings == []
 
 
-def test_a_transaction_that_waited_for_the_upgrade_still_waits_whole_for_an_older_edit_of_one_row():
+def test_a_transaction_that_waited_for_the_upgrade_appears_whole_without_an_older_edit_of_one_row():
     async def script(mesh):
         a, b, c = mesh.members
         await act(mesh, a, "sync", "cut")
@@ -102,7 +102,7 @@ def test_a_transaction_that_waited_for_the_upgrade_still_waits_whole_for_an_olde
         assert await mesh.tasks.shown(a) == []
         await mesh.migrate(a)
         await act(mesh, a, "sync")
-        assert await mesh.tasks.shown(a) == []
+        assert len(await mesh.tasks.shown(a)) == 2  # the observer checks that both have the newer version's edit
 
     features = "migrations", "database", "declared_versions", "accepts", "pages", "tasks", "observer"
     assert play(script, *features, devices=3).findings == []

@@ -11,7 +11,7 @@ from meshnode.features.adoption.migrations import late_versions, migration
 from meshnode.features.adoption.state.provenance import Provenance
 from meshnode.features.replication.network import Network
 from meshnode.merge.heads import RowHeads
-from meshnode.store.tables import pending_rows, skipped_versions
+from meshnode.store.tables import skipped_versions
 from sim.apps import faults
 from sim.apps.actions import send_bundle, shift_clock
 from sim.apps.commands import choose, revert
@@ -112,17 +112,10 @@ def replaced_write_in_a_waiting_row(*, compacts):
     )
 
 
-def test_only_compaction_may_part_a_transaction_from_a_row_that_awaits_an_upgrade():
-    outcome = replaced_write_in_a_waiting_row(compacts=True)
-    assert outcome.findings == []
-    assert excuses(outcome) == {"the rest of the transaction was compacted, and its row awaits an upgrade"}
-    outcome = replaced_write_in_a_waiting_row(compacts=False)
+@pytest.mark.parametrize("compacts", [False, True])
+def test_an_awaited_write_does_not_part_the_transactions_that_it_has_replaced(compacts):
+    outcome = replaced_write_in_a_waiting_row(compacts=compacts)
     assert (outcome.findings, excuses(outcome)) == ([], set())
-    with (
-        patch.object(pending_rows, "overlapping", return_value=[]),
-        patch.object(pending_rows, "rows_of", return_value=[]),
-    ):
-        assert replaced_write_in_a_waiting_row(compacts=False).failed == {"transactions_are_whole"}
 
 
 def test_only_an_edit_in_the_two_seconds_before_a_migration_may_split_a_transaction():
