@@ -103,7 +103,8 @@ class Program:
     def _accepted(self) -> int:
         """Return the last release, up to this one, whose migration changed what values mean."""
         converting = (at for at, (kind, _) in enumerate(self._mesh.schema.migrations, 1) if kind == "convert")
-        return max(each for each in (0, pages.DERIVED, pages.CONVERTED, *converting) if each <= self.release)
+        of_pages = (pages.DERIVED, pages.CONVERTED) if self._mesh.has("pages") else ()
+        return max(each for each in (0, *of_pages, *converting) if each <= self.release)
 
     def _install(self) -> None:
         if not columns_of(self._db, "t0"):

@@ -420,4 +420,5 @@ def test_a_deleted_row_is_listed_with_its_cleared_cell_instead_of_a_renames_outd
         assert row.get("title") is None
 
     schema = Schema([Table("text", ("t0", "t0"))] * 2, [("rename", "t0")])
-    assert play(script, "migrations", "database", "declared_versions", schema=schema, devices=3).findings == []
+    features = "migrations", "database", "declared_versions", "accepts"
+    assert play(script, *features, schema=schema, devices=3).findings == []
