@@ -40,7 +40,7 @@ def open_synced_reader(node):
         profile=Path(__file__).with_suffix(".toml"),
     )
     _base.CONNECTION_CLS = db.connection_class  # reader has no option for this
-    with db.migration(version=_schema.VERSION, accepts=_schema.VERSION):  # version 44 turns authors into JSON
+    with db.migration(version=_schema.VERSION):
         return open_reader()
 
 
