@@ -11,7 +11,7 @@ from typing import Any, Final
 from meshnode.errors import StoreError
 from meshnode.features.integrity.page_reader import Cell, Pages
 from meshnode.store.sqlite import migrations
-from meshnode.store.sqlite.database import Tx, UnreadableText
+from meshnode.store.sqlite.database import GUARD_PREFIX, Tx, UnreadableText
 from meshnode.store.tables import search_index
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.definition import quote
@@ -234,7 +234,7 @@ class TableCopier:
             for each in self._source.schema.values()
             if each.type == kind
             and migrations.OWN.isdisjoint((each.name, each.table))
-            and not (each.name.startswith("sqlite_") or is_capture_trigger(each.name))
+            and not (each.name.startswith(("sqlite_", GUARD_PREFIX)) or is_capture_trigger(each.name))
         ]
 
     def _create(self, tx: Tx, wanted: SchemaObject) -> str:

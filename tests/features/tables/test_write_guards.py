@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 from support.attached import Item, attached, serving_node
+from support.command import meshnode
 from support.damage import execute
 
 from meshnode import BlockingNode, Home, Node, open_database, restore
@@ -73,6 +74,17 @@ def test_the_guards_survive_migrations_and_a_backup(tmp_path):
         node.backup(tmp_path / "backup")
     restore(tmp_path / "backup", tmp_path / "restored")
     check_refused(tmp_path / "restored")
+
+
+async def test_a_rebuild_restores_the_guards_without_a_complaint(tmp_path):
+    async with Node.open(tmp_path, **LOCAL) as node:
+        await node.add_table("notes", {"id": "TEXT"}, {"v": "TEXT"})
+        await node.put("notes", {"id": "rent"}, {"v": "900"})
+    execute(node.home.database_path, "DROP TABLE meshnode_notices")
+    repaired = await meshnode("check", "--repair", home=tmp_path)
+    assert "rebuilt" in repaired.err
+    assert "trigger" not in repaired.err
+    check_refused(tmp_path)
 
 
 def test_a_removed_table_can_be_written_until_it_is_added_again(tmp_path):
