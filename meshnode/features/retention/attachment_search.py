@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from meshnode.errors import MeshError
+from meshnode.errors import MeshError, reason_of
 from meshnode.home import attached_files
 from meshnode.home.database_file import DatabaseFile
 from meshnode.model.blobs import ATTACHMENT_PREFIX, Blob, attachments_in
@@ -41,8 +41,12 @@ async def search(storage: Storage, home: Path, *, without: Collection[str] = ())
     cancelled = threading.Event()
 
     def run() -> Found:
+        try:
+            databases = storage.file, *_application_files(home, files)
+        except OSError as error:
+            return Found(problem=f"{error.filename}: {reason_of(error)}")
         found = Found()
-        for database in (storage.file, *_application_files(home, files)):
+        for database in databases:
             try:
                 found.attachments |= _search_database(database, without, cancelled)
             except MeshError as error:
@@ -68,14 +72,14 @@ def _application_files(home: Path, adopted: list[adopted_files.AdoptedFile]) -> 
 def _search_database(database: DatabaseFile, without: Collection[str], cancelled: threading.Event) -> set[Blob]:
     # A read-only connection that closes last would leave a WAL beside an application's file.
     with closing(database.reader(mode="rw")) as reader, reader.snapshot() as tx, tx.interrupting(cancelled.is_set):
-        tables = {name for (name,) in tx.execute(_STORED_TABLES)} - migrations.OWN - {_NOTES}
+        tables = set(_names(tx, _STORED_TABLES)) - migrations.OWN - {_NOTES}
         if without:
-            tables -= {*without, *(name for (name,) in tx.execute(_INDEX_TABLES))}
+            tables -= {*without, *_names(tx, _INDEX_TABLES)}
         return {blob for table in tables for blob in _search_table(tx, table)}
 
 
 def _search_table(tx: Tx, table: str) -> set[Blob]:
-    columns = [quote(name) for (name,) in tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (table,))]
+    columns = [quote(name) for name in _names(tx, "SELECT name FROM pragma_table_info(?, 'main')", table)]
     cells = ", ".join(f"CASE WHEN instr({column}, ?1) THEN {column} END" for column in columns)
     has_one = f"CASE {' '.join(f'WHEN instr({column}, ?1) THEN 1' for column in columns)} END"
     sql = f"SELECT {cells} FROM main.{quote(table)} NOT INDEXED WHERE {has_one}"  # noqa: S608
@@ -84,3 +88,8 @@ def _search_table(tx: Tx, table: str) -> set[Blob]:
         for cell in filter(None, row):
             found |= attachments_in(cell.encode() if isinstance(cell, str) else cell)
     return found
+
+
+def _names(tx: Tx, query: str, *parameters: str) -> list[str]:
+    """Return the names that a query lists, except those that are not UTF-8, which Python cannot use in SQL."""
+    return [name for (name,) in tx.execute(query, parameters) if isinstance(name, str)]

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 from support.attached import attached, serving_node
 from support.blobs import Note, chunks, notes, read
+from support.command import meshnode
 from support.damage import execute
 
 from meshnode import Node
@@ -16,6 +17,7 @@ from meshnode.runtime.storage import wall_ms
 
 pytestmark = pytest.mark.slow
 
+LOOPBACK = {"listen": "127.0.0.1", "mdns_enabled": False, "freeze": False}
 SCHEMA = """
 CREATE TABLE drafts (id INTEGER PRIMARY KEY, file);
 CREATE TABLE posts (id INTEGER PRIMARY KEY, file TEXT, preview TEXT);
@@ -25,13 +27,13 @@ CREATE VIRTUAL TABLE scraps USING fts5(file);
 
 @pytest.fixture
 async def node(tmp_path):
-    async with Node.open(tmp_path / "home", listen="127.0.0.1", mdns_enabled=False, freeze=False) as node:
+    async with Node.open(tmp_path / "home", **LOOPBACK) as node:
         yield node
 
 
 @pytest.fixture
 async def file(node, tmp_path):
-    db = await node.database(tmp_path / "app.db", local=["drafts", "posts.preview"])
+    db = await node.database(tmp_path / "app.db", local=["drafts", "scraps", "posts.preview"])
     with closing(db.connect()) as sql:
         async with db.migration(version=1):
             sql.executescript(SCHEMA)
@@ -117,5 +119,18 @@ async def test_an_attached_applications_own_table_counts_while_it_is_not_running
         async with attached(tmp_path, node.home.path):
             photo = await node.add_attachment(b"photo")
             execute(tmp_path / "notes.db", f"CREATE TABLE own (file); INSERT INTO own VALUES ('{photo}')")
+        await much_later(node)
+        assert await read(node, photo) == b"photo"
+
+
+async def test_it_survives_joining_a_mesh_and_a_rebuild(node, file, tmp_path):
+    photo = await node.add_attachment(b"photo")
+    execute(file, f"INSERT INTO drafts (file) VALUES ('{photo}')")
+    async with Node.open(tmp_path / "other", **LOOPBACK) as other:
+        await node.join((await other.invite()).invite)
+    await node.close()
+    execute(node.home.database_path, "DROP TABLE meshnode_notices")
+    assert "rebuilt" in (await meshnode("check", "--repair", home=node.home.path)).err
+    async with Node.open(node.home.path, **LOOPBACK) as node:
         await much_later(node)
         assert await read(node, photo) == b"photo"
