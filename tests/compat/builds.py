@@ -34,6 +34,7 @@ FORMATS = {  # a commit that writes each database format
     12: "830e0aa0",
     13: "3f942a1f",
     14: "6a3c3e46",
+    16: "a21265b7",
 }
 RELEASES = {  # with their formats; surface and sync are tested against each
     "f2b9135": 6,  # 0.1.0
@@ -81,7 +82,7 @@ def checkout(commit, folder):
     folder.mkdir(exist_ok=True)
     archive = subprocess.check_output(["git", "archive", commit, "meshnode"], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    if commit not in releases_since(CURRENT_AIOQUIC_FORMAT):
+    if commit not in (*releases_since(CURRENT_AIOQUIC_FORMAT), FORMATS[16]):
         (folder / "aioquic").symlink_to(DEPENDENCIES / "aioquic")
     imported = python(folder, "-c", "import meshnode; print(meshnode.__file__)")
     assert Path(imported.strip()).resolve().is_relative_to(folder.resolve()), (
