@@ -30,8 +30,8 @@ from meshnode.store.log.notices import StoredNotice
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.store.tables import file_rows, pending_rows, queries
-from meshnode.store.tables.affinity import Affinity
-from meshnode.store.tables.definition import Column, ReplicatedTable
+from meshnode.store.tables.affinity import Affinity, affinity_of
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.token_keys import complete_key
 
@@ -73,7 +73,8 @@ def table_view(
         return replace(view, unusable=table)
     rows, withheld = queries.row_counts(tx, table, rows_counted)
     shown = file_rows.count_shown(tx, table.no, rows) if table.no in in_files else rows
-    warnings = list(filter(None, map(type_warning, (*table.key, *table.columns.values()))))
+    columns = (*table.key, *table.columns.values())
+    warnings = [text for each in columns if (text := type_warning(each.name, each.declared, strict=table.strict))]
     return replace(
         view,
         key=[
@@ -194,13 +195,13 @@ def notice_view(notice: StoredNotice) -> NoticeView:
     )
 
 
-def type_warning(column: Column) -> str:
+def type_warning(name: str, declared: str, *, strict: bool = False) -> str:
     """Return a warning if SQLite treats the column's type as numeric only because it does not know it, or else ""."""
-    word = column.declared.upper().replace("(", " ").partition(" ")[0]
-    if column.affinity is not Affinity.NUMERIC or word in _NUMERIC:
+    word = declared.upper().replace("(", " ").partition(" ")[0]
+    if affinity_of(declared, strict=strict) is not Affinity.NUMERIC or word in _NUMERIC:
         return ""
     suggestion = _OTHER_LANGUAGES.get(word) or next(iter(get_close_matches(word, _SUGGESTED, n=1, cutoff=0.7)), "TEXT")
     return (
-        f"column {quoted(column.name)} has the type {column.declared}, which SQLite treats as numeric, so the text "
+        f"column {quoted(name)} has the type {declared}, which SQLite treats as numeric, so the text "
         f"'007' is stored as 7; the intended type is probably {suggestion}"
     )

@@ -23,14 +23,15 @@ from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import PolicyChange, classify
 from meshnode.engine.schema import alter, merge_rules
-from meshnode.engine.schema.registry import TableSpec
-from meshnode.errors import NotFoundError, UsageError
+from meshnode.engine.schema.registry import TableSpec, is_type_name
+from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.tables.indexes import Indexes, set_indexes
 from meshnode.features.tables.queries import TableQueries
 from meshnode.features.tables.reinserts import marking_inserts
 from meshnode.features.tables.row_writes import Intent, RequestedWrite, receipt_of, untyped_write, write_rows
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.runtime.engine import Engine
+from meshnode.runtime.row_queries import type_warning
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.delivery import peers
@@ -89,6 +90,7 @@ class TableService:
             return engine.context.policy_generation != before
 
         text = table_text(schema, name)
+        await self._check_new_types(text, {**key, **columns})
         # Without a key the table must exist already, and it may be in an adopted file.
         adopted = not key and await self._runtime.files.adopt_if_in_file(
             text, own_numbers=own_numbers, table_class=table_class
@@ -113,6 +115,7 @@ class TableService:
         rules = merge_rules.parse_rules(merge)
         if not (added or renamed or rules):
             raise UsageError("nothing to change: give a column to add or to rename, or a merge rule")
+        await self._check_new_types(table_text(schema, name), added)
 
         def change(context: Context, tx: Tx) -> None:
             entry = context.tables.named(tx, schema, name)
@@ -152,6 +155,17 @@ class TableService:
         if change.any:
             await self._runtime.peers.policy_changed(change)
         return RemovedTableView(table=table_text(schema, name), warnings=warnings)
+
+    async def _check_new_types(self, table: str, types: Mapping[str, str]) -> None:
+        """Refuse to create a column whose type would turn text into numbers. One that exists only gets a warning."""
+        warnings = {name: type_warning(name, declared) for name, declared in types.items() if is_type_name(declared)}
+        if not any(warnings.values()):
+            return
+        sql = "SELECT name FROM pragma_table_info(?, 'main')"
+        existing = await self._runtime.storage.read(lambda tx: {name for (name,) in tx.execute(sql, (table,))})
+        for name, warning in warnings.items():
+            if warning and name not in existing:
+                raise RegistrationError(warning)
 
     async def _changed_table(self, text: str) -> TableView:
         view = next((view for view in await self._queries.tables() if view.table == text), None)

@@ -19,13 +19,15 @@ async def test_table_commands_on_a_stopped_node(tmp_path: Path) -> None:
         return result.out, result.err
 
     await run("init")
-    assert "probably TEXT" in (await run("table add notes --key id:TEXT --column code:STRING --column title:TEXT"))[1]
+    assert "probably TEXT" in (await run("table add notes --key id:TEXT --column code:STRING", fails=True))[1]
+    await run("table add notes --key id:TEXT --column code:TEXT --column title:TEXT")
     await run("put notes id=1 title=Milk")
-    assert "'due' has the type TXET" in (await run("table alter notes --add-column due:TXET"))[1]
+    assert "'due' has the type TXET" in (await run("table alter notes --add-column due:TXET", fails=True))[1]
+    await run("table alter notes --add-column due:DATE")
     await run("table alter notes --rename-column title=heading")
     shown = [line.split() for line in (await run("table show notes"))[0].splitlines()]
     assert shown[0] == ["notes:", "shared,", "1", "row"]
-    assert shown[2:] == [["id", "TEXT", "yes"], ["code", "STRING"], ["heading", "TEXT", "title"], ["due", "TXET"]]
+    assert shown[2:] == [["id", "TEXT", "yes"], ["code", "TEXT"], ["heading", "TEXT", "title"], ["due", "DATE"]]
     assert "OLD=NEW" in (await run("table alter notes --rename-column heading", fails=True))[1]
     assert "nothing to change" in (await run("table alter notes", fails=True))[1]
     assert "not registered" in (await run("table show other", fails=True))[1]

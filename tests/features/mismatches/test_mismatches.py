@@ -24,7 +24,7 @@ DIFFERENCES = {  # the table, key and columns on b; the kind; what a and b have
     "table case": ("Notes", KEY, COLUMNS, "name", "notes", "Notes"),
     "column": (TABLE, KEY, {"title": "TEXT"}, "column", "done INTEGER", ""),
     "key": (TABLE, {"uid": "TEXT"}, COLUMNS, "key", "id TEXT", "uid TEXT"),
-    "affinity": (TABLE, KEY, {"title": "STRING", "done": "INT"}, "type", "title TEXT", "title STRING"),
+    "affinity": (TABLE, KEY, {"title": "NUMERIC", "done": "INT"}, "type", "title TEXT", "title NUMERIC"),
 }
 
 

@@ -244,15 +244,18 @@ async def test_adopted_table_cannot_be_altered_or_removed(tmp_path: Path) -> Non
         assert [each.warnings for each in await a.tables()] == [[]]
 
 
-async def test_misleading_type_names_get_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_misleading_type_names_are_refused(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     suggestions = {"STRING": "TEXT", "TXET": "TEXT", "UUID": "TEXT", "bytes": "BLOB", "RAEL": "REAL"}
     fine = ["TEXT", "VARCHAR(20)", "INT", "DECIMAL(10, 2)", "boolean", "DATETIME", "DOUBLE PRECISION", ""]
     async with devices(tmp_path) as mesh:
         a = await mesh.start("a")
         assert (await a.add_table("t", {"id": "TEXT"}, {f"c{n}": each for n, each in enumerate(fine)})).warnings == []
         for declared, suggestion in suggestions.items():
-            warning = (await a.alter_table("t", add_columns={declared: declared})).warnings[-1]
-            assert warning.startswith(f"column {declared!r}")
-            assert warning.endswith(f"probably {suggestion}")
+            with pytest.raises(RegistrationError, match=f"^column {declared!r}.*probably {suggestion}$"):
+                await a.alter_table("t", add_columns={declared: declared})
+        with pytest.raises(RegistrationError, match="probably TEXT"):
+            await a.add_table("u", {"id": "STRING"}, {})
+        with closing(sqlite3.connect(a.home.database_path)) as db:
+            db.execute("CREATE TABLE u (id STRING PRIMARY KEY)")
         assert len((await a.add_table("u", {"id": "STRING"}, {})).warnings) == 1
     assert "column-type table=u" in caplog.text
