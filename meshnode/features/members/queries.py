@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
 import msgspec
-from msgspec.structs import replace
 
 from meshnode.api.times import checked_time, local_iso
 from meshnode.api.views.common import RetirementPreview
@@ -29,11 +28,6 @@ from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import ChangeNotifier
-
-_UNREAD_FILES: Final = (
-    "the sync folder may have unread changes from that device, and a retired device's files are ignored: "
-    "to keep them, first run the node until it has read the folder"
-)
 
 ACK_TIMEOUT_S: Final = 3.0
 
@@ -57,10 +51,7 @@ class MemberQueries:
             site = find_site(subject, named_sites(mesh.tx, mesh.membership.members()))
             if at_ms is not None:
                 _check_cutoff(mesh, site, checked_time("at_ms", at_ms))
-            preview = self._preview(mesh, site, at_ms, alone=alone)
-            if site != mesh.own and self._mesh.unread_files_reason({site_text(site): subject}):
-                return replace(preview, warnings=[*preview.warnings, _UNREAD_FILES])
-            return preview
+            return self._preview(mesh, site, at_ms, alone=alone)
 
         return await self._mesh.read(read)
 

@@ -45,7 +45,7 @@ async def test_the_last_changes_are_read(desk, folder, state):
         if away:
             await node.set_online(False)
             away.rename(folder)
-        await node.retire("device1")
+        assert (await node.retire("device1")).warnings == ()
         assert await notes(node) == {"thesis": "last chapter", "scan": LARGE}
 
 
