@@ -301,7 +301,7 @@ async def test_an_overwrite_by_a_peer_without_the_feature_is_a_conflict(monkeypa
             await a.wait_synced()
             await theirs.upsert(Note("1", title=title))
             await eventually(has_arrived)
-        (conflict,) = await a.conflicts("notes")
-        assert (conflict.column, await ours.get("1")) == ("data", Note("1", title="edited again"))
-        await a.resolve_conflict(conflict.id, prefer="a")
+        conflicts = {each.column: each for each in await a.conflicts("notes")}  # b has seen neither value
+        assert (conflicts.keys(), await ours.get("1")) == ({"title", "data"}, Note("1", title="edited again"))
+        await a.resolve_conflict(conflicts["data"].id, prefer="a")
         assert await ours.get("1") == Note("1", title="edited again", data=data(1))
