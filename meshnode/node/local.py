@@ -7,17 +7,20 @@ import math
 import os
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, nullcontext, suppress
+from pathlib import Path
 from typing import Any, BinaryIO
 
 from meshnode.api.interface import Operations
 from meshnode.api.operation import Operation
-from meshnode.api.views.common import Receipt, WaitResult
+from meshnode.api.views.common import Receipt, WaitResult, table_text
 from meshnode.engine.core import ancestry_periods
 from meshnode.errors import MeshError
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.retention import maintenance, upkeep
 from meshnode.features.tables.indexes import Indexes
 from meshnode.features.tables.row_writes import RequestedWrite
+from meshnode.features.tables.save_bases import with_bases
+from meshnode.features.tables.seen_rows import Source
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.home.directory import Home
@@ -37,6 +40,7 @@ class LocalNode(Operations, TableAccess):
     def __init__(self, home: Home, storage: Storage | None, *, running: bool = False) -> None:
         self._runtime = Runtime(home, storage, running=running)
         self._services = Services(self._runtime, self, self._paused)
+        self._queried_paths: set[Path] = set()  # the adopted files from which the program can have read rows
         super().__init__(self._services.change_feed, self._services.transactions)
 
     @property
@@ -89,7 +93,12 @@ class LocalNode(Operations, TableAccess):
 
     async def write_rows(self, writes: Sequence[RequestedWrite]) -> Receipt:
         """Apply writes prepared by a `Table` or `Transaction` atomically."""
-        return await self._services.tables.write_rows(writes)
+        async with with_bases(writes, self._sources) as completed:
+            return await self._services.tables.write_rows(completed)
+
+    def _sources(self, write: RequestedWrite) -> list[Source]:
+        stored = Source.of(self.storage.file.path, table_text(write.schema, write.table))
+        return [stored, *(Source.of(path, write.table) for path in self._queried_paths)]
 
     async def _set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
         await self._services.tables.set_indexes(name, indexes)
@@ -110,7 +119,10 @@ class LocalNode(Operations, TableAccess):
         """Update adopted files, and return the databases for SQL queries: the application's, then the node's."""
         await self._runtime.files.flush()
         file = await self._runtime.files.primary_file()
-        return [self.storage.file] if file is None else [file, self.storage.file]
+        if file is None:
+            return [self.storage.file]
+        self._queried_paths.add(file.path)
+        return [file, self.storage.file]
 
     def _ended(self) -> bool:
         return self._runtime.closed

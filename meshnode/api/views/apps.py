@@ -59,6 +59,8 @@ class RowWrite(View, frozen=True, kw_only=True):
     key: Values | None = None  # null if the key columns are in `columns`
     base: Values | None = None  # the row that the caller started from, as in `put`
     saved: Values | None = None  # what the caller has already saved from that base, and may replace without a conflict
+    seen: Values | None = None  # what it has probably seen in columns that `base` lacks; another value is a conflict
+    is_base_implied: bool = False  # the caller means the whole row, which comes back if it has been deleted
 
 
 class WrittenView(View, frozen=True, kw_only=True):

@@ -32,6 +32,8 @@ from meshnode.features.tables.change_feed import ChangeFeed
 from meshnode.features.tables.indexes import Indexes
 from meshnode.features.tables.row_pages import matching_keys
 from meshnode.features.tables.row_writes import Intent, RequestedWrite, check_patches, keeping_unknown_in_copy
+from meshnode.features.tables.save_bases import with_bases
+from meshnode.features.tables.seen_rows import Source
 from meshnode.features.tables.table_access import TableAccess
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.features.tables.where import named_key, stored_key
@@ -242,14 +244,15 @@ class Attached(TableAccess):
 
         def prepare(tx: Tx) -> tuple[list[RowWrite], int]:
             rows: list[RowWrite] = []
-            for each in writes:
+            for each in completed:
                 rows += self._to_row_writes(tx, each, rows)
             # Only the row types, which the node lacks, tell whether a partly deleted row counts as absent.
-            check_patches(tx, SCHEMA, writes)
+            check_patches(tx, SCHEMA, completed)
             return rows, queries.last_change(tx)
 
-        rows, seq = await self.storage.read(prepare)
-        written = await (await self._client()).write_schema(self.schema, rows)
+        async with with_bases(writes, lambda write: [Source.of(self._file.path, write.table)]) as completed:
+            rows, seq = await self.storage.read(prepare)
+            written = await (await self._client()).write_schema(self.schema, rows)
         if self._wait_for_copy:
             with suppress(MeshError):  # the write has succeeded regardless
                 await self._wait_until(lambda: self._active_follower.shows(written), None)
@@ -417,7 +420,8 @@ class Attached(TableAccess):
         named = None if key is None else dict(key)
         base = None if write.base is None else dict(write.base)
         saved = dict(write.saved) if write.saved else None
-        return [RowWrite(table=name, intent=write.intent.value, columns=columns, key=named, base=base, saved=saved)]
+        row = RowWrite(table=name, intent=write.intent.value, columns=columns, key=named, base=base, saved=saved)
+        return [msgspec.structs.replace(row, seen=dict(write.seen) or None, is_base_implied=write.is_base_implied)]
 
     def _checked_name(self, table: str) -> str:
         if "." in table:

@@ -110,7 +110,8 @@ class _Schema(NamedTuple):
         key = None if row.key is None else validate_values(row.key)
         base = None if row.base is None else validate_values(row.base)
         columns, saved = validate_values(row.columns), validate_values(row.saved or {})
-        return RequestedWrite(self.name, row.table, Intent(row.intent), columns, key, base=base, saved=saved)
+        write = RequestedWrite(self.name, row.table, Intent(row.intent), columns, key, base=base, saved=saved)
+        return msgspec.structs.replace(write, seen=validate_values(row.seen or {}), is_base_implied=row.is_base_implied)
 
 
 class _Position(NamedTuple):

@@ -6,6 +6,7 @@ from typing import Any, Generic, TypeVar
 
 from meshnode.api.views.common import ChangeView, RowView
 from meshnode.features.tables.row_types import RowType
+from meshnode.features.tables.seen_rows import Origin
 from meshnode.store.log import changes
 
 T = TypeVar("T")
@@ -14,12 +15,19 @@ T = TypeVar("T")
 class Change(Generic[T]):
     """A change to one row, as yielded by `Table.changes`."""
 
-    __slots__ = ("_hidden", "_now", "_row_type", "view")
+    __slots__ = ("_hidden", "_now", "_origin", "_row_type", "view")
 
     def __init__(
-        self, row_type: RowType[T], view: ChangeView, now: RowView | None, *, is_partial: bool = False
+        self,
+        row_type: RowType[T],
+        view: ChangeView,
+        now: RowView | None,
+        *,
+        is_partial: bool = False,
+        _origin: Origin | None = None,
     ) -> None:
         self._row_type = row_type
+        self._origin = _origin
         # `now` is the current row. What an offline edit has left of a deleted row reads as absent.
         self._hidden = is_partial or (now is not None and row_type.hides(now))
         self._now = None if self._hidden else now
@@ -57,7 +65,7 @@ class Change(Generic[T]):
 
         It may include later changes. Raises RowError if it does not fit the row type.
         """
-        return None if self._now is None else self._row_type.row(self._now)
+        return None if self._now is None else self._row_type.row(self._now, self._origin)
 
     @property
     def new(self) -> dict[str, Any]:

@@ -38,6 +38,7 @@ class FieldCodec(msgspec.Struct, frozen=True):
     write: Callable[[Any], Scalar]
     read: Callable[[Any], Any]
     keyable: bool = True  # protocol §4
+    is_json: bool = False  # a collection or a nested object
     has_objects: bool = False  # JSON with objects, to which another version of the type may add fields
 
 

@@ -5,9 +5,10 @@ Each snapshot begins by checking SQLite's count of commits, so nothing here outl
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
+from meshnode.features.tables.seen_rows import SEEN_ROWS, Source
 from meshnode.merge.rows import RowState
 from meshnode.store.log import changes
 from meshnode.store.sqlite import migrations
@@ -76,6 +77,13 @@ class ReadCache:
                 self._plans.clear()
             plan = self._plans[key] = build()
         return plan
+
+    def source(self, tx: Tx, table: str, key_names: Sequence[str]) -> Source:
+        """Return the name under which the rows that are read from a table are remembered."""
+        _, _, path = tx.execute("PRAGMA database_list").fetchall()[0]
+        source = Source.of(path, table)
+        SEEN_ROWS.set_key_names(source, key_names)
+        return source
 
     def table(self, tx: Tx, name: tuple[str, str]) -> CachedTable:
         """Raises NotFoundError if the table is not registered, or cannot be used."""

@@ -42,16 +42,21 @@ class Field(msgspec.Struct, frozen=True):
     optional: bool  # accepts None
     default: Callable[[], Any] | None
     check: Callable[[Any], object] | None = None  # raises ValueError if a value breaks the field's constraints
+    varies: bool = False  # its default may differ from call to call, like a new UUID or the time
 
     @property
     def required(self) -> bool:
         """Whether a row without a value for this field cannot be read."""
         return not self.optional and self.default is None
 
+    def needs_own_default(self, cell: object) -> bool:
+        """Return whether a cell reads as a default that varies. An optional field keeps a written null."""
+        return self.varies and (cell is msgspec.UNSET or (cell is None and not self.optional))
+
     def stored_default(self) -> Scalar:
-        """Return the default as a column value, or None if there is none that a column can hold."""
+        """Return the default as a column value, or None if there is no single one that a column can hold."""
         try:
-            return None if self.default is None else self.kind.write(self.default())
+            return None if self.default is None or self.varies else self.kind.write(self.default())
         except ValueError:
             return None
 
@@ -72,7 +77,8 @@ def fields_of(python: Any) -> Iterator[Field]:
     if issubclass(python, msgspec.Struct):
         for each in msgspec.structs.fields(python):
             default = _default(each.default, each.default_factory, msgspec.NODEFAULT)
-            yield _field(python, each.name, each.encode_name, hints[each.name], default)
+            field = _field(python, each.name, each.encode_name, hints[each.name], default)
+            yield _with_factory(field, each.default_factory)
         return
     pydantic_fields = getattr(python, "__pydantic_fields__", {})  # of a pydantic dataclass
     # Rows are built through the constructor, so a field with `init=False` gets no column.
@@ -81,7 +87,8 @@ def fields_of(python: Any) -> Iterator[Field]:
             yield _pydantic_field(python, entry.name, hints[entry.name], pydantic_fields[entry.name])
         elif entry.init:
             default = _default(entry.default, entry.default_factory, dataclasses.MISSING)
-            yield _field(python, entry.name, entry.name, hints[entry.name], default)
+            field = _field(python, entry.name, entry.name, hints[entry.name], default)
+            yield _with_factory(field, entry.default_factory)
 
 
 def _model_fields(model: Any) -> Iterator[Field]:
@@ -98,7 +105,19 @@ def _pydantic_field(python: type, name: str, hint: Any, info: Any) -> Field:
     # A default that is computed from other fields has no value of its own.
     has_default = not (info.is_required() or info.default_factory_takes_validated_data)
     default = (lambda: info.get_default(call_default_factory=True)) if has_default else None
-    return replace(_field(python, name, name, hint, default), check=pydantic_models.constraint_check(info))
+    field = replace(_field(python, name, name, hint, default), check=pydantic_models.constraint_check(info))
+    return _with_factory(field, info.default_factory)
+
+
+def _with_factory(field: Field, factory: object) -> Field:
+    """Mark a field whose default factory may give another value at each call."""
+    if field.default is None or not callable(factory):
+        return field
+    # Two equal results prove nothing for a function such as `date.today`, so they count only for a class or collection.
+    may_be_constant = isinstance(factory, type) or field.kind.is_json
+    if may_be_constant and field.stored_default() == field.stored_default():
+        return field
+    return replace(field, varies=True)
 
 
 def _default(value: Any, factory: Any, missing: Any) -> Callable[[], Any] | None:
@@ -197,7 +216,7 @@ def json_codec(hint: Any) -> FieldCodec | None:
         return stored
 
     has_objects = any(_is_structured(getattr(each, "cls", None)) for each in parts)
-    return FieldCodec(name, "TEXT", text.keeps, write, read, keyable=False, has_objects=has_objects)
+    return FieldCodec(name, "TEXT", text.keeps, write, read, keyable=False, has_objects=has_objects, is_json=True)
 
 
 def json_text(plain: Any) -> str:

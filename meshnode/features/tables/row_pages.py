@@ -15,6 +15,7 @@ from meshnode.errors import RowError, UsageError
 from meshnode.features.tables.decimal_sql import mark_expressions, without_marks
 from meshnode.features.tables.read_cache import CachedTable, ReadCache
 from meshnode.features.tables.row_types import Page, RowType
+from meshnode.features.tables.seen_rows import Origin
 from meshnode.features.tables.time_comparisons import check_times
 from meshnode.features.tables.typed_sql import TypedView
 from meshnode.features.tables.where import Condition, named_key
@@ -36,7 +37,7 @@ class _Layout:
     The state is null for a *stray*: a row that is in the SQL table without being live, as when plain SQL inserted it.
     """
 
-    def __init__(self, table: CachedTable, row_type: RowType[Any]) -> None:
+    def __init__(self, tx: Tx, table: CachedTable, row_type: RowType[Any]) -> None:
         definition = table.definition
         row_type.check(definition)
         self.table = table
@@ -47,6 +48,7 @@ class _Layout:
         self.columns = list(dict.fromkeys((*map(definition.current_name, self._names), *table.keys.names)))
         self._values = frozenset(self.columns) - definition.key_names
         self._key_names = [name for name in table.keys.names if not is_internal(name)]
+        self._origin = Origin([table.cache.source(tx, definition.text, self._key_names)], is_verbatim=True)
         self._cells = [f"meshnode_{index}" for index in range(len(self.columns))]
         self._state = self.state(lambda name: self._cells[self.columns.index(name)])
         self.has_text_key = [column.affinity for column in definition.key] == [Affinity.TEXT]
@@ -81,7 +83,7 @@ class _Layout:
                 del records[index]
             else:
                 records[index] = cells
-        return Page(self._row_type, self._names, self._key_names, records)
+        return Page(self._row_type, self._names, self._key_names, records, self._origin)
 
     def _shown_cells(self, tx: Tx, record: Sequence[Any]) -> Sequence[Any] | None:
         """Return a record with UNSET in the cells that no event has written, or None if the row reads as absent."""
@@ -108,7 +110,7 @@ class _Layout:
 
 def _layout(tx: Tx, cache: ReadCache, name: tuple[str, str], row_type: RowType[Any]) -> _Layout:
     """Raises NotFoundError if the table is not registered, and RowError if the row type does not fit it."""
-    return cache.plan((name, row_type.python), lambda: _Layout(cache.table(tx, name), row_type))
+    return cache.plan((name, row_type.python), lambda: _Layout(tx, cache.table(tx, name), row_type))
 
 
 def row_by_key(name: tuple[str, str], row_type: RowType[Any], key: Key, tx: Tx, cache: ReadCache) -> Page:

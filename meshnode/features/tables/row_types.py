@@ -2,6 +2,8 @@
 
 Each field maps to the column that has or had its name. A column that is unwritten, cleared, or null where the field
 does not allow None, reads as the field's default. Without a default, the row fits only if the field is optional.
+
+A default that varies, such as a new UUID, is computed once for each row, and `Table.create` writes it.
 """
 
 from __future__ import annotations
@@ -11,7 +13,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import lru_cache, partial
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
+from uuid import UUID
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -21,6 +25,7 @@ from meshnode.errors import RowError, UsageError
 from meshnode.features.tables import pydantic_models
 from meshnode.features.tables.field_types import FIELD_CODECS, ORM_READERS, to_column_value
 from meshnode.features.tables.row_fields import Field, fields_of, is_row_class
+from meshnode.features.tables.seen_rows import SEEN_ROWS, Origin
 from meshnode.model.event import Scalar
 from meshnode.model.tokens import is_internal
 from meshnode.store.tables.definition import ReplicatedTable, quote
@@ -44,6 +49,7 @@ SHARED_COLUMN: Final = "another field has a former or later name of the same col
 # These readers only check a value's type, which is quicker done without calling them.
 _CHECKS_ONLY: Final = {FIELD_CODECS[kind].read: kind for kind in (int, str, bytes)}
 _EMPTY: Final = frozenset({type(None), type(UNSET)})
+_DEFAULTS_KEPT: Final = 100_000
 
 MismatchHandler: TypeAlias = Callable[[RowError], object]
 """Called with the error for each row that is skipped because it does not fit the row type."""
@@ -60,16 +66,44 @@ class Page(NamedTuple):
     names: Sequence[str]  # of the first cells of each row; any further cells are ignored
     key_names: Sequence[str]
     cells: Sequence[Sequence[Any]]
+    origin: Origin | None = None  # None if the rows cannot be saved to a table
 
     def rows(self, misfit: MismatchHandler | None = None) -> Iterator[Any]:
         """Build typed rows. One that does not fit raises RowError in its turn, or is passed to `misfit` and skipped."""
-        if len(self.cells) > 1:
+        if len(self.cells) > 1 and not self._may_need_own_defaults():
             with suppress(ValueError, TypeError, RowError):  # building them singly finds the row and reports it
-                return iter(self.row_type.build_all(self.names, self.cells))
+                return iter(self._seen(self.row_type.build_all(self.names, self.cells)))
         return self._rows_singly(misfit)
 
     def first(self) -> Any:
         return self._row(self.cells[0]) if self.cells else None
+
+    def build(self, cells: Sequence[Any]) -> Any:
+        """Build one row, without noting that the program has seen it."""
+        values = dict(zip(self.names, cells, strict=False))
+        if self.row_type.varying:
+            values |= self.own_defaults(values)
+        return self.row_type.build(values, self.key_names)
+
+    def stored_values(self, cells: Sequence[Any]) -> dict[str, Scalar]:
+        """Return the column values that saving a row unchanged would leave as they are."""
+        values = {name: presentable(cell) for name, cell in zip(self.names, cells, strict=False) if cell is not UNSET}
+        if not self.row_type.fields:
+            return values
+        return {field.column: _rewritten(field, values.get(field.column, UNSET)) for field in self.row_type.fields}
+
+    def own_defaults(self, values: Mapping[str, Any]) -> dict[str, Scalar]:
+        """Return the row's own value of each varying default that its cells need."""
+        needed = [each for each in self.row_type.varying if each.needs_own_default(values.get(each.column, ""))]
+        if not (needed and self.key_names and values.keys() >= set(self.key_names)):
+            return {}
+        key = tuple(values[name] for name in self.key_names)
+        defaults = {field.column: _default_of_row(field, key) for field in needed}
+        return {name: value for name, value in defaults.items() if value is not None}
+
+    def _may_need_own_defaults(self) -> bool:
+        places = (self.names.index(each.column) for each in self.row_type.varying if each.column in self.names)
+        return any(not _EMPTY.isdisjoint(map(type, map(itemgetter(place), self.cells))) for place in places)
 
     def _rows_singly(self, misfit: MismatchHandler | None) -> Iterator[Any]:
         for cells in self.cells:
@@ -83,7 +117,21 @@ class Page(NamedTuple):
                 yield row
 
     def _row(self, cells: Sequence[Any]) -> Any:
-        return self.row_type.build(dict(zip(self.names, cells, strict=False)), self.key_names)
+        page = self if len(self.cells) == 1 else self._replace(cells=[cells])
+        return page._seen([self.build(cells)])[0]
+
+    def _seen(self, rows: list[Any]) -> list[Any]:
+        """Note that the program gets these objects for the page's rows, and return them."""
+        if self.origin is not None:
+            read_uuid = self.row_type.read_uuid
+            SEEN_ROWS.add_page(self, rows, list(map(read_uuid, rows)) if read_uuid else ())
+        return rows
+
+
+@lru_cache(maxsize=_DEFAULTS_KEPT)
+def _default_of_row(field: Field, key: tuple[Any, ...]) -> Scalar:
+    """Return a varying default as a column value. The cache keeps it the same until it has been written."""
+    return replace(field, varies=False).stored_default()
 
 
 @lru_cache(maxsize=256)
@@ -106,6 +154,10 @@ class RowType(Generic[T]):
         self.table = table
         self.python = python
         self.fields = fields
+        self.varying = [field for field in fields if field.varies]
+        # The other values that show a copy's origin are the cells' own objects (`save_bases.py`).
+        uuids = (field.name for field in fields if field.kind is FIELD_CODECS[UUID])
+        self.read_uuid = next(map(attrgetter, uuids), None)
         self._by_column = {field.column: field for field in fields}
         self._readers = [(field.column, _CHECKS_ONLY.get(field.kind.read), field) for field in fields]
         self._nested = {field.column for field in fields if field.kind.has_objects}
@@ -168,12 +220,16 @@ class RowType(Generic[T]):
 
     def values(self, row: T) -> dict[str, Scalar]:
         """Convert a row to column values. Raises RowError naming an invalid column."""
+        return self.columns(self.field_objects(row))
+
+    def field_objects(self, row: T) -> dict[str, Any]:
+        """Return a row's values as they are, by column. Raises RowError if it has another type."""
         if not isinstance(row, self.python):
             raise RowError(self.table, "", f"expected a row of type {self.python.__name__}, got {type(row).__name__}")
         if isinstance(row, dict):
-            return self.columns(row)
+            return dict(row)
         found = ((field.column, getattr(row, field.name)) for field in self.fields)
-        return self.columns({column: value for column, value in found if value is not UNSET})
+        return {column: value for column, value in found if value is not UNSET}
 
     def columns(self, values: Mapping[str, Any]) -> dict[str, Scalar]:
         return {name: self.value(name, value) for name, value in values.items()}
@@ -228,11 +284,12 @@ class RowType(Generic[T]):
         row = self._with_field_names(row)
         return row.incomplete or any(field.required and field.column in row.cleared for field in self.fields)
 
-    def row(self, view: RowView) -> T:
+    def row(self, view: RowView, origin: Origin | None = None) -> T:
         """Build a typed row. Raises RowError if the stored values do not fit."""
         view = self._with_field_names(view)
         values = view.flat() | dict.fromkeys((*view.cleared, *view.unmaterialized) if self.fields else (), UNSET)
-        return self.build(values, view.key)
+        row: T = Page(self, list(values), list(view.key), [list(values.values())], origin).first()
+        return row
 
     def build(self, cells: Mapping[str, Any], key_names: Iterable[str]) -> T:
         """Build a row from its cells. Raises RowError, with the row's key, if they do not fit."""
@@ -331,6 +388,14 @@ class RowType(Generic[T]):
         if missing and self.fields:
             what = f"the column is part of the key, but {self.python.__name__} has no such field"
             raise RowError(self.table, missing[0], what)
+
+
+def _rewritten(field: Field, cell: Any) -> Scalar:
+    """Return the column value of a field that was read from this cell. A varying default has yet to be written."""
+    with suppress(ValueError):  # a value that can be read but not written, such as a naive time, has been replaced
+        if not field.needs_own_default(cell) and (value := _read(field, cell)) is not None:
+            return field.kind.write(value)
+    return None
 
 
 def _read(field: Field, cell: Any) -> Any:

@@ -9,6 +9,8 @@ column would overwrite such an edit for no reason, so `_Plan` reduces each write
 | Upsert            | Those that differ from the current row                     |
 | Any with a `base` | Those that differ from the base, which the caller had read |
 
+An upsert of a row that the program has read gets its base from `save_bases.py`.
+
 If another write has changed one of those columns since the base was read, the column is *stale*. Its merge rule
 combines the two edits, or else the event says that it has not seen the other value, which makes that a conflict.
 """
@@ -26,7 +28,7 @@ from msgspec.structs import replace
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Receipt, Values, parse_table
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange, View, starting_from
+from meshnode.engine.apply.local_changes import EVERYTHING, UNSEEN, LocalChange, View, starting_from
 from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
@@ -65,6 +67,15 @@ class Intent(Enum):
     DELETE_WHERE = "delete-where"
 
 
+class SavedObjects(NamedTuple):
+    """The caller's own objects behind a write, whose identity tells what it has read."""
+
+    row: object  # None in a patch
+    fields: Mapping[str, object]  # the values before their conversion, by column
+    base: object = None
+    shared: Container[str] = ()  # the columns in which the base has the same collection or nested object
+
+
 class RequestedWrite(msgspec.Struct, frozen=True):
     """One requested write. If `key` is None, `columns` includes the key columns."""
 
@@ -75,8 +86,11 @@ class RequestedWrite(msgspec.Struct, frozen=True):
     key: Key = None
     condition: Condition | None = None  # for DELETE_WHERE
     row_type: RowType[Any] | None = None  # unless the write is untyped
-    base: Mapping[str, Scalar] | None = None  # the row that the caller started from, if it has named one
+    base: Mapping[str, Scalar] | None = None  # the row that the caller started from
     saved: Mapping[str, Scalar] | None = None  # what the caller has already saved from that base
+    seen: Mapping[str, Scalar] = {}  # what it has probably seen in other columns; too uncertain to merge from
+    is_base_implied: bool = False  # the caller has named none, so it means the whole row
+    objects: SavedObjects | None = None  # until `with_bases` has looked them up
 
     def with_base(self, base: object, values: Mapping[str, Scalar]) -> RequestedWrite:
         """Return the write as an edit of the caller's object `base`, whose columns have these values."""
@@ -92,14 +106,16 @@ class RequestedWrite(msgspec.Struct, frozen=True):
         base = self.base and with_current_names(self.base, table.aliases)
         saved = self.saved and with_current_names(self.saved, table.aliases)
         row_type = self.row_type and self.row_type.for_table(table)
-        return replace(self, columns=columns, base=base, saved=saved, row_type=row_type)
+        seen = with_current_names(self.seen, table.aliases)
+        return replace(self, columns=columns, base=base, saved=saved, seen=seen, row_type=row_type)
 
     def keeping_unknown(self, row: queries.Row | None) -> RequestedWrite:
         """Return the write with the row's nested fields that its type does not know. Raises RowError if it cannot."""
         row_type = self.row_type
         if row is None or row_type is None or not (nested := row_type.with_objects(self.columns)):
             return self
-        edited = [name for name in nested if self.base is None or self.base.get(name) != self.columns[name]]
+        may_write_all = self.base is None or (self.is_base_implied and self.base == self.columns)
+        edited = [name for name in nested if may_write_all or (self.base or {}).get(name) != self.columns[name]]
 
         def complete(values: Mapping[str, Scalar], source: queries.Row) -> dict[str, Scalar]:
             given = {name: values[name] for name in edited if name in values}
@@ -111,6 +127,8 @@ class RequestedWrite(msgspec.Struct, frozen=True):
         with suppress(RowError):
             if self.saved:
                 write = replace(write, saved=complete(self.saved, row))
+            if self.seen:
+                write = replace(write, seen=complete(self.seen, row))
             if self.base:
                 write = replace(write, base=(base := complete(self.base, row)))
                 # The caller has edited the items of its base, not those that have been added since.
@@ -122,6 +140,8 @@ def untyped_write(
     table: str, intent: Intent, key: Values, columns: Values, base: Values | None = None
 ) -> RequestedWrite:
     """Return a write by table name. Raises UsageError for a value that cannot be stored."""
+    if base is columns:
+        raise UsageError("`base` is the same object as `columns`, so no edit would show; edit a copy of it")
     schema, name = parse_table(table)
     write = RequestedWrite(schema, name, intent, validate_values(columns), validate_values(key))
     return write if base is None else write.with_base(base, validate_values(base))
@@ -247,13 +267,17 @@ class _Plan:
             return [change]  # the engine reports the invalid key
         row_id = RowId(destination.no, cbor.encode(key))
         before = self._rows[row_id] if row_id in self._rows else _load_row(table, key, write.row_type)
-        if write.base is None:  # later edits of these cells must not be merged with earlier ones
+        if not write.base:  # later edits of these cells must not be merged with earlier ones
             self._rule_edits.overwrite(row_id, change.columns)
         if write.intent is Intent.DELETE:
             self._rows[row_id] = _Planned(None)
             return [change]
         if (completed := write.keeping_unknown(before.row)) is not write:
             write, columns = completed, _split_key(destination, completed)[1]
+        if write.base is not None and self._is_insert(write, table, change, row_id, before):
+            unedited = {} if write.is_base_implied else write.base
+            row = {**unedited, **columns, **key}
+            return self.changes(replace(write, intent=Intent.UPSERT, columns=row, key=None, base=None))
         if write.base is not None:
             return self._plan_edit(write, table, change, row_id, before)
         if before.row is None and write.intent is Intent.PATCH:
@@ -287,6 +311,29 @@ class _Plan:
         self._rows.update((row_id, deleted) for row_id, _ in rows)
         return changes
 
+    def _is_insert(
+        self, write: RequestedWrite, table: queries.Table, change: LocalChange, row_id: RowId, before: _Planned
+    ) -> bool:
+        """Return whether a write with a base is to write its whole row, as if it had none.
+
+        That brings back a row that this device has deleted. If another has, the write conflicts with the delete.
+        """
+        base = write.base or {}
+        if any(name in base and not _same(base[name], value) for name, value in change.key.items()):
+            if write.is_base_implied:  # the caller has given its object another key
+                return True
+            raise UsageError(
+                f"the base of this write to table {write.table!r} has another key; leave it out to copy a row"
+            )
+        if before.row is not None and before.deleted_state is None:
+            return False
+        stored = table.find(change.key)
+        tombstone = None if stored is None else stored.state.tombstone
+        is_deleted_here = row_id in self._rows or (tombstone or b"")[SITE_OF_RANK] == self._context.site
+        if write.is_base_implied:
+            return is_deleted_here or tombstone is None or not (base and change.columns)
+        return is_deleted_here and bool(_edited_columns(write, change.key, None, ()))
+
     def _plan_edit(
         self, write: RequestedWrite, table: queries.Table, change: LocalChange, row_id: RowId, before: _Planned
     ) -> list[LocalChange]:
@@ -295,20 +342,20 @@ class _Plan:
         `before` is the row as this transaction's earlier writes leave it, and `stored` the row in the database.
         """
         base, stored = write.base or {}, table.find(change.key)
-        if any(name in base and not _same(base[name], value) for name, value in change.key.items()):
-            raise UsageError(
-                f"the base of this write to table {write.table!r} has another key; leave it out to copy a row"
-            )
         rule_columns = table.destination.merged_columns
+        is_deleted = before.row is None or before.deleted_state is not None  # by another device, since it was read
         columns = _edited_columns(write, change.key, before.row, rule_columns)
+        if write.is_base_implied and is_deleted:
+            columns = dict(_split_key(table.destination, write)[1])  # the row comes back, in conflict with the delete
+            self._rows[row_id] = _Planned(queries.Row(dict(change.key), columns, row_id.key, [], []))
+        elif write.is_base_implied and not columns:
+            columns = self._taken_back(write, stored, before, rule_columns)
         if not columns:
             return []
-        stale: dict[str, Scalar] = {}  # the value that the caller saw, for each column that has changed since
+        stale: dict[str, Any] = {}  # the value that the caller saw, for each column that has changed since
         with_rule: list[str] = []
-        if before.row is None or before.deleted_state is not None:
-            # The row was deleted since it was read. That is a conflict if another device did it, else a mistake.
-            tombstone = None if stored is None or row_id in self._rows else stored.state.tombstone
-            if stored is None or tombstone is None or tombstone[SITE_OF_RANK] == self._context.site:
+        if before.row is None or is_deleted:
+            if stored is None or stored.state.tombstone is None:
                 raise no_row_to_edit(table.destination.text, change.key)
             self.unseen.add_delete(table, stored)
             stale = {name: base.get(name) for name in stored.state.cleared(columns)}
@@ -320,15 +367,40 @@ class _Plan:
             self._rows[row_id] = before.with_columns(columns)
         if stored is not None and stored.row is not None:
             overwritten = [name for name in columns if name in stale or name not in with_rule]  # not merged by a rule
-            stale |= self._collect_unseen(
-                write, table, stored, before.row or stored.row, overwritten, {**base, **stale}
-            )
+            overwritten = [name for name in overwritten if not self._is_assigned(write, stored, name, rule_columns)]
+            seen = {**write.seen, **base, **stale}
+            stale |= self._collect_unseen(write, table, stored, before.row or stored.row, overwritten, seen)
+            stale |= dict.fromkeys(stale.keys() & write.seen.keys(), UNSEEN)  # no rule may merge from a guess
         # This makes the write wait for the merge, so that the caller reads back both its edit and the missed one.
         self._context.pending.stale_edits += not rule_columns.isdisjoint(stale)
         # The `view` says what the caller had seen. A base shows only the winners, so the edit ends no conflict.
         # `edits=None` marks every column as a user's edit.
         change = replace(change, columns=columns, view=View(EVERYTHING, stale, edits=None))
         return _with_defaults(change, table.destination, before.row, write)
+
+    def _taken_back(
+        self, write: RequestedWrite, stored: queries.StoredRow | None, before: _Planned, rule_columns: Container[str]
+    ) -> dict[str, Scalar]:
+        """Return the cells that this device has changed since it read a row, which is now saved without any edit.
+
+        The caller may mean to put the old row back. In case it does not, the replaced values become conflicts.
+        """
+        if stored is None or before.row is None:
+            return {}
+        own = (name for name in write.columns if self._is_own(stored, name) and name not in rule_columns)
+        return {name: write.columns[name] for name in own if _differs(before.row, name, write.columns[name], write)}
+
+    def _is_assigned(
+        self, write: RequestedWrite, stored: queries.StoredRow, name: str, rule_columns: Container[str]
+    ) -> bool:
+        """Return whether a cell for which the base is only guessed may be overwritten, as it would be by a patch."""
+        if name not in write.seen:
+            return write.is_base_implied and not write.base
+        # Under a merge rule, this device's write may hold another's edit.
+        return self._is_own(stored, name) and name not in rule_columns
+
+    def _is_own(self, stored: queries.StoredRow, name: str) -> bool:
+        return stored.state.columns.get(name, b"")[SITE_OF_RANK] == self._context.site
 
     def _apply_rules(
         self,

@@ -21,8 +21,10 @@ from meshnode.features.tables.decimal_sql import (
 )
 from meshnode.features.tables.field_types import to_column_value
 from meshnode.features.tables.indexes import decimal_columns
+from meshnode.features.tables.query_origin import origin_of
 from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_types import Page, RowType
+from meshnode.features.tables.seen_rows import Origin
 from meshnode.features.tables.time_comparisons import check_times
 from meshnode.features.tables.typed_sql import (
     STATES_TABLE,
@@ -70,6 +72,7 @@ class _Statement(NamedTuple):
     reads: frozenset[str]  # tables
     columns: list[str]
     fields: list[str]  # the same, with a renamed column under the name that the row type has for it
+    origin: Origin | None
 
 
 class _Plan:
@@ -156,7 +159,7 @@ class SqlQuery:
             sql = plan.sql(tx)
             try:
                 check_times(tx, cache, self._sql, self._given)
-                statement, cursor = self._execute(tx, plan, sql)
+                statement, cursor = self._execute(tx, cache, plan, sql)
                 with closing(cursor):
                     rows = self._fetch(cursor, statement.columns)
             except Exception as error:
@@ -169,9 +172,10 @@ class SqlQuery:
             else:
                 self.columns, self.reads = statement.columns, statement.reads
                 row_type = self._row_type if cache.entries else self._row_type.for_application_file()
-                return Page(row_type, statement.fields, plan.key_names, rows)
+                origin = None if self._limits else statement.origin  # such a result goes to another program
+                return Page(row_type, statement.fields, plan.key_names, rows, origin)
 
-    def _execute(self, tx: Tx, plan: _Plan, sql: str) -> tuple[_Statement, Any]:
+    def _execute(self, tx: Tx, cache: ReadCache, plan: _Plan, sql: str) -> tuple[_Statement, Any]:
         """Start the SELECT, checking it unless it has run before, and return it with its cursor."""
         if plan.statement is not None and plan.statement.sql == sql:
             return plan.statement, tx.execute(sql, self._params)
@@ -188,7 +192,9 @@ class SqlQuery:
         # If only the typed views read this internal table, it must not make a live query rerun at every commit.
         if sql != self._sql and not mentions(self._sql, STATES_TABLE):
             reads.discard(STATES_TABLE)
-        plan.statement = _Statement(sql, frozenset(reads), names, plan.field_names(names, self._row_type))
+        fields = plan.field_names(names, self._row_type)
+        origin = origin_of(tx, cache, self._sql, reads, fields, self._row_type)
+        plan.statement = _Statement(sql, frozenset(reads), names, fields, origin)
         return plan.statement, cursor
 
     def _fetch(self, cursor: Any, names: Sequence[str]) -> list[tuple[Any, ...]]:

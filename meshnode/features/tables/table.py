@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final, Generic, Protocol, Self, TypeVar
 
+from msgspec.structs import replace
+
+from meshnode.api.views.apps import WRITES_PER_CALL
 from meshnode.api.views.common import ChangeView, Receipt, RowView, TableView, parse_table, table_text
 from meshnode.api.views.common import Key as Key
-from meshnode.errors import ClosedError, NotFoundError, RegistrationError, RowError, UsageError
+from meshnode.errors import ClosedError, MembershipError, NotFoundError, RegistrationError, RowError, UsageError
 from meshnode.features.tables.change import Change
 from meshnode.features.tables.indexes import Indexes, parse_indexes
 from meshnode.features.tables.partial_rows import PartialRows
@@ -19,14 +22,15 @@ from meshnode.features.tables.read_cache import ReadCache
 from meshnode.features.tables.row_pages import RowPages, row_by_key
 from meshnode.features.tables.row_types import SHARED_COLUMN, Page, RowType
 from meshnode.features.tables.row_types import MismatchHandler as MismatchHandler
-from meshnode.features.tables.row_writes import Intent, RequestedWrite, check_one_base, no_row_to_edit
+from meshnode.features.tables.row_writes import Intent, RequestedWrite, SavedObjects, check_one_base, no_row_to_edit
+from meshnode.features.tables.seen_rows import SEEN_ROWS, Origin, Source
 from meshnode.features.tables.where import Where, condition_of, stored_key
 from meshnode.model.tokens import is_internal
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.affinity import affinity_of
-from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.renames import latest_names
 
 T = TypeVar("T")
@@ -146,7 +150,36 @@ class Table(Generic[T]):
             if missing or merge:
                 await self._host.alter_table(self.name, add_columns=missing, merge=merge)
         await self._host._set_indexes((self.schema, self.plain_name), parsed_indexes)
+        SEEN_ROWS.set_key_names(self._source, names)
+        await self._write_defaults(names)
         return self
+
+    async def _write_defaults(self, key: Sequence[str]) -> None:
+        """Give each row that lacks one its own value of a varying default, such as a new field's `uuid4`."""
+        varying = [field.column for field in self.row_type.varying if field.column not in key]
+        if not varying:
+            return
+        pages = self._pages(Where(" OR ".join(f"{quote(name)} IS NULL" for name in varying)))
+        writes: list[RequestedWrite] = []
+        while not pages.done:
+            page = await self._read(pages.read, slow=True)
+            writes += await asyncio.to_thread(self._default_writes, page, key)
+        for start in range(0, len(writes), WRITES_PER_CALL):
+            # This device may only read, or a row may just have been deleted. Reads then compute the defaults.
+            with suppress(MembershipError, NotFoundError, UsageError):
+                await self._host.write_rows(writes[start : start + WRITES_PER_CALL])
+
+    def _default_writes(self, page: Page, key: Sequence[str]) -> list[RequestedWrite]:
+        writes = []
+        for values in (dict(zip(page.names, cells, strict=False)) for cells in page.cells):
+            if defaults := page.own_defaults(values):
+                row_key = {name: values[name] for name in key}
+                writes.append(RequestedWrite(self.schema, self.plain_name, Intent.PATCH, defaults, row_key))
+        return writes
+
+    @property
+    def _source(self) -> Source:
+        return Source.of(self._host.storage.file.path, self.name)
 
     def _definition(self, tx: Tx) -> ReplicatedTable | None:
         try:
@@ -159,8 +192,9 @@ class Table(Generic[T]):
 
         For an existing row, only the columns that differ are written. `receipt.events` is 0 if nothing changed.
 
-        To save one row that you have read and changed, pass it as it was read in `base`. Then only the fields that you
-        changed are written, and whatever else has been written since is kept or becomes a conflict.
+        If you have read the row, or a row that it is a copy of, only the fields that you changed are written. Whatever
+        else has been written since is kept or becomes a conflict. For one row that you have built in another way, pass
+        the row that you started from as `base`.
         """
         check_one_base(rows, base)
         if len(rows) > _ROWS_ON_THE_LOOP:
@@ -258,6 +292,7 @@ class Table(Generic[T]):
         """
         pages = self._host.change_pages(since=since, table=self.name, with_rows=True)
         row_type, known = self.row_type, {field.column for field in self.row_type.fields}
+        origin: Origin | None = None
         partial_rows = PartialRows()
         async for page in pages:
             names = {name for change in page for part in change if part is not None for name in part.columns}
@@ -270,15 +305,22 @@ class Table(Generic[T]):
                 row_type = row_type if table is None else row_type.for_table(table)
                 known |= names
             for view, row in page:
-                yield Change(row_type, view, row, is_partial=row is not None and partial_rows.hides(row_type, row))
+                if origin is None and row is not None:
+                    SEEN_ROWS.set_key_names(self._source, [name for name in row.key if not is_internal(name)])
+                    origin = Origin([self._source], is_verbatim=True)
+                is_partial = row is not None and partial_rows.hides(row_type, row)
+                yield Change(row_type, view, row, is_partial=is_partial, _origin=origin)
 
     # --- building writes, also for Transaction
 
     def upserting(self, row: T, base: T | None = None) -> RequestedWrite:
         """Build the write for `upsert` without applying it."""
-        values = self.row_type.values(row)
-        write = RequestedWrite(self.schema, self.plain_name, Intent.UPSERT, values, row_type=self.row_type)
-        return write if base is None else write.with_base(base, self.row_type.values(base))
+        fields = self.row_type.field_objects(row)
+        values, objects = self.row_type.columns(fields), SavedObjects(row, fields)
+        write = RequestedWrite(
+            self.schema, self.plain_name, Intent.UPSERT, values, row_type=self.row_type, objects=objects
+        )
+        return write if base is None else self._with_base(write, objects, base)
 
     def patching(self, key: Key, columns: Mapping[str, Any]) -> RequestedWrite:
         """Build the write for `patch` without applying it."""
@@ -293,7 +335,15 @@ class Table(Generic[T]):
         write = RequestedWrite(
             self.schema, self.plain_name, Intent.PATCH, values, stored_key(self.name, key), row_type=row_type
         )
-        return write if base is None else write.with_base(base, row_type.values(base))
+        objects = SavedObjects(None, dict(columns))
+        return replace(write, objects=objects) if base is None else self._with_base(write, objects, base)
+
+    def _with_base(self, write: RequestedWrite, objects: SavedObjects, base: T) -> RequestedWrite:
+        fields = self.row_type.field_objects(base)
+        nested = (field.column for field in self.row_type.fields if field.kind.is_json)
+        shared = [name for name in nested if name in fields and fields[name] is objects.fields.get(name)]
+        write = replace(write, objects=objects._replace(base=base, shared=shared))
+        return write.with_base(base, self.row_type.columns(fields))
 
     def deleting(self, key: Key) -> RequestedWrite:
         """Build the write for `delete` without applying it."""

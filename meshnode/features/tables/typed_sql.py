@@ -86,17 +86,16 @@ class TypedView:
                 column, field = columns[definition.current_name(name)], Field(name, name, _DECIMAL, True, None)
                 self.fields.setdefault(column.name, _Replaced(column, field, True, ""))
         self._commit: int | None = None
-        self._defaults: list[tuple[Field, Scalar]] = []  # those that the expressions contain
         self._expressions: dict[str, str] = {}
         self._where = ""
         self._version = 0
 
     def update(self, tx: Tx) -> int:
-        """Follow the rows, and defaults such as `date.today`. Return a number that changes if the SELECT may have."""
+        """Follow the rows. Return a number that changes if the SELECT may have."""
         table = self._table
-        if self._commit == table.cache.commit and all(each.stored_default() == was for each, was in self._defaults):
+        if self._commit == table.cache.commit:
             return self._version
-        self._commit, self._defaults = None, []
+        self._commit = None
         versions = table.last_valid_versions(tx) if self._follows_file else {}
         self._expressions = self._cells_in_file(tx, versions) if versions else {}
         for name, replaced in self.fields.items():
@@ -175,14 +174,13 @@ class TypedView:
 
     def _with_default(self, tx: Tx, column: Column, field: Field, cell: str) -> str:
         """Return SQL that reads an unwritten cell as the field's default."""
-        self._defaults.append((field, default := field.stored_default()))
         is_unwritten = f"{cell} IS ({column.default if column.shows_default else 'NULL'})"
         if field.optional or column.shows_default:  # the same SQL value may also have been written
             layouts.read_all(tx)  # for `meshnode_has`, which cannot read them itself
             row = f"s.table_no = {self._table.definition.no} AND s.key = {self._table.keys.encoded()}"
             state = f"SELECT s.state FROM main.{STATES_TABLE} AS s WHERE {row}"  # noqa: S608
             is_unwritten += f" AND NOT meshnode_has(({state}), {_literal(tx, column.name)})"
-        return f"CASE WHEN {is_unwritten} THEN {_literal(tx, default)} ELSE {cell} END"
+        return f"CASE WHEN {is_unwritten} THEN {_literal(tx, field.stored_default())} ELSE {cell} END"
 
 
 def define_functions(tx: Tx) -> None:

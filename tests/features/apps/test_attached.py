@@ -90,6 +90,17 @@ async def test_an_edit_keeps_what_the_node_wrote_in_between(node: Node, tmp_path
         assert [(each.ours.value, each.theirs.value) for each in await node.conflicts()] == [(8, 10)]
 
 
+async def test_a_row_that_is_saved_back_keeps_what_the_node_wrote(node: Node, tmp_path: Path) -> None:
+    async with attached(tmp_path, node.home.path) as app:
+        items = await app.table("items", Item).create(key="id")
+        await items.upsert(Item("a", "Milk"))
+        (item,) = await app.query("SELECT * FROM items", row=Item)
+        await node.put("notes.items", {"id": "a"}, {"number": 7})
+        item.title = "Oat milk"
+        await items.upsert(item)
+        assert (await items.get("a"), await node.conflicts()) == (Item("a", "Oat milk", 7), [])
+
+
 async def test_an_app_has_the_same_table_api_as_a_node(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:
         items = await app.table("items", Item).create(key="id")

@@ -156,10 +156,14 @@ def test_a_delete_becomes_a_conflict_that_can_restore_the_row(desk):
     assert desk.shown() == Note(desk.key, "Trip", "mine")
 
 
-def test_a_row_that_this_device_has_deleted_is_not_found(desk):
+@pytest.mark.parametrize("save", ["upsert", "patch", "put"])
+def test_an_edit_brings_back_a_row_that_this_device_has_deleted(desk, save):
     desk.notes.delete(desk.key)
+    assert SAVES[save](desk, desk.note).events == 0
+    SAVES[save](desk, replace(desk.note, body="mine"))
+    assert (desk.shown(), desk.conflicts()) == (Note(desk.key, "Trip", "mine"), [])
     with pytest.raises(NotFoundError):
-        desk.notes.upsert(replace(desk.note, body="mine"), base=desk.note)
+        desk.notes.upsert(Note("missing", "new"), base=Note("missing"))
 
 
 def test_the_base_must_be_that_one_row(desk):

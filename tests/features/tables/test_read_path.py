@@ -1,7 +1,7 @@
 """Reads cost what their answers do, and what a connection remembers between them is never outdated."""
 
 import random
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import pytest
 from support.damage import unguarded
@@ -103,21 +103,6 @@ async def test_rows_that_plain_sql_inserted_count_towards_neither_limit_nor_offs
     for offset in (0, 1, 256, 290, 400, 598, 600):
         found = notes.rows(offset=offset, limit=5, order_by=order_by)
         assert [row.id async for row in found] == keys[offset : offset + 5]
-
-
-async def test_a_default_factory_is_asked_again_for_each_read(node):
-    today = ["monday"]
-
-    @dataclass
-    class Task:
-        id: str
-        day: str = field(default_factory=lambda: today[0])
-
-    tasks = await node.table("tasks", Task).create(key="id")
-    await node.put("tasks", {"id": "a"}, {})
-    for today[0] in ("monday", "tuesday"):
-        assert [row async for row in tasks.rows({"day": today[0]})] == [Task("a")]
-        assert await node.query("SELECT id, day FROM tasks WHERE day = ?", today, row=Task) == [Task("a")]
 
 
 async def test_reads_follow_a_schema_change_and_a_table_that_is_added_again(node):
