@@ -29,6 +29,7 @@ class Database:
     def __init__(self, node: LocalNode, file: OwnFile) -> None:
         self._services = node._services
         self._file = file
+        node._queried_paths.add(file.path)
         self._connection_class = type("Connection", (Connection,), {"file": file})
         self._connect_class = type("Connection", (self._connection_class,), {"manages_foreign_keys": True})
 
@@ -112,9 +113,10 @@ class Database:
 
         Both are mappings, or objects with an attribute for each column. `base` needs the key and the columns of `row`.
         Only the columns that differ are written. If one has changed meanwhile, its merge rule combines the two edits,
-        or else the other becomes a conflict. Raises NotFoundError if the row is gone, and sqlite3's errors.
+        or else the other becomes a conflict. So does another device's delete, while a row that this device has deleted
+        comes back. Raises NotFoundError if there was no such row, and sqlite3's errors.
         """
-        await editing.save(self._file, self.connect, table, row, base)
+        await editing.save(self._file, self.connect, self._services.tables.write_rows, table, row, base)
 
     @property
     def can_undo(self) -> bool:

@@ -66,6 +66,58 @@ def test_an_edit_that_a_save_overwrites_is_a_conflict(mesh, files, writer):
         assert sorted(each.column for each in node.conflicts()) == ["body", "title"]
 
 
+@pytest.mark.parametrize("row", [dict, Card])
+def test_a_base_that_is_edited_in_place_is_saved(mesh, desk, files, row):
+    here, there = files
+    (card,) = here.query("SELECT * FROM cards", row=row)
+    sql(there, "UPDATE cards SET votes = 10, done = 1")
+    mesh.wait_synced()
+    for title, votes in ("Trip", 2), ("Summer trip", 3):
+        (card if row is dict else vars(card)).update(title=title, votes=votes)
+        here.save("cards", card, base=card)
+    mesh.wait_synced()
+    assert (sql(there, READ), desk.conflicts()) == ([("Summer trip", "Bus to town", 12, 1)], [])
+    with pytest.raises(UsageError, match="edit a copy"):
+        here.save("cards", unknown := {"id": 1, "title": "New"}, base=unknown)
+
+
+def test_a_base_that_is_read_again_in_place_counts_nothing_twice(mesh, desk, files):
+    here, there = files
+    (card,) = here.query("SELECT * FROM cards", row=Card)
+    sql(there, "UPDATE cards SET votes = 10")
+    mesh.wait_synced()
+    card.votes = 8
+    here.save("cards", replace(card), base=card)
+    mesh.wait_synced()
+    (conflict,) = desk.conflicts()
+    assert {conflict.ours.value, conflict.theirs.value} == {8, 10}
+
+
+def test_a_typed_table_saves_a_row_that_was_read_from_the_file(mesh, desk, files):
+    here, there = files
+    (card,) = here.query("SELECT * FROM cards", row=Card)
+    sql(there, "UPDATE cards SET title = 'Theirs'")
+    mesh.wait_synced()
+    desk.table("cards", Card).upsert(replace(card, done=True))
+    assert sql(here, READ) == [("Theirs", "Bus to town", 1, 1)]
+
+
+@pytest.mark.parametrize("deleter", [1, 0], ids=["another device", "another window"])
+def test_typing_in_a_deleted_row_is_kept(mesh, desk, files, deleter):
+    (card,) = files[0].query("SELECT * FROM cards")
+    sql(files[deleter], "DELETE FROM cards")
+    mesh.wait_synced()
+    for body in "Bus to town at 9", "Bus to town at 9:30":
+        files[0].save("cards", {**card, "body": body}, base=card)
+    mesh.wait_synced()
+    assert len(desk.conflicts()) == deleter
+    _, lap = mesh
+    for conflict in lap.conflicts():
+        lap.resolve_conflict(conflict.id, prefer="desk")
+    mesh.wait_synced()
+    assert [sql(db, READ) for db in files] == [[("Summer trip", "Bus to town at 9:30", 1, 0)]] * 2
+
+
 @pytest.mark.parametrize(("title", "conflicts"), [("Summer trips", []), ("Dentist", ["done"])])
 def test_an_edit_conflicts_with_a_reinserted_row_that_may_be_another(mesh, files, title, conflicts):
     here, there = files
