@@ -207,7 +207,7 @@ async def test_revoked_and_forgotten_values_do_not_come_back(devices, clock):
 async def test_a_time_before_the_table_was_synced_does_not_empty_it(devices, clock):
     (a,) = await start(devices, clock)
     await put(a, "k", x="kept")
-    report = await a.revert(T, to_ms=clock.ms // 1000)  # seconds instead of milliseconds
+    report = await a.revert(T, to_ms=clock.ms // 2)
     assert (report.changed, report.skipped) == (0, 1)
     assert "not synced yet" in report.warnings[0]
 

@@ -109,5 +109,5 @@ def test_an_application_s_columns_are_judged_by_their_values(db):
         db.query("SELECT id FROM sales WHERE unix < ?", [DAY])
     joined = "SELECT id FROM sales AS s JOIN days d USING (id) WHERE"
     with pytest.raises(UsageError, match=r"cannot compare s\.at"):
-        db.query(f"{joined} s.at BETWEEN ?1 AND ?1", [DAY])
-    assert db.query(f"{joined} d.at = ?1 AND s.at >= ?1 AND ?2 > s.at", [DAY, date(2026, 3, 6)]) == [{"id": 1}]
+        db.query(f"{joined} s.at BETWEEN ? AND ?", [DAY, DAY])
+    assert db.query(f"{joined} d.at = ? AND s.at >= ? AND ? > s.at", [DAY, DAY, date(2026, 3, 6)]) == [{"id": 1}]
