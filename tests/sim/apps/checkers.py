@@ -456,6 +456,8 @@ async def listed_once(state: State) -> Findings:
                 continue  # an incomplete row is listed whole, with the cells of the other editor's conflict
             if _keeps_another_edit(one, other) or _keeps_another_edit(other, one):
                 continue  # both rows look empty, but they are two devices' edits against two devices' deletes
+            if _are_two_changes_of_a_number(one, other):
+                continue  # equal numbers may both count, so each write that has lost is listed
             if len(_parents_meant(state, one) | _parents_meant(state, other)) > 1:
                 continue  # the references are equal, but lead to two rows that had one id
             twins = (x for x in state.conflicts[device] if x.kind == "duplicate" and x.ours.value == x.theirs.value)
@@ -466,6 +468,14 @@ async def listed_once(state: State) -> Findings:
                 state.excuse("a device lists its delete of a moved row beside another device's delete")
             else:
                 yield Finding(f"{device.name} lists both the {describe(one)} and the {describe(other)}")
+
+
+def _are_two_changes_of_a_number(one: ConflictView, other: ConflictView) -> bool:
+    """Return whether two conflicts about a cell differ only in which event has written one number."""
+    first, second = ({side.event: side.value for side in (each.ours, each.theirs)} for each in (one, other))
+    unshared = [(first | second)[event] for event in first.keys() ^ second.keys()]
+    is_between_events = one.kind == other.kind == "write"
+    return is_between_events and len(unshared) == 2 and all(type(each) in (int, float) for each in unshared)
 
 
 def _is_another_delete(device: str, own: ConflictView, other: ConflictView) -> bool:
