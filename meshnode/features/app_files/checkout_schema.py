@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from meshnode.features.app_files import app_file, newer_sqlite, sql_text
 from meshnode.features.app_files.tables import AppTable
+from meshnode.model import sql_tokens
 from meshnode.model.collations import define_collations, fold_case
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.definition import quote
@@ -150,6 +151,8 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tu
                 writes = True
             elif written_table is None and can_stop and sql_text.raises(step) & _STOP.keys():
                 steps.append(sql_text.replace_raises(step, _STOP | _PASS))
+        if not steps and sql_tokens.has_keyword(trigger.header, "INSTEAD"):
+            steps.append("SELECT NULL")  # without its trigger, another trigger's write to the view would fail
         if steps:
             sql = f"CREATE TRIGGER {trigger.header} {'; '.join(steps)}; END"
             copies.append(_Copy(rowid, name, trigger.table, sql, writes, database))
