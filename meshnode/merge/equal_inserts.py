@@ -48,6 +48,8 @@ def repeated_edits(history: RowHeads, edit: Write, column: str) -> tuple[bytes, 
 
 def _original(history: RowHeads, write: Write, edit: Write, column: str, columns: Container[str]) -> Write | None:
     """Return `Outdated.original` if an edit makes a write outdated, and otherwise None."""
+    if write.counts_beside(edit, column):
+        return None
     if write.is_write_back(column) and (write.adds_nothing_to(edit, column) or write.agrees_with(edit, column)):
         return write
     if not (_is_apart(write, edit, column) and _is_insert(history, write, columns)):

@@ -10,6 +10,8 @@ shows the last writer, so any other head with another value has lost without bei
 | Lost to a delete                                | The delete          | The row  |
 | Won, and the delete below it is a head as well  | The delete          | The row  |
 
+So has a head with the same number, if both have changed it (`merge/counts.py`).
+
 A delete counts as a write to every column. An *annotation* is an event that changes no cell. It holds the claims of a
 delete (as that delete's *carrier*), a *lost value*, or a decision to keep the winner, with its value. If a user types
 C, but the store already has `lap`'s later B, then C is signed as a lost value: every device lists it in a conflict, and
@@ -26,7 +28,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from enum import Enum, auto
 from itertools import islice
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -54,6 +56,12 @@ class Shown(NamedTuple):
     clock: bytes
 
 
+class RowCounts(Protocol):
+    """Tells from a row's whole history which of its writes have changed a count."""
+
+    def are_separate(self, one: Write, other: Write, column: str) -> bool: ...
+
+
 class Write(msgspec.Struct, eq=False):
     """One event of a row, with its columns under their current names."""
 
@@ -64,6 +72,7 @@ class Write(msgspec.Struct, eq=False):
     is_logged: bool = True  # otherwise it was evicted, and its values are unknown
     carrier: Write | None = None  # the annotation from which a delete has its claims
     payload: Mapping[str, Cell] = {}  # all of the event's cells, including those that name a foreign key's parent
+    counts: RowCounts | None = None  # set if the row's history can be read
 
     @property
     def site(self) -> bytes:
@@ -110,7 +119,11 @@ class Write(msgspec.Struct, eq=False):
             return False  # their merge rule decides, even if the values are equal
         if (is_edit or other_is_edit) and isinstance(self.cells[column], int | float):
             return False  # two equal increments both count
-        return self.agrees_with(other, column)
+        return self.agrees_with(other, column) and not self.counts_beside(other, column)
+
+    def counts_beside(self, other: Write, column: str) -> bool:
+        """Return whether both have changed a count, so that neither can stand for the other (`merge/counts.py`)."""
+        return self.counts is not None and self.counts.are_separate(self, other, column)
 
     def included(self, column: str | None) -> Ranges:
         """Return this write and all that it includes in a column."""
@@ -267,7 +280,7 @@ class RowHeads:
                 yield from islice(successors, 1)
 
     def _losers(self, column: str, winner: Write) -> list[Write]:
-        """Return the heads whose values are not shown. Of several with the same value, return only the earliest."""
+        """Return the heads whose values are not shown. Of several that are alike, return only the earliest."""
         losers: list[Write] = []
         for head in reversed(self.heads(column)):
             if column == KEY_ONLY and head.kind is Kind.UPSERT and head.payload:

@@ -109,13 +109,18 @@ class Ranges(msgspec.Struct, frozen=True, gc=False):
         return Ranges(bounds)
 
     def overlaps(self, other: Ranges) -> bool:
-        """Return whether two ranges of one author intersect, which is so if either ends within the other."""
-        return any(
-            bisect_left(two.bounds.get(author, ()), last) % 2
+        return bool(self.last_shared(other))
+
+    def last_shared(self, other: Ranges) -> Reading:
+        """Return the reading of the latest write that is in both sets, or 0. It ends a range of one of them."""
+        shared = (
+            last
             for one, two in ((self, other), (other, self))
             for author, bounds in one.bounds.items()
             for last in bounds[1::2]
+            if bisect_left(two.bounds.get(author, ()), last) % 2
         )
+        return max(shared, default=0)
 
     def until(self, last: Reading, site: bytes = b"") -> Ranges:
         """Return the set without the writes above a reading: those of one site, or by default of all."""
@@ -175,6 +180,7 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     # - For a foreign key: the write closes a cycle, which the author's database has too.
     # - For a lost value: no event has written its cell, so no winner is still to arrive.
     # - For an inverse: it decides a conflict.
+    # - For any other number: it is a decision or an undo, so the same one on another device is no second change.
     is_deliberate: bool = False
     undoes: Ranges | None = None  # set in an *inverse*: an edit that takes these writes out of the value
 
@@ -315,6 +321,14 @@ def named_untrusted(cell: bytes, sites: Collection[bytes]) -> list[bytes]:
         return [clock for each in groups for clock in _checked_ranges(each.others).last_clocks(sites)]
     except (CodecError, msgspec.ValidationError):
         return []
+
+
+def names_write_untrusted(cell: bytes) -> bool:
+    """Return whether a cell names any write, even one that its event only follows."""
+    try:
+        return len(cell) <= ANCESTRY_BYTES and any(each.others for each in _groups(cell))
+    except (CodecError, msgspec.ValidationError):
+        return False
 
 
 def _groups(cell: bytes) -> list[_Group]:

@@ -62,6 +62,7 @@ class ColumnDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
     filled_all: bool = False  # every row had the filler
     renamed_from: str = ""  # the column whose values it took over. Unlike `former_names`, this redirects no event
     computed_by: bytes = b""  # the id of the version that added it, if that may have computed its values
+    by_trigger: bool = False  # a trigger of the signer's file writes it
 
     @property
     def older_rows_get_filler(self) -> bool:

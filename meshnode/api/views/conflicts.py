@@ -112,7 +112,7 @@ class CardSide(View, frozen=True, kw_only=True):
 class CardChoice(View, frozen=True, kw_only=True):
     """One way to settle the conflicts of a card."""
 
-    name: str  # for `settle_conflicts`: keep, delete, both, value, dismiss, or the name of a version
+    name: str  # for `settle_conflicts`: keep, delete, both, count, value, dismiss, or the name of a version
     label: str  # for a button
     effect: str  # what will happen
     unavailable: str = ""  # why it cannot be chosen now

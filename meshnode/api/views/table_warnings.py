@@ -36,9 +36,6 @@ _TEXTS: Final = _UNSYNCED | {
     "it in `local`, or in `synced` if it holds data",
     "local-parent": "syncs, but refers to the local table {detail!r}: list it in `local`, or in `synced` if its rows "
     "need no parent",
-    "running-total": "is a total that a trigger keeps, and can miss changes that two devices make at once: list the "
-    "table in `local`, give a count or sum the rule 'sum' in `merge` if only one device creates its row, or list the "
-    "table in `synced` to accept that",
     "skipped-trigger": "has a trigger that does not run for other devices' changes ({detail}): define what it needs in "
     "`setup`, and rebuild what it has missed",
     "unfit-rule": "ignores the merge rule {detail!r}, which does not suit its type or a key: remove it from `merge`",

@@ -22,7 +22,7 @@ merges the edits or lists the conflict.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from meshnode.engine.conflicts import conflict_store, repeats, revoked_shares
@@ -33,6 +33,7 @@ from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import HEADS_PER_ROW
+from meshnode.merge.edits import common_ancestor
 from meshnode.merge.equal_inserts import find_outdated, may_be_outdated
 from meshnode.merge.heads import KEY_ONLY, Clash, RowHeads
 from meshnode.merge.rows import RowState, merge_events
@@ -86,6 +87,8 @@ class Derivation:
 
         The cases in the table above are tried in order. An event without an ancestry cell makes no claims of its own.
         """
+        if self._reader.counted_columns.note_arriving(event for ranked in events.values() for _, event in ranked):
+            self._derive_again(without=events)
         plain_ranks = [rank for ranked in events.values() for rank, event in ranked if event.ancestry is None]
         has_claims = len(plain_ranks) < sum(map(len, events.values()))
         if not events or self._continue_sole_run([] if has_claims else plain_ranks):
@@ -116,6 +119,13 @@ class Derivation:
             for key, state in states.items():
                 self._derive(key, state, saved_ranks.get(key), [])
         self._trim()
+
+    def _derive_again(self, without: Container[bytes]) -> None:
+        """Derive the other rows that have several heads, because a column that seemed to be a flag is a count."""
+        keys = [key for key in row_heads.keys(self._tx, self._table.no) if key not in without]
+        saved_ranks = row_heads.load(self._tx, self._table.no, keys)
+        for key, (state, _) in row_states.load(self._tx, self._table.no, keys).items():
+            self._derive(key, state, saved_ranks.get(key), [])
 
     # --- The common cases, in which the winners stay the only heads
 
@@ -249,7 +259,7 @@ class Derivation:
         Even an empty list makes later events take the full derivation. It is saved if the winners alone would mislead:
         a cell's heads are not just its winner, or a write excludes an earlier one by its own author.
         """
-        needed = heads.needed(clashes)
+        needed = heads.needed(clashes).union(self._starts_of_counts(key, state, heads, clashes))
         non_winners = sorted(needed - state.ranks())
         if len(non_winners) > HEADS_PER_ROW:
             sample = "too many conflicts in one row: dropped the oldest from the list"
@@ -264,6 +274,19 @@ class Derivation:
             row_heads.save(self._tx, self._table.no, key, non_winners[-HEADS_PER_ROW:])
         elif saved_ranks is not None:
             row_heads.remove(self._tx, self._table.no, key)
+
+    def _starts_of_counts(
+        self, key: bytes, state: RowState, heads: RowHeads, clashes: Sequence[Clash]
+    ) -> Iterator[Rank]:
+        """Yield the write from which each conflict over a number began. Counting both changes needs its value."""
+        for clash in clashes:
+            if clash.column is None or not (winner := heads.winner(clash.column)):
+                continue
+            loser = clash.heads[clash.column]
+            if self._reader.counted_columns.among({clash.column: loser.cells[clash.column]}):
+                earlier = self._reader.writes_below(key, state, min(loser.rank, winner.rank))
+                if start := common_ancestor(earlier, clash.column, loser, winner):
+                    yield start.rank
 
     def _store_clashes(
         self, key: bytes, clashes: Sequence[Clash], mergeable: Collection[bytes], new: Sequence[Event]

@@ -179,6 +179,7 @@ class AppTable:
     paths: Paths = field(default_factory=Paths)
     rowid: str = ""  # a name for the rowid, if the profile states the key
     has_loose_key: bool = False  # nothing keeps that key unique; of the rows with one key, only the first syncs
+    totals: frozenset[str] = frozenset()  # the columns that triggers write, once `totals.with_totals` has found them
 
     @cached_property
     def quoted(self) -> str:

@@ -19,7 +19,7 @@ from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.adoption import resolution as file_resolution
 from meshnode.features.adoption.rows import base_of
-from meshnode.features.conflicts import moved_edits, resolution
+from meshnode.features.conflicts import counting, moved_edits, resolution
 from meshnode.features.conflicts.causes import DELETED, Group
 from meshnode.features.conflicts.plans import Pick, Plan, Scope, dismiss, shown_descendants
 from meshnode.features.conflicts.sides import Candidate, candidates, card_sides, clashing_columns, is_gone
@@ -34,6 +34,7 @@ CURRENT: Final = "current"
 """Stands for the choice that keeps what the application sees."""
 VALUE: Final = "value"
 DISMISS: Final = "dismiss"
+COUNT: Final = "count"
 
 _SENTENCES: Final = 3  # in a summary
 _EDITABLE: Final = 20_000  # characters of the longest text that a card offers for editing
@@ -169,6 +170,8 @@ class Card:
             subject = _SUBJECTS[Kind.DELETE].format(removed="given another key")
         elif lead.is_unconverted:
             subject = f"{lead.column} was not converted"
+        elif self._causes.is_equal_count(lead):
+            subject = f"equal counts in {lead.column}"
         elif lead.is_suspected_delete:
             subject = "may have been deleted"
         elif lead.kind is Kind.SAME_ID:
@@ -316,7 +319,7 @@ class Card:
         }[self._lead.kind]()
 
     def _for_cell(self) -> Iterator[Option]:
-        """Offer each version of the cell, its current value if that is none of them, and the user's own value."""
+        """Offer each version of the cell, their changes added up, its current value, and the user's own value."""
         row, column, entries = self._group.row, self._lead.column or "", self._group.entries
         versions = candidates(self._causes, self._group)
         for each in versions:
@@ -332,6 +335,10 @@ class Card:
             )
         if self._causes.is_missing(row) or self._lacks_file():
             return  # no other value can be written
+        if (total := counting.counted_value(self._causes.tx, self._group)) is not None:
+            label = "Count both" if len(versions) == 2 else f"Count all {len(versions)}"
+            effect = f"Adds up the changes, and sets {column} to {total!s} on every device."
+            yield Option(COUNT, label, effect, [Pick(self._lead, {column: total})], entries[1:])
         now = self._causes.values(row).get(column)
         if not any(each.shown for each in versions):
             picks, effect = [Pick(self._lead, {column: now})], f"Leaves {column} as it is now, on every device."

@@ -21,6 +21,7 @@ from meshnode.features.conflicts import versions
 from meshnode.features.conflicts.value_display import brief
 from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.features.definitions.versions import AppVersion
+from meshnode.merge.counts import is_number
 from meshnode.model.conflict import ID_BYTES, Kind, Side
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
@@ -42,11 +43,12 @@ _UNREADABLE: Final = (NotFoundError, CorruptStateError, EnvelopeError)  # none o
 
 
 class Batch(NamedTuple):
-    """A source of many similar conflicts: a migration to one version, on any device, or counters that are equal."""
+    """A source of many similar conflicts: a migration to one version, on any device, or one column's equal counts."""
 
     schema: str
     version: AppVersion | None = None
-    is_equal_counts: bool = False
+    table: str = ""  # these two are set for equal counts
+    column: str = ""
 
 
 class Removal(NamedTuple):
@@ -123,14 +125,23 @@ class Causes:
     def batch(self, entries: Iterable[Conflict]) -> Batch | None:
         """Return the batch to which one of a group's open conflicts belongs, or None."""
         listed = [each for each in entries if each.is_open]
-        for each in listed:
-            rule = declared_rules.in_effect(self.tx, each.table_no, {}).get(each.column) if each.column else None
-            if rule is MergeRule.SUM and each.ours.value == each.theirs.value:
-                return Batch(self._tables.numbered(self.tx, each.table_no).schema, is_equal_counts=True)
+        for each in filter(self.is_equal_count, listed):
+            return Batch(self.schema(each.row), table=self.table(each.row), column=each.column or "")
         # A file that holds an edit back has no event for its own value. The repeat of that conflict has.
         repeats = (x for each in listed if each.active for x in conflict_store.joined_with(self.tx, each.id))
         found = (self.migration_at(x.table_no, (x.ours.rank, x.theirs.rank)) for x in chain(listed, repeats))
         return next(filter(None, found), None)
+
+    def is_equal_count(self, entry: Conflict) -> bool:
+        """Return whether both sides of a conflict have one number, and it is in doubt only because both may count."""
+        column, value = entry.column, entry.ours.value
+        if column is None or entry.is_unconverted or not is_number(value) or value != entry.theirs.value:
+            return False
+        if declared_rules.in_effect(self.tx, entry.table_no, {}).get(column) is MergeRule.SUM:
+            return True
+        # Equal references can mean two rows, and a migration's result can have another unit.
+        is_migrated = self.migration_at(entry.table_no, (entry.ours.rank, entry.theirs.rank))
+        return not is_migrated and column not in self.parent_names(entry.row, {column: value})
 
     def migration_at(self, table_no: int, ranks: Iterable[Rank]) -> Batch | None:
         """Return the migration with which one of a table's writes was captured, preferring the later write."""
@@ -360,7 +371,7 @@ class Causes:
             return f"{first} wrote two competing values for {column}" + (f": {one} and {other}" if shows_values else "")
         if shows_values:
             return f"{first} set {column} to {one} while {second} set it to {other}"
-        return f"{first} and {second} both changed {column}"
+        return f"{first} and {second} both changed {column}" + (f" to {one}" if self.is_equal_count(entry) else "")
 
     def _verb(self, entry: Conflict) -> str:
         """Return "added" if the conflicting write inserted the row, or else "edited"."""

@@ -30,7 +30,7 @@ def card_ids(causes: Causes, entries: Sequence[Conflict]) -> list[str]:
     joined = _join(causes, by_cause)
     for cause_id, of_cause in by_cause.items():
         if batch := causes.batch(of_cause):
-            joined[cause_id] = text_id((batch.schema, batch.version and batch.version.id, batch.is_equal_counts))
+            joined[cause_id] = text_id((batch.schema, batch.version and batch.version.id, batch.table, batch.column))
     return [joined[each] for each in cause_ids]
 
 

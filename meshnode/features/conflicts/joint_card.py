@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from meshnode.api.views.common import Value
 from meshnode.api.views.conflicts import CardSide, SettleReceipt
-from meshnode.features.conflicts.cards import CURRENT, VALUE, Card, Option, version_name
+from meshnode.features.conflicts.cards import COUNT, CURRENT, VALUE, Card, Option, version_name
 from meshnode.features.conflicts.causes import Group
 from meshnode.features.conflicts.plans import Scope
 from meshnode.features.conflicts.sides import transaction_side
@@ -51,6 +51,8 @@ class JointCard(Card):
     def _find_option(self, choice: str | bytes, value: Value) -> Option:
         if choice == CURRENT and self._causes.batch(self._group.entries):  # no one device wrote all that is shown
             return self._joined([each._find_option(choice, value) for each in self._parts], [*self._authors])
+        if choice == COUNT:
+            return self._counted([each._find_option(choice, value) for each in self._parts])
         return super()._find_option(choice, value)
 
     def _title(self) -> str:
@@ -83,7 +85,8 @@ class JointCard(Card):
         return [transaction_side(self._causes, self._groups, each) for each in self._authors.values()]
 
     def _choices(self) -> Iterator[Option]:
-        offered = [[each for each in part._choices() if each.sites] for part in self._parts]
+        of_parts = [list(part._choices()) for part in self._parts]
+        offered = [[each for each in options if each.sites] for options in of_parts]
         # Devices whose sides take the same choices, such as two that edited what a third deleted, share an option.
         by_names = dict[tuple[str, ...], tuple[list[Option], list[bytes]]]()
         for site in self._authors:
@@ -97,10 +100,13 @@ class JointCard(Card):
         keeps = [each for options in offered for each in options if each.name == "keep"]
         if len(keeps) == len(offered) and ("keep",) * len(keeps) not in by_names:
             yield replace(self._joined(keeps, [*self._authors]), label="Keep all these rows", sites=())
+        counts = [each for options in of_parts for each in options if each.name == COUNT]
+        if len(counts) == len(self._parts):
+            yield self._counted(counts)
         # In one row, such as a text and the time of its edit, the user may still want to merge the text by hand.
         if len(self._rows) == 1:
             effect = f"Sets {self._lead.column} to what you enter, on every device. The other columns stay undecided."
-            own = (each for each in self._parts[0]._choices() if each.name == VALUE)
+            own = (each for each in of_parts[0] if each.name == VALUE)
             yield from (replace(each, label=f"Write another {self._lead.column}", effect=effect) for each in own)
 
     def _joined(self, chosen: Sequence[Option], sites: Sequence[bytes]) -> Option:
@@ -126,6 +132,11 @@ class JointCard(Card):
             is_current=is_current,
             cascades=any(each.cascades for each in chosen),
         )
+
+    def _counted(self, chosen: Sequence[Option]) -> Option:
+        """Return the option that adds up the changes in each part."""
+        effect = f"Adds up the devices' changes to {pluralize(len(self._groups), 'value')}, on every device."
+        return replace(self._joined(chosen, [*self._authors]), label=chosen[0].label, effect=effect, sites=())
 
     def _present_state(self) -> str:
         return "what is shown now stays"

@@ -24,13 +24,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cache
 from itertools import chain
 from typing import Any, NamedTuple
 
 from meshnode.api.views.common import Values
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import AllExcept, LocalChange
-from meshnode.engine.apply.local_writes import write_changes
+from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.context import Context
@@ -57,6 +58,7 @@ from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.tokens import is_reference_of
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
+from meshnode.store.tables.counted_columns import CountedColumns
 from meshnode.store.tables.pending_rows import RowId
 
 _NeedsParent = Callable[[BoundTable, BaseRow, Reference], bool]
@@ -129,6 +131,7 @@ class Plan:
         self, scope: Scope, picks: Sequence[Pick], *, verbatim: bool = False, children: Container[RowId] = ()
     ) -> None:
         self.keeps_edits = False  # a merge rule has added other edits to a chosen value
+        self._counted_columns = cache(self._find_counted_columns)
         self._is_verbatim, self._children = verbatim, children
         self._undoes = defaultdict[RowId, dict[str, Ranges]](dict)  # the rejected edits, by row and column with a rule
         self.changes: dict[RowId, list[LocalChange]] = {}  # by row
@@ -235,9 +238,16 @@ class Plan:
             change = change.marked(read=AllExcept(unread))
         # A chosen delete is marked as deliberate, so that a concurrent decision to keep the row conflicts with it.
         is_chosen_delete = change.columns is None and any(each.is_delete for each in picks)
-        deliberate = [None] if is_chosen_delete else [*self._undoes[row]]
+        # So is a number, so that the same decision on another device does not count as a second change.
+        numbers = self._counted_columns(row.table_no).among(change.columns or {})
+        deliberate = [None] if is_chosen_delete else [*self._undoes[row], *numbers]
         settles = frozenset(settled).union(change.view.settles if change.view else ())
         return change.marked(settles=settles, deliberate=deliberate, undoes=self._undoes[row])
+
+    def _find_counted_columns(self, table_no: int) -> CountedColumns:
+        context = self._scope.context
+        entry = context.tables.numbered(self._tx, table_no)
+        return CountedColumns(self._tx, require_table(context, self._tx, entry.schema, entry.name)[1])
 
     def _undecided_edits(self, row: RowId, settled: set[bytes]) -> list[str]:
         """Return the columns that the plan's delete of a row clears, although their conflict stays open.

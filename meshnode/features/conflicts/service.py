@@ -21,7 +21,7 @@ from meshnode.errors import BusyError, NotFoundError, UsageError
 from meshnode.features.adoption.rows import Workspace
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.conflicts import batch_card, grouping, ruled_cell, versions
-from meshnode.features.conflicts.cards import CURRENT, VALUE, Card, own_cells
+from meshnode.features.conflicts.cards import VALUE, Card, own_cells
 from meshnode.features.conflicts.causes import Batch, Causes, Group
 from meshnode.features.conflicts.conflict_queries import content_id_of, listed_sides, shown_side, stored_conflicts
 from meshnode.features.conflicts.joint_card import card_for
@@ -139,9 +139,9 @@ class ConflictService:
 
         chosen = await self._runtime.storage.read(preferred_site) if choice is None else choice
         receipts = [await decisions.settle(self._runtime, card, choice, prefer) for card in cards.values()]
-        if choice == batch_card.KEEP_ALL:
-            batches = await self._batches(groups)
-            receipts += [await self._keep_all(each) for each in dict.fromkeys(batches) if each]
+        if choice in batch_card.PART_CHOICES:
+            batches = [each if batch_card.offers(each, choice) else None for each in await self._batches(groups)]
+            receipts += [await self._settle_all(each, choice) for each in dict.fromkeys(batches) if each]
             groups = [card for card, batch in zip(groups, batches, strict=True) if not batch]
         shown = set(conflict_ids)
 
@@ -150,19 +150,23 @@ class ConflictService:
 
         return [*receipts, *await self._for_each_card(groups, settle, writes=True)]
 
-    async def _keep_all(self, batch: Batch) -> SettleReceipt:
-        """Keep what is shown in each of a batch's conflicts. One that refuses does not hold up the others."""
+    async def _settle_all(self, batch: Batch, choice: str) -> SettleReceipt:
+        """Make a choice in each of a batch's conflicts. One that refuses does not hold up the others."""
+
+        def settle(card: Card) -> SettleReceipt:
+            return card.settle(batch_card.PART_CHOICES[choice])
+
         parts = await self._read(lambda causes: batch_card.parts(causes, batch))
         ids, chunks = [each for part in parts for each in part.ids], defaultdict[object, list[Group]](list)
         for at, part in enumerate(each for each in parts if each.lead.kind is Kind.CELL):
             chunks[part.row.table_no, at // _CELLS_AT_ONCE].append(part)
         # Signing many cells at once is faster. The parts of a refused chunk are then tried one by one.
-        await self._for_each_card([*chunks.values()], lambda card: card.settle(CURRENT), writes=True)
+        await self._for_each_card([*chunks.values()], settle, writes=True)
         rest = await self._read(lambda causes: [[each] for each in batch_card.parts(causes, batch)])
-        receipts = await self._for_each_card(rest, lambda card: card.settle(CURRENT), writes=True)
+        receipts = await self._for_each_card(rest, settle, writes=True)
         still_open = {each.hex() for each in await self._read(partial(batch_card.open_ids, batch=batch))}
         refusals = [each.text for each in receipts if not each.settled and still_open.intersection(each.conflicts)]
-        text = f"{len(refusals):,} stay open: {refusals[0]}" if refusals else batch_card.LABEL
+        text = f"{len(refusals):,} stay open: {refusals[0]}" if refusals else batch_card.LABELS[choice]
         return SettleReceipt(conflicts=ids, title=batch_card.title(batch, len(ids)), settled=not refusals, text=text)
 
     async def _batches(self, cards: Sequence[list[Group]]) -> list[Batch | None]:

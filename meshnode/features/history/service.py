@@ -34,6 +34,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
+from meshnode.store.tables.counted_columns import CountedColumns
 from meshnode.store.tables.pending_rows import RowId
 
 BATCH_ROWS: Final = 10_000  # per transaction
@@ -167,7 +168,8 @@ def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange
     entry, destination = require_table(context, tx, *parse_table(step.view.table))
     conflicts = conflict_store.derived(tx, destination.no, step.key_bytes)
     rejected = frozenset(each.id for each in conflicts if step.rejects(each))
-    view = View(AllExcept(step.unlisted), settles=rejected, undoes=step.undoes)
+    numbers = CountedColumns(tx, destination).among(step.cells or {})  # the same undo elsewhere is no second change
+    view = View(AllExcept(step.unlisted), settles=rejected, undoes=step.undoes, deliberate=numbers)
     change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes), view=view)
     if step.cells is None:  # the step deletes the row
         yield change(None)

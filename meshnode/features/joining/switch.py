@@ -58,6 +58,7 @@ _MESH_KEYS: Final = (
     "iroh_record_*",
     "blob_peer_*",
     "one_run_*",
+    "flag_columns_*",
     meta.REWOUND_AT,
 )
 

@@ -69,8 +69,12 @@ def cut_by(tx: Queryable, signer: bytes, schema: str, table: str) -> HistoryCut 
 
 def definitions_of(tx: Queryable, schema: str, table: str) -> list[TableDefinition]:
     """Return each signer's latest definition of a table, oldest first."""
-    found = _read(tx, "schema = ? AND name = ? AND NOT cut ORDER BY issued, signer", schema, table)
-    return [each.body for each in found]
+    return [each.body for each in signed_definitions_of(tx, schema, table)]
+
+
+def signed_definitions_of(tx: Queryable, schema: str, table: str) -> list[Published[TableDefinition]]:
+    """Return those definitions with their signers."""
+    return _read(tx, "schema = ? AND name = ? AND NOT cut ORDER BY issued, signer", schema, table)
 
 
 def generation(tx: Queryable) -> int:

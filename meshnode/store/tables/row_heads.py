@@ -7,8 +7,10 @@ their authors. Any other row's entry lists the further events that its heads fol
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Final
 
+from meshnode.merge.counts import CountedCell, is_number
 from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
 from meshnode.merge.rows import RowState
 from meshnode.model import ancestry
@@ -21,6 +23,7 @@ from meshnode.store.log import event_log
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.tables.counted_columns import CountedColumns
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.renames import with_current_names
 from meshnode.store.tables.row_states import chunks
@@ -75,6 +78,11 @@ def remove(tx: Tx, table_no: int, key: bytes) -> None:
     tx.execute("DELETE FROM meshnode_heads WHERE table_no = ? AND key = ?", (table_no, key))
 
 
+def keys(tx: Tx, table_no: int) -> list[bytes]:
+    """Return the keys of a table's rows that have an entry, which include all rows with several heads."""
+    return [key for (key,) in tx.execute("SELECT key FROM meshnode_heads WHERE table_no = ?", (table_no,))]
+
+
 def _unpack(packed: bytes) -> set[Rank]:
     return {packed[end - RANK_BYTES : end] for end in range(RANK_BYTES, len(packed) + 1, RANK_BYTES)}
 
@@ -93,6 +101,7 @@ class HeadReader:
         self._sites = sites
         self._table = table
         self._periods = periods
+        self.counted_columns = CountedColumns(tx, table)
 
     def among(self, state: RowState, ranks: Collection[Rank], new: Iterable[Event] = ()) -> RowHeads:
         """Return the heads among a row's winners, the events of its entry, and new events."""
@@ -102,8 +111,10 @@ class HeadReader:
 
     def of_history(self, key: bytes, state: RowState) -> RowHeads:
         """Return the heads among a row's logged events, except those that await a large value or do not apply."""
-        logged = event_log.of_row(self._tx, self._table.no, key, annotations=True)
-        return self.of_events(state, self._applied(key, state, logged))
+        return self.of_events(state, self.logged_events(key, state))
+
+    def logged_events(self, key: bytes, state: RowState) -> Iterator[Event]:
+        return self._applied(key, state, event_log.of_row(self._tx, self._table.no, key, annotations=True))
 
     def back_to(self, key: bytes, state: RowState, ranks: Collection[Rank], values: Mapping[str, object]) -> RowHeads:
         """Return the heads of `among`, with the history back to the replaced write that each of `values` names.
@@ -137,7 +148,11 @@ class HeadReader:
 
     def of_events(self, state: RowState, events: Iterable[Event]) -> RowHeads:
         """Return the heads among these events, with placeholders for the winners that are not among them."""
-        writes = {write.rank: write for write in map(self.write_of, events)}
+        writes, counts = {}, None
+        for event in events:
+            counts = counts or LoggedCounts(self, event.key_bytes, state)
+            writes[event.rank] = write = self.write_of(event)
+            write.counts = counts
         # The merge state still names a winner whose event was evicted, but not its values or ancestry.
         for rank in state.ranks() - writes.keys():
             cells = {name: None for name, won in without_internal(state.columns).items() if won == rank}
@@ -174,3 +189,41 @@ class HeadReader:
         claims = ancestry.decode_untrusted(cell)
         aliases = self._table.aliases
         return {name and aliases.get(name, name): each for name, each in claims.items()} if aliases else claims
+
+
+class LoggedCounts:
+    """The counts of one row. Its history is read only once two concurrent writes have numbers to compare."""
+
+    def __init__(self, reader: HeadReader, key: bytes, state: RowState) -> None:
+        self._reader = reader
+        self._key = key
+        self._state = state
+
+    def are_separate(self, one: Write, other: Write, column: str) -> bool:
+        """Return whether both writes have changed a count, each without the other's change."""
+        if one is other or not all(is_number(each.cells.get(column)) for each in (one, other)):
+            return False
+        cell = self.cell(column)
+        return cell is not None and cell.are_separate(one, other) and not self.is_flag(cell)
+
+    def cell(self, name: str) -> CountedCell | None:
+        """Return a cell's history, or None if the declaration of its column rules out a count."""
+        columns = self._reader.counted_columns
+        column = columns.get(name)
+        return column and CountedCell(self.history, column, self._followers, columns.is_migrated)
+
+    def is_flag(self, cell: CountedCell) -> bool:
+        return cell.may_be_flag() and self._reader.counted_columns.holds_only_flags(cell.name)
+
+    @cached_property
+    def _events(self) -> list[Event]:
+        return list(self._reader.logged_events(self._key, self._state))
+
+    @cached_property
+    def history(self) -> RowHeads:
+        return self._reader.of_events(self._state, self._events)
+
+    @cached_property
+    def _followers(self) -> set[Rank]:
+        """The writes that name another, which the first write of a row does not."""
+        return {each.rank for each in self._events if each.ancestry and ancestry.names_write_untrusted(each.ancestry)}

@@ -173,3 +173,24 @@ async def test_prefer_warns_if_a_check_refuses_the_chosen_value(tmp_path: Path) 
             done = await meshnode("conflicts", "resolve", conflict.id, "--prefer", "desk", home=path)
             (new,) = await lap.conflicts()
             assert f"new conflict: see `meshnode conflicts show {new.id[:8]}`" in done.err
+
+
+@pytest.mark.slow
+async def test_two_equal_sales_are_shown_and_counted() -> None:
+    async with LocalMesh("desk", "lap") as mesh:
+        desk, lap = mesh
+        await desk.add_table("items", {"id": "TEXT"}, {"stock": "INTEGER"})
+        await desk.put("items", {"id": "tea"}, {"stock": 10})
+        await mesh.wait_synced()
+        await mesh.partition()
+        for node in mesh:
+            await node.put("items", {"id": "tea"}, {"stock": 9})
+        await mesh.heal()
+        await mesh.wait_synced()
+        path = Path((await lap.status()).home)
+        async with ControlServer(lap, Home(path, Config())):
+            shown = (await meshnode("conflicts", "show", "tea", home=path)).out
+            assert "Count both\n  Adds up the changes, and sets stock to 8" in shown
+            done = await meshnode("conflicts", "resolve", "tea", "--choose", "count", home=path)
+            assert (done.code, done.out) == (0, "Item “tea”: equal counts in stock. Chosen: Count both.\n")
+        assert (await lap.get("items", {"id": "tea"})).columns == {"stock": 8}

@@ -114,3 +114,19 @@ def test_a_migrations_conflicts_are_one_card_from_which_each_can_be_opened(brows
         page.get_by_role("button", name="Keep what is shown for all").click()
         expect(page.get_by_text("No unresolved conflicts")).to_be_visible()
         assert bar_during_request == [True]
+
+
+def test_the_equal_counts_of_a_column_are_counted_together(browser, apart):
+    keys = [{"id": name} for name in ("tea", "jam")]
+    for each in apart:
+        each.do(each.node.add_table("items", {"id": "TEXT"}, {"stock": "INTEGER"}))
+        for stock in (10, 9):
+            for key in keys:
+                each.do(each.node.put("items", key, {"stock": stock}))
+    reconnect(lap := apart[1])
+    with visiting(browser, lap) as (page, _):
+        page.goto(f"{lap.origin}/conflicts")
+        expect(page.locator(".case h3")).to_have_text(["Equal counts in stock of items: 2 conflicts"])
+        page.get_by_role("button", name="Count both for all").click()
+        expect(page.locator("#said")).to_contain_text("You chose: Count both for all.")
+    assert [lap.do(lap.node.get("items", key)).columns["stock"] for key in keys] == [8, 8]

@@ -44,17 +44,17 @@ async def test_other_devices_apply_the_edit_of_an_absent_author_and_yield_to_its
 
 
 @history("api", rules={}, devices=3)
-async def test_a_repeated_edit_does_not_conflict_with_an_equal_one(mesh, a, b, c):
+async def test_a_repeated_edit_conflicts_with_an_equal_one_only_in_a_count(mesh, a, b, c):
     for device in (a, b):
         await insert(mesh, device)
     await mesh.connect([b, c])
     await asyncio.sleep(5)
     mesh.cut(b)
     for device in (a, b):
-        await edit(mesh, device, "new", views=1)
+        await edit(mesh, device, "new", views=1, title="Wasps")
     await mesh.connect([a, c])
     await asyncio.sleep(5)
-    await expect(mesh, "new", views=1)
+    await expect(mesh, "new", views=1, title="Wasps", conflicts=("views",))
 
 
 @history("api", rules={})

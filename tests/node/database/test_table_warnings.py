@@ -92,18 +92,6 @@ def test_each_doubtful_table_is_reported_at_every_start_until_it_is_declared(tmp
         assert (sync_status(node).state, warned(node)) == ("up to date", [])
 
 
-@pytest.mark.parametrize("remedy", [{"merge": {"counts.n": "sum"}}, {"synced": ["counts"]}, {"local": ["counts"]}])
-def test_a_total_that_a_trigger_keeps_is_reported_until_it_is_declared(desk, remedy):
-    file = desk.home.path / "a.db"
-    counts = "CREATE TABLE counts (name TEXT PRIMARY KEY, n INTEGER)"
-    trigger = "CREATE TRIGGER added AFTER INSERT ON tags BEGIN UPDATE counts SET n = n + 1; END"
-    with pytest.warns(SyncWarning, match="Column 'n' of table 'counts' in a.db is a total"):
-        commit(desk.database(file), TAGS, counts, trigger)
-    assert warned(desk) == [("running-total", "counts")]
-    desk.database(file, **remedy)
-    assert warned(desk) == []
-
-
 def test_a_second_file_is_told_to_take_a_name_and_then_syncs(mesh, desk):
     mesh.add("lap")
     files = []

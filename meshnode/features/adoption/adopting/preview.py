@@ -12,11 +12,9 @@ from typing import Final
 from meshnode.api.views.adoption import AdoptedView
 from meshnode.engine.core.context import Context
 from meshnode.features.adoption.adopting.lifecycle import Proposal
-from meshnode.features.adoption.declarations.findings import unmerged_totals
 from meshnode.features.adoption.migrations import table_choice
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.profiles.selection import root_names
-from meshnode.features.adoption.state.questions import flags
 from meshnode.features.adoption.state.session import Host
 from meshnode.features.adoption.state.workspace import mesh_schema
 from meshnode.features.app_files import app_file, id_blocks, schema
@@ -82,15 +80,8 @@ def _stale_indexes(db: sqlite3.Connection, profile: Profile) -> Iterator[str]:
 
 
 def _risks(db: sqlite3.Connection, proposal: Proposal, tables: Sequence[AppTable], *, dry_run: bool) -> Iterator[str]:
-    """Warn of totals, of ids that will grow or change, and of a SQLite that is unsafe beside the application."""
+    """Warn of ids that will grow or change, and of a SQLite that is unsafe beside the application."""
     profile = proposal.options.profile
-    for table, column in unmerged_totals(db, proposal.options, tables):
-        yield (
-            f"a trigger keeps a total in column {quoted(column)} of {quoted(table)}, which can miss changes that two "
-            f"devices make at once, without a conflict: keep the table local ({flags('--local', [table])}), or give "
-            "a count or sum a merge rule (`meshnode table alter TABLE --merge COLUMN=sum`) if only one device creates "
-            "its row"
-        )
     numbered = [each for each in tables if each.rowid_key and profile.table(each.name).ids is not Ids.OWN]
     small = [each.name for each in numbered if not each.has_moving_key and id_blocks.largest_id(db, each) < 2**31]
     if small and profile.id_block is None and profile.name not in catalog.shipped():

@@ -328,7 +328,8 @@ class Comparison:
         compared = self._table.app.columns.keys() - self._workspace.latest_columns(self._table)
         is_equal = not differing(dict(first.columns or {}), self._base.mesh_row, compared)
         is_one_version = all(self._provenance.order(x) in (Order.SAME, Order.UNKNOWN) for x in (first.rank, edit))
-        return is_equal and is_one_version and merge_rules.get(name) is not MergeRule.SUM
+        has_amount = name in self._workspace.amounts_in_totals(self._table, self._base.mesh_row)
+        return is_equal and is_one_version and not has_amount and merge_rules.get(name) is not MergeRule.SUM
 
     def _had_same_input(self, name: str, rank: Rank) -> bool:
         """Return whether the migration at `rank` converted the same write that the file showed in a cell.

@@ -146,11 +146,13 @@ def find(workspace: Workspace, row: RowId, base: BaseRow) -> RowMerge | None:
 def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[LocalChange]:
     """Return the changes that record a conflict for each sum that our hidden row and the shown one both began with.
 
-    If two devices each add a song with `plays = 1`, the merged row has 1, although that may have been two plays.
+    If two devices each add a song with `plays = 1`, the merged row has 1, although that may have been two plays. The
+    same goes for a total that a trigger keeps.
     """
     tx, table, site = workspace.tx, workspace.tables[row.table_no], workspace.context.site
     sums = [name for name, rule in workspace.merge_rules(table).items() if rule is MergeRule.SUM]
-    if not sums or base.rival is None or store_rows.author(tx, row) != site:
+    totals = workspace.amounts_in_totals(table, base.mesh_row)
+    if not (sums or totals) or base.rival is None or store_rows.author(tx, row) != site:
         return []
     if table.token and not token_keys.born_ms(base.values[table.token]):  # it predates adoption, and may be a copy
         return []
@@ -169,6 +171,7 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
         if value and value != defaults.get(name) and (not base.merged or value == shown.first_amount(name))
     ]
     view = FileView(workspace, shown.row, shown.stored, [])
+    names += (name for name in totals if base.mesh_row[name] == rival.mesh_row.get(name))
     for name in names:
         ours, theirs = (Version(each.stored.newest([name]), each.base.mesh_row.get(name)) for each in (hidden, shown))
         view.add_conflict(name, ours, theirs, names)

@@ -15,11 +15,11 @@ from meshnode.features.adoption.profiles.mistakes import ProfileError
 from meshnode.features.adoption.state.bindings import SAME_NAME
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
-from meshnode.features.app_files import app_file, checkout_schema, foreign_keys, ledgers, schema, totals
+from meshnode.features.app_files import app_file, checkout_schema, foreign_keys, ledgers, schema
 from meshnode.features.app_files.tables import AppTable
 from meshnode.model.collations import fold_case
 from meshnode.model.declarations import Declarations, covers
-from meshnode.model.profiles import ANY, literal
+from meshnode.model.profiles import ANY
 from meshnode.store.tables.adopted_files import FileOptions, FileState, Finding
 
 _TYPO_SIMILARITY: Final = 0.8
@@ -34,21 +34,9 @@ def check_schema(
         found += _in_local_tables(db, session.options, declared, local)
         for table in tables:
             found += _in_synced_table(db, declared, table, local)
-        found += (Finding("running-total", *each) for each in unmerged_totals(db, session.options, tables))
         if app_file.POSITION in session.present:  # otherwise the file is described again once that is installed
             found += _skipped_triggers(db, session.path, tables)
     _record(session, found)
-
-
-def unmerged_totals(db: sqlite3.Connection, options: FileOptions, tables: Sequence[AppTable]) -> list[tuple[str, str]]:
-    """Return the table and column of each total that a trigger keeps, and that no rule or declaration covers."""
-    chosen, synced = options.chosen.profile, options.declared.synced if options.declared else ()
-    return [
-        (table, column)
-        for table, column in totals.find(db, tables)
-        if fold_case(column) not in map(fold_case, options.profile.table(table).merge)
-        and not (covers(synced, table) or literal(table) in chosen.tables or chosen.name in catalog.shipped())
-    ]
 
 
 def misspellings(db: sqlite3.Connection, options: FileOptions) -> list[Finding]:

@@ -278,14 +278,16 @@ class Matcher:
     def _record_equal_sums(
         self, workspace: Workspace, row: RowId, stored: StoreRow, skipped: list[str], at_ms: int
     ) -> None:
-        """Record a conflict for each `sum` column that equals another device's write, which the file may not have seen.
+        """Record a conflict for each sum or total that equals another device's write, which the file may have missed.
 
         If both devices raised a count from 4 to 5, the values are equal although one increment is missing.
         """
         site, table = workspace.context.site, self._table
         rules = {**table.profile.merge, **workspace.merge_rules(table)}  # the profile's are declared after matching
         defaults = {**table.checks.defaults, **table.profile.defaults}
-        for name in (each for each in rules if rules[each] is MergeRule.SUM and each not in skipped):
+        sums = [name for name, rule in rules.items() if rule is MergeRule.SUM]
+        totals = [name for name in workspace.amounts_in_totals(table, stored.values) if name not in rules]
+        for name in (each for each in (*sums, *totals) if each not in skipped):
             rank, value = stored.newest([name]), stored.values.get(name)
             if value and value != defaults.get(name) and rank[SITE_OF_RANK] != site:
                 ours = Version.local(site, at_ms, value)

@@ -134,6 +134,7 @@ def _definition(
             filled_ms=binding.filled.get(name, _NOT_FILLED)[0],
             filled_all=binding.filled_every_row(name),
             computed_by=binding.computed_by.get(name, b""),
+            by_trigger=name in app.totals,
         )
         for name, column in app.columns.items()
     ]

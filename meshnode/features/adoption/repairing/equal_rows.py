@@ -47,6 +47,8 @@ def own_edits(workspace: Workspace, row: RowId, base: BaseRow) -> dict[RowId, li
     provenance, edit_ranks = workspace.provenance(table), [rank for each in edits.values() for rank in each.values()]
     if differing(one, other, names) or any(map(provenance.came_with_migration, edit_ranks)):
         return None
+    if not set(names).isdisjoint(workspace.amounts_in_totals(table, one)):
+        return None  # each row's total has an amount that the other lacks
     if any(provenance.order(rank) not in (Order.SAME, Order.UNKNOWN) for rank in (*inserts.values(), *edit_ranks)):
         return None  # values of different versions cannot be compared
     changes = {}

@@ -62,10 +62,12 @@ class Yielding:
         workspace, table, stored = self._workspace, self._workspace.tables[twin.row.table_no], twin.stored
         ours, theirs = (self._starters.resolve(digests_of(workspace, table, each)) for each in (row, stored.values))
         their_edits, rules = self.edited(table, stored.values, twin.originals), workspace.merge_rules(table)
+        sums = [name for name, rule in rules.items() if rule is MergeRule.SUM]
+        counts = {*sums, *workspace.counts_among(table, {name: row.get(name) for name in edited})}
         result = Contribution([], [], [])
         for name in table.app.columns:
             is_disputed = name in edited and name in their_edits
-            if ours[name] == theirs[name] and not (is_disputed and rules.get(name) is MergeRule.SUM):
+            if ours[name] == theirs[name] and not (is_disputed and name in counts):
                 continue
             began_alike = any(one.may_equal(other, name) for one in originals for other in twin.originals)
             order = workspace.provenance(table).order(stored.newest([name]))

@@ -1,0 +1,59 @@
+"""SQLite says which columns of the synced tables are written by triggers."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from meshnode.features.app_files import schema, totals
+from meshnode.model.profiles import Profile
+
+TABLES = """
+CREATE TABLE notes (id INTEGER PRIMARY KEY, body TEXT, size INTEGER AS (length(body)));
+CREATE TABLE counts (name TEXT PRIMARY KEY, label, "Count" INTEGER);
+CREATE TABLE staging (n);
+CREATE VIEW tally AS SELECT 1 AS n;
+"""
+RAISE = "UPDATE OR IGNORE Counts SET count = count + 1"
+
+
+def found(*triggers):
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(TABLES)
+        for at, (event, body) in enumerate(triggers):
+            db.execute(f"CREATE TRIGGER t{at} {event} BEGIN {body}; END")
+        tables, _ = schema.describe(db, ["notes", "counts"], Profile())
+        for _ in range(2):  # the second time, sqlite3 has the statements in its cache
+            columns = {f"{table.name}.{name}" for table in totals.with_totals(db, tables) for name in table.totals}
+        return columns
+
+
+@pytest.mark.parametrize(
+    "event",
+    ["AFTER INSERT ON notes", "BEFORE DELETE ON notes", "UPDATE OF body ON notes", "INSTEAD OF UPDATE ON tally"],
+)
+def test_an_update_makes_only_its_own_columns_totals(event):
+    assert found((event, RAISE)) == {"counts.Count"}
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "REPLACE INTO counts (count, name) SELECT count + 1, name FROM counts",
+        "INSERT INTO counts VALUES ('n', 'x', 1) ON CONFLICT (name) DO UPDATE SET count = count + 1",
+        "DELETE FROM counts; INSERT INTO counts SELECT 'n', 'x', count(*) FROM notes",
+    ],
+)
+def test_an_insert_writes_every_column(body):
+    assert found(("AFTER INSERT ON notes", body)) == {"counts.Count", "counts.label"}
+
+
+def test_a_trigger_that_only_reads_or_deletes_keeps_no_total():
+    body = "INSERT INTO staging SELECT count FROM counts; DELETE FROM counts; SELECT 'UPDATE counts SET count = 1'"
+    assert found(("AFTER INSERT ON notes", body)) == set()
+
+
+def test_any_column_may_be_a_total_if_a_trigger_that_reaches_it_needs_the_applications_function():
+    first = ("AFTER INSERT ON notes", "INSERT INTO staging VALUES (1)")
+    second = ("AFTER INSERT ON staging", "UPDATE counts SET count = weigh(new.n)")
+    assert found(first, second) == {"counts.Count", "counts.label"}

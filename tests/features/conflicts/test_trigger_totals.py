@@ -1,0 +1,181 @@
+"""A total that triggers keep in a synced table is right or a conflict, in a database that declares nothing."""
+
+import sqlite3
+from contextlib import closing, contextmanager
+
+import pytest
+
+from meshnode.testing import BlockingLocalMesh
+
+pytestmark = pytest.mark.slow
+ENTRIES = "CREATE TABLE entries (id INTEGER PRIMARY KEY, kind TEXT, memo TEXT, cents INTEGER);"
+BY_NAME = "CREATE TABLE totals (kind TEXT PRIMARY KEY, n INTEGER);"
+BY_ID = "CREATE TABLE totals (id INTEGER PRIMARY KEY, kind TEXT UNIQUE, n INTEGER);"
+ENTERED = "CREATE TRIGGER entered AFTER INSERT ON entries BEGIN {}; END;"
+ADD = "UPDATE totals SET n = n + 1 WHERE kind = new.kind"
+COUNT = "(SELECT count(*) FROM entries WHERE kind = new.kind)"
+UPSERT = "INSERT INTO totals (kind, n) VALUES (new.kind, 1) ON CONFLICT (kind) DO UPDATE SET n = n + 1"
+CREATE = "INSERT OR IGNORE INTO totals (kind, n) VALUES (new.kind, 0);"
+STEPS = {
+    "added": ENTERED.format(CREATE + ADD),
+    "recomputed": ENTERED.format(f"{CREATE} UPDATE totals SET n = {COUNT} WHERE kind = new.kind"),
+    "upsert": ENTERED.format(UPSERT),
+    "replace": ENTERED.format(f"INSERT OR REPLACE INTO totals (kind, n) VALUES (new.kind, {COUNT})"),
+    "nested": "CREATE VIEW tally AS SELECT kind FROM totals;"
+    f"CREATE TRIGGER tallied INSTEAD OF INSERT ON tally BEGIN {UPSERT}; END;"
+    + ENTERED.format("INSERT INTO tally VALUES (new.kind)"),
+}
+
+
+def run(db, script):
+    with closing(db.connect()) as connection:
+        connection.executescript(script)
+
+
+def query(db, sql):
+    with closing(db.connect()) as connection:
+        return connection.execute(sql).fetchall()
+
+
+def sync(mesh):
+    mesh.heal()
+    mesh.wait_synced(timeout_s=15)
+    mesh.wait_synced(timeout_s=15)  # a device may answer what it has received
+    mesh.partition()
+
+
+@contextmanager
+def ledgers(schema, names=("a", "b")):
+    with BlockingLocalMesh(*names) as mesh:
+        files = [node.database(node.home.path / "app.db") for node in mesh]
+        for db in files:
+            with db.migration(version=1):
+                run(db, schema)
+        sync(mesh)
+        yield mesh, files
+
+
+def enter(db, memo, kind="food"):
+    run(db, f"INSERT INTO entries (kind, memo, cents) VALUES ('{kind}', '{memo}', 500)")
+
+
+def count_all(mesh, files):
+    """Check that every device lists a conflict, count all changes, and return the totals that the files then have."""
+    sync(mesh)
+    assert all(node.conflicts() for node in mesh)
+    first, *_ = mesh
+    receipts = first.settle_conflicts([each.id for each in first.conflicts()], choice="count")
+    assert all(each.settled for each in receipts), receipts
+    sync(mesh)
+    assert not any(node.conflicts() for node in mesh)
+    return [query(db, "SELECT n FROM totals") for db in files]
+
+
+@pytest.mark.parametrize(("table", "steps"), [*(("by name", each) for each in STEPS), ("by id", "upsert")])
+def test_each_device_creates_the_total_and_later_raises_it(table, steps):
+    with ledgers(ENTRIES + (BY_ID if table == "by id" else BY_NAME) + STEPS[steps]) as (mesh, files):
+        for total in (2, 4):
+            for at, db in enumerate(files):
+                enter(db, f"entry {total + at}")
+            assert count_all(mesh, files) == [[(total,)]] * 2
+
+
+@pytest.mark.parametrize("table", [BY_NAME, BY_ID], ids=["by name", "by id"])
+def test_three_devices_create_the_total(table):
+    with ledgers(ENTRIES + table + STEPS["upsert"], "abc") as (mesh, files):
+        for at, db in enumerate(files):
+            enter(db, f"entry {at}")
+        assert count_all(mesh, files) == [[(3,)]] * 3
+
+
+def test_a_later_entry_does_not_outdate_the_total_that_another_device_has_created():
+    with ledgers(ENTRIES + BY_NAME + STEPS["upsert"]) as (mesh, files):
+        for at, db in enumerate([*files, files[0]]):
+            enter(db, f"entry {at}")
+        assert count_all(mesh, files) == [[(3,)]] * 2
+
+
+def test_nor_does_it_if_the_rows_have_different_ids():
+    with ledgers(ENTRIES + BY_ID + STEPS["upsert"]) as (mesh, files):
+        for at, db in enumerate([*files, files[0]]):
+            enter(db, f"entry {at}")
+        sync(mesh)
+        assert [[each.kind for each in node.conflicts()] for node in mesh] == [["unique"]] * 2
+
+
+def test_a_total_that_replace_has_moved_to_a_new_id_is_not_added_up_from_zero():
+    with ledgers(ENTRIES + BY_ID + STEPS["replace"]) as (mesh, files):
+        enter(files[0], "first")
+        sync(mesh)
+        for at, db in enumerate(files):
+            enter(db, f"entry {at}")
+        sync(mesh)
+        for node in mesh:
+            (card,) = node.explain_conflicts([each.id for each in node.conflicts()])
+            assert "count" not in [each.name for each in card.choices]
+
+
+def test_a_trigger_that_is_added_later_makes_its_column_a_total():
+    with ledgers(ENTRIES + BY_NAME) as (mesh, files):
+        for at, db in enumerate(files):
+            run(db, STEPS["upsert"])
+            enter(db, f"entry {at}")
+        assert count_all(mesh, files) == [[(2,)]] * 2
+
+
+@pytest.mark.parametrize("table", [BY_NAME, BY_ID], ids=["by name", "by id"])
+@pytest.mark.parametrize("is_starter", [True, False], ids=["starter row", "total"])
+def test_devices_that_were_used_before_pairing_do_not_lose_a_count_silently(table, is_starter):
+    with BlockingLocalMesh("a") as mesh:
+        mesh.add("b", paired=False)
+        a, b = mesh
+        for node, memo in ((a, "Bus"), (b, "Tea")):
+            db = node.database(node.home.path / "app.db")
+            with db.migration(version=1):
+                run(db, ENTRIES + table + STEPS["upsert"])
+                run(db, "INSERT INTO totals (kind, n) VALUES ('food', 10)" if is_starter else "")
+            enter(db, memo)
+        b.join(a.invite().invite)
+        sync(mesh)
+        assert [each.column for each in b.conflicts()] == ["n"]
+
+
+def test_references_flags_and_the_results_of_migrations_need_no_conflict():
+    schema = """
+    CREATE TABLE lists (id INTEGER PRIMARY KEY, name TEXT);
+    CREATE TABLE tasks (id INTEGER PRIMARY KEY, list REFERENCES lists, done INTEGER, seen BOOLEAN, price INTEGER);
+    CREATE TRIGGER ticked AFTER UPDATE OF done ON tasks BEGIN UPDATE tasks SET seen = 1 WHERE id = new.id; END;
+    """
+    with ledgers(schema) as (mesh, files):
+        run(files[0], "INSERT INTO lists VALUES (5, 'Home'), (6, 'Work'); INSERT INTO tasks VALUES (1, 5, 0, 0, 3)")
+        sync(mesh)
+        for db in files:
+            run(db, "UPDATE tasks SET list = 6, done = 1")
+            with db.migration(version=2):
+                run(db, "UPDATE tasks SET price = price * 100")
+        sync(mesh)
+        assert [node.conflicts() for node in mesh] == [[], []]
+        assert query(files[0], "SELECT * FROM tasks") == [(1, 6, 1, 1, 300)]
+
+
+def test_a_sale_in_an_adopted_file_counts(tmp_path):
+    paths = [tmp_path / f"{name}.db" for name in "ab"]
+    for path in paths:
+        with closing(sqlite3.connect(path)) as db:
+            db.executescript("CREATE TABLE products (id INTEGER PRIMARY KEY, name TEXT, stock INTEGER)")
+    with BlockingLocalMesh("a", "b") as mesh:
+        for node, path in zip(mesh, paths, strict=True):
+            node.adopt_file(path, whole=False)
+        with closing(sqlite3.connect(paths[0])) as db, db:
+            db.execute("INSERT INTO products (name, stock) VALUES ('Tea', 10)")
+        sync(mesh)
+        for path in paths:
+            with closing(sqlite3.connect(path)) as db, db:
+                db.execute("UPDATE products SET stock = stock - 1")
+        sync(mesh)
+        first, _ = mesh
+        (conflict,) = first.conflicts()
+        assert first.settle_conflicts([conflict.id], choice="count")[0].settled
+        sync(mesh)
+        with closing(sqlite3.connect(paths[0])) as db:
+            assert db.execute("SELECT stock FROM products").fetchall() == [(8,)]
