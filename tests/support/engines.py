@@ -203,6 +203,7 @@ class _OneConnection(Database):
     def __init__(self, connection: sqlite3.Connection, fault: Fault) -> None:
         self.path, self.sqlite, self._fault, self._connection = Path(":memory:"), sqlite3, fault, connection
         self._timing, self._guard, self._key = Timing(), FileGuard(self.path), None
+        connection.set_authorizer(skip_write_guards)
         self._queries = QueryCache(connection)
 
     def close(self) -> None:

@@ -21,7 +21,7 @@ from meshnode.errors import MeshError
 from meshnode.features.integrity.check import check_store
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
-from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.sqlite.database import GUARD_PREFIX, Tx, no_fault
 from meshnode.store.tables import queries
 from support.engines import MemoryBench
 from support.mesh_context import START_MS
@@ -218,7 +218,8 @@ class Run:
     def look(self, table: str) -> None:
         """Reload the table's definition from SQLite."""
         sql = "SELECT sql FROM sqlite_master WHERE tbl_name = ? AND type IN ('table', 'trigger') ORDER BY type"
-        statements = tuple(each for (each,) in self.bench.sql(sql, table))
+        # The guards refuse only other programs' writes, so they are no part of what the node's writes must satisfy.
+        statements = tuple(each for (each,) in self.bench.sql(sql, table) if GUARD_PREFIX not in each)
         judge = oracle_for(table, statements) if statements else None
         self.tables[table] = judge if judge is not None and judge.usable else None
 
