@@ -8,14 +8,15 @@ Most rows are never saved. A read therefore only notes its page, and the next sa
 
 from __future__ import annotations
 
+import itertools
 import os
 import sys
 import threading
 import weakref
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
-from itertools import chain, compress, count
+from itertools import compress
 from operator import length_hint
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
@@ -61,7 +62,7 @@ class Reading(msgspec.Struct, frozen=True, gc=False):
 
     page: Page  # without its cells
     cells: Sequence[Any]
-    uuid: object  # the row's own UUID object, if its key has one
+    uuid: object  # the row's own object for its first UUID field, which is usually the key
 
 
 class Version(msgspec.Struct, eq=False, gc=False):
@@ -88,24 +89,23 @@ class Version(msgspec.Struct, eq=False, gc=False):
         return _in_use(self.holder)[0]
 
 
-class _Batch(NamedTuple):
+class _Batch(msgspec.Struct, gc=False):
     """A page whose rows have yet to be indexed."""
 
     page: Page
     holder: Holder
-    uuids: Sequence[object]  # empty unless the key has one
-    row_bytes: int
+    uuids: Sequence[object]  # empty unless the rows have any
+    size: int
 
-    @property
-    def size(self) -> int:
-        return self.row_bytes * len(self.holder)
-
-    def in_use(self) -> _Batch:
-        """Return the batch without the rows that the program has let go of."""
-        if all(kept := _in_use(self.holder)):
-            return self
+    def in_use(self) -> _Batch | None:
+        """Return the batch without the rows that the program has let go of, or None if that is all of them."""
+        kept = _in_use(self.holder)
+        count = sum(kept)
+        if count in (0, len(kept)):
+            return self if count else None
         page = self.page._replace(cells=list(compress(self.page.cells, kept)))
-        return _Batch(page, list(compress(self.holder, kept)), list(compress(self.uuids, kept)), self.row_bytes)
+        holder, uuids = list(compress(self.holder, kept)), list(compress(self.uuids, kept))
+        return _Batch(page, holder, uuids, self.size * count // len(kept))
 
 
 class SeenRows:
@@ -117,7 +117,7 @@ class SeenRows:
         self._versions: dict[Version, None] = {}  # oldest first
         self._by_object: dict[int, Version] = {}  # the latest of each
         self._by_key = defaultdict[tuple[Source, tuple[Any, ...] | None], list[Version]](list)
-        self._numbers = count()
+        self._numbers = itertools.count()
         self._size = 0
         self._next_trim = RECENT_BYTES
         self.renew_lock()
@@ -134,11 +134,10 @@ class SeenRows:
     def add_page(self, page: Page, rows: Sequence[object], uuids: Sequence[object]) -> None:
         """Note that the program has got these objects, one for each row of the page."""
         sample = page.cells[:: len(rows) // _SAMPLES + 1]
-        row_bytes = _size(chain.from_iterable(sample), len(page.names) * len(sample)) // len(sample)
-        batch = _Batch(page, _hold(rows), uuids, row_bytes)
+        batch = _Batch(page, _hold(rows), uuids, sum(map(_size, sample)) * len(rows) // len(sample))
         with self._lock:
             self._batches.append(batch)
-            self._grow(row_bytes * len(rows))
+            self._grow(batch.size)
 
     def add_saved(
         self, source: Source, row: object, values: Mapping[str, Scalar], reading: Reading | None, base: object = None
@@ -150,7 +149,7 @@ class SeenRows:
             # A second holder would keep an object without weak references in use for ever.
             holder = earlier.holder if earlier else _hold([row])
             version = Version(source, holder, id(row), reading, values, of_base.holder if of_base else None)
-            version.size = _size(values.values(), len(values))
+            version.size = _size(values.values())
             self._add(version, self._key(source, values))
             self._limit_key(version)
             self._grow(version.size)
@@ -198,7 +197,8 @@ class SeenRows:
 
     def _index_batches(self) -> None:
         batches, self._batches = self._batches, []
-        for page, holder, uuids, row_bytes in batches:
+        for batch in batches:
+            page, holder, uuids, row_bytes = batch.page, batch.holder, batch.uuids, batch.size // len(batch.holder)
             assert page.origin is not None
             layout, is_certain = page._replace(cells=()), page.origin.is_verbatim
             key_readers = {each: _key_reader(page.names, self.key_names(each)) for each in page.origin.sources}
@@ -232,7 +232,7 @@ class SeenRows:
             if newer_bytes < RECENT_BYTES or version in needed:
                 versions.append(version)
             newer_bytes += version.size
-        self._batches = [each for each in reversed(batches) if each.holder]
+        self._batches = list(filter(None, reversed(batches)))
         if len(versions) < len(self._versions):
             self._versions = dict.fromkeys(reversed(versions))
             self._index_again()
@@ -257,8 +257,8 @@ def _in_use(holder: Holder) -> list[bool]:
     return [references > _ONLY_IN_A_LIST for references in map(sys.getrefcount, holder)]
 
 
-def _size(values: Iterable[Any], cells: int) -> int:
-    return _CELL_BYTES * cells + sum(map(length_hint, values))
+def _size(cells: Collection[Any]) -> int:
+    return _CELL_BYTES * len(cells) + sum(map(length_hint, cells))
 
 
 def _key_reader(names: Sequence[str], key_names: Sequence[str]) -> Callable[[Sequence[Any]], tuple[Any, ...] | None]:
