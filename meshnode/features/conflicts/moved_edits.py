@@ -161,7 +161,9 @@ class MovedRow:
         parents = {each.cell: ranks[name] for each in references for name in each.columns if name in ranks}
         cells = large_values.load_available(tx, lookup_values(tx, self._workspace.context.sites, {**ranks, **parents}))
         if ranks.keys() - cells.keys():
-            raise UsageError("the edit is no longer in the log, or its content has not arrived: write the row directly")
+            raise UsageError(
+                "the edit is no longer in the log, or its content has not arrived: write the row, then choose `current`"
+            )
         return {**dict.fromkeys(parents), **cells}
 
     def _read_by_editor(self, change: LocalChange, ranks: Mapping[str, Rank]) -> list[str]:

@@ -79,7 +79,9 @@ def chosen_cells(context: Context, tx: Tx, conflict: Conflict, choice: Choice) -
         return choice
     side = load_side(tx, context.sites, choice, conflict.column)
     if not side.kept:
-        raise UsageError("that value is no longer in the log, or its content has not arrived: write the row directly")
+        raise UsageError(
+            "that value is no longer in the log, or its content has not arrived: write the row, then choose `current`"
+        )
     if isinstance(side.value, dict):
         cells = side.value
     elif conflict.column is None:
@@ -174,7 +176,7 @@ def _check_restorable(values: DeletedValues, conflict: Conflict, state: RowState
     if tombstone is not None and not values.are_known(key, tombstone, lacks_columns=lacks_columns):
         raise UsageError(
             "this device may lack some of the deleted row's values: try again once it is up to date, resolve the "
-            "conflict on the device that edited it or deleted it, or write the row directly"
+            "conflict on the device that edited it or deleted it, or write the row and choose `current`"
         )
 
 
