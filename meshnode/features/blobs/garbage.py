@@ -78,9 +78,9 @@ def release_row(tx: Tx, table_no: int, key: bytes, in_other_rows: Container[Blob
     """Let `collect` remove the blobs that only this row has, as soon as its events are gone."""
     found = tx.execute(
         "SELECT no, hash, size FROM meshnode_blobs"
-        " WHERE no IN (SELECT blob_no FROM meshnode_blob_refs WHERE table_no = ?1 AND key = ?2) AND NOT EXISTS"
-        " (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = meshnode_blobs.no AND (table_no, key) <> (?1, ?2))",
-        (table_no, key),
+        " WHERE no IN (SELECT blob_no FROM meshnode_blob_refs WHERE table_no = ? AND key = ?) AND NOT EXISTS"
+        " (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = meshnode_blobs.no AND (table_no, key) <> (?, ?))",
+        (table_no, key, table_no, key),
     )
     for number, hash_, size in found.fetchall():
         if Blob(hash_, size) not in in_other_rows:

@@ -80,11 +80,12 @@ def _search_database(database: DatabaseFile, without: Collection[str], cancelled
 
 def _search_table(tx: Tx, table: str) -> set[Blob]:
     columns = [quote(name) for name in _names(tx, "SELECT name FROM pragma_table_info(?, 'main')", table)]
-    cells = ", ".join(f"CASE WHEN instr({column}, ?1) THEN {column} END" for column in columns)
-    has_one = f"CASE {' '.join(f'WHEN instr({column}, ?1) THEN 1' for column in columns)} END"
-    sql = f"SELECT {cells} FROM main.{quote(table)} NOT INDEXED WHERE {has_one}"  # noqa: S608
+    tests = {column: f"WHEN instr({column}, '{ATTACHMENT_PREFIX}')" for column in columns}
+    cells = ", ".join(f"CASE {test} THEN {column} END" for column, test in tests.items())
+    any_cell = " ".join(f"{test} THEN 1" for test in tests.values())  # a chain of ORs would nest too deeply
+    sql = f"SELECT {cells} FROM main.{quote(table)} NOT INDEXED WHERE CASE {any_cell} END"  # noqa: S608
     found: set[Blob] = set()
-    for row in tx.execute(sql, (ATTACHMENT_PREFIX,)):
+    for row in tx.execute(sql):
         for cell in filter(None, row):
             found |= attachments_in(cell.encode() if isinstance(cell, str) else cell)
     return found
