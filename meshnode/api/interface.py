@@ -212,8 +212,8 @@ class Operations:
 
         `key` and `columns` map column names to SQLite types. `own_numbers` allows an INTEGER PRIMARY KEY, whose values
         the application must keep unique across devices. Adding a table again changes only its `table_class`, if given
-        (see `classify`). Raises RegistrationError if the table cannot be replicated (protocol §5). The result's
-        `warnings` name types such as STRING, which SQLite treats as numeric.
+        (see `classify`). Raises RegistrationError if the table cannot be replicated (protocol §5), or if a new column
+        has a type such as STRING, which SQLite treats as numeric. The result's `warnings` name existing ones.
 
         `renamed` maps former column names to new ones. A column that still has a former name is renamed, and values
         that other devices write under that name reach the column. `merge` sets merge rules, as in `alter_table`.
