@@ -30,9 +30,6 @@ FIRST: Final = b"first"
 HELD: Final = b"held for "
 """With a site id, the changeset of the rows that have been checked out without that site's awaited writes."""
 
-RELEASED: Final = b"released"
-"""The changeset of the rows that were held, and must be checked out again."""
-
 BATCH_ROWS: Final = 2048
 """The rows of one checkout. The application cannot write meanwhile, so only a changeset may make it longer."""
 
@@ -83,16 +80,15 @@ def add_first(tx: Tx, row: RowId, changeset: bytes) -> None:
 
 
 def hold(tx: Tx, row: RowId, sites: Iterable[bytes]) -> None:
-    """Keep a row pending for these sites' writes. No checkout reads it until it is queued again, or released."""
+    """Keep a row pending for these sites' writes. No checkout reads it until it is queued again."""
     for site in sites:
         sql = "INSERT OR IGNORE INTO meshnode_pending (table_no, key, changeset) VALUES (?, ?, ?)"
         tx.execute(sql, (*row, HELD + site))
 
 
-def release_held(tx: Tx, file_no: int) -> None:
-    """Queue a file's held rows for one checkout, since they no longer have their own changesets."""
-    sql = f"UPDATE OR REPLACE meshnode_pending SET changeset = ? WHERE {_IS_HELD} AND changeset <> x'' AND {OF_FILE}"  # noqa: S608
-    tx.execute(sql, (RELEASED, file_no))
+def held(tx: Tx, file_no: int) -> list[RowId]:
+    sql = f"SELECT DISTINCT table_no, key FROM meshnode_pending WHERE {_IS_HELD} AND changeset <> x'' AND {OF_FILE}"  # noqa: S608
+    return row_ids(tx.execute(sql, (file_no,)))
 
 
 def add_table(tx: Tx, table_no: int) -> None:

@@ -7,7 +7,9 @@ import pytest
 from meshnode.errors import BusyError
 from sim.apps import commands
 from sim.apps.actions import send_bundle
+from sim.apps.plan import plan_of
 from sim.apps.profiles import Profile, Rule
+from sim.apps.run import run
 from sim.apps.scenarios import act, play
 from sim.apps.schema import Schema, Table
 
@@ -177,3 +179,10 @@ def test_renumbering_a_parent_leaves_a_child_that_a_newer_version_has_given_anot
         assert [row["r1"] for row in mesh.rows(a)["t0"] if row["id"] == 5] == [6]
 
     assert play(script, "migrations", devices=3, schema=RENAME).findings == []
+
+
+@pytest.mark.parametrize("seed", [2000, 2003])
+def test_a_new_installation_shows_whole_transactions_while_several_older_versions_write(seed):
+    features = "observer", "database", "migrations", "tasks", "late_join", "pages"
+    outcome = run(plan_of(seed, features, range(155)))
+    assert not outcome.findings, outcome.text

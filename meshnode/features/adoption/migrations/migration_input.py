@@ -6,7 +6,7 @@ had, and every write that has arrived since is queued.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Final
 
@@ -15,6 +15,7 @@ from meshnode.features.adoption.state import base_rows, file_conflicts, store_ro
 from meshnode.features.adoption.state.bindings import BoundTable, Scan
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.schema_records import MAX_INPUTS
 from meshnode.store.blobs import waiting_rows
@@ -66,15 +67,22 @@ def _unshown_in(workspace: Workspace, table: BoundTable, keys: list[bytes]) -> I
     bases = base_rows.load(tx, table.no, keys)
     for key, stored in store_rows.load_all(tx, table, keys).items():
         base = bases.get(key)
-        if not (unshown := store_rows.unshown_writes(tx, table, base, stored)):
-            continue
-        yield from (rank for rank, _ in unshown)
-        # The file also lacked any writes that those have replaced, which a member may show while it awaits them.
-        shown = store_rows.shown_clocks(tx, table, base, stored) if base else {}
-        names = {name for _, name in unshown} if stored.state.exists else set(table.cells)
-        for _, event in event_log.of_row(tx, table.no, key):
-            if any(shown.get(name, b"") < event.rank[:CLOCK_BYTES] for name in names.intersection(event.columns or ())):
-                yield event.rank
+        if unshown := store_rows.unshown_writes(tx, table, base, stored):
+            yield from (rank for rank, _ in unshown)
+            shown = store_rows.shown_clocks(tx, table, base, stored) if base else {}
+            names = {name for _, name in unshown} if stored.state.exists else set(table.cells)
+            inserted = min(shown.values(), default=stored.state.tombstone or b"")
+            events = (each for _, each in event_log.of_row(tx, table.no, key) if each.rank > inserted)
+            yield from (each.rank for each in events if _is_unshown(each, names, shown))
+
+
+def _is_unshown(event: Event, names: set[str], shown: Mapping[str, bytes]) -> bool:
+    """Return whether the file lacked a write that one of its unshown cells, `names`, has replaced.
+
+    A member shows such a write while it awaits the later one, so it must not pass for converted.
+    """
+    written = names if event.columns is None else names.intersection(event.columns)
+    return any(shown.get(name, b"") < event.rank[:CLOCK_BYTES] for name in written)
 
 
 def _just_before(hlc: Hlc) -> Hlc:

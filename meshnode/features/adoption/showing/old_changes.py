@@ -15,7 +15,9 @@ Suppose that `desk` is at version 1 and switched off, and that `lap` has convert
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from itertools import starmap
 from typing import Final, NamedTuple
 
 from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
@@ -24,10 +26,11 @@ from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.conversions import Conversions
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
+from meshnode.model.changeset import mark_of
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
-from meshnode.store.log import history_gaps
+from meshnode.store.sqlite import row_hashes
 from meshnode.store.tables import pending_rows, whole_rows
 from meshnode.store.tables.adopted_files import FileState
 from meshnode.store.tables.pending_rows import RowId
@@ -60,7 +63,7 @@ class OldChanges:
         changes = earlier if earlier and is_current and not state.erase else cls(workspace, state)
         if changes.conversions.digest != state.conversions:
             state.conversions = changes.conversions.digest
-            pending_rows.release_held(workspace.tx, workspace.file_no)
+            _queue_held_rows(workspace)
             pending_rows.add(workspace.tx, file_conflicts.active_rows(workspace.tx))
             for table in workspace.tables.values():
                 if changes.conversions.rewritten(table) or table.no in changes.conversions.final:
@@ -133,7 +136,7 @@ class OldChanges:
 
         If 5 euros became 500 cents and then 6 euros, the 500 may be gone, and the 5 must not pass for converted.
         """
-        if not history_gaps.of_table(workspace.tx, workspace.context.tables.numbered(workspace.tx, table.no)):
+        if not workspace.open_cuts(table):
             return False
         ranks, rewritten = earlier.state.columns, self.conversions.rewritten(table)
         for name in stored.state.columns if stored.state.exists else table.app.columns:
@@ -149,3 +152,14 @@ class OldChanges:
         if not all(self.conversions.knows_column(table, rank) for rank in ranks):
             sample = f"table {table.app.name!r} shows changes of an old version that no device has migrated: check them"
             workspace.notice(UNCONVERTED, table, sample)
+
+
+def _queue_held_rows(workspace: Workspace) -> None:
+    """Queue the held rows with their changesets again, so that those appear or wait whole."""
+    tx, by_changeset = workspace.tx, defaultdict[bytes, list[RowId]](list)
+    for row in pending_rows.held(tx, workspace.file_no):
+        marks = starmap(mark_of, row_hashes.clocks(tx, *row))
+        for changeset in sorted({mark.changeset for mark in marks if mark}) or [pending_rows.ALONE]:
+            by_changeset[changeset].append(row)
+    for changeset, rows in by_changeset.items():
+        pending_rows.add(tx, rows, changeset)
