@@ -23,6 +23,7 @@ from meshnode.model.site import SITE_BYTES, SiteKey
 
 STEP_BYTES: Final = 6
 MAX_STEPS: Final = 2048
+MAX_SETTINGS: Final = 16
 MAX_INPUTS: Final = 1024
 ORIGIN_BYTES: Final = 8
 MAX_ORIGINS: Final = 256
@@ -161,6 +162,14 @@ class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
         return {each.name for each in self.columns}
 
 
+class VersionSetting(NamedTuple):
+    """A schema version that the application keeps in an ordinary table."""
+
+    table: str
+    name: str  # of the row or column; empty for the length of a ledger
+    numbers: tuple[int, ...]  # 1.10 is (1, 10)
+
+
 class FileVersion(msgspec.Struct, frozen=True):
     """The migrations that have run on a file."""
 
@@ -168,6 +177,7 @@ class FileVersion(msgspec.Struct, frozen=True):
     steps: tuple[bytes, ...] = ()  # sorted hashes of the migration names in the file's ledgers
     label: str = ""  # for people; it plays no part in comparisons
     declared: int | msgspec.UnsetType = msgspec.UNSET  # the application's own number for the version
+    settings: tuple[VersionSetting, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionChange(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -453,6 +463,9 @@ def _check_version(change: VersionChange) -> None:
     _require(version.number in _INT64, "a version number must fit in 64 bits")
     _require(0 <= (version.declared or 0) <= MAX_REVISION, "a declared version must fit in 63 bits")
     _require(len(version.label.encode()) <= _LABEL_BYTES, f"a version label has at most {_LABEL_BYTES} bytes")
+    _require(len(version.settings or ()) <= MAX_SETTINGS, f"a version has at most {MAX_SETTINGS} settings")
+    for setting in version.settings or ():
+        _require(all(0 <= each <= MAX_REVISION for each in setting.numbers), "a setting's number must fit in 63 bits")
     _require(len(version.steps) <= MAX_STEPS, f"a version has at most {MAX_STEPS} steps")
     _require(all(len(step) == STEP_BYTES for step in version.steps), f"a step has {STEP_BYTES} bytes")
     _require(all(one <= other for one, other in pairwise(version.steps)), "the steps must be sorted")

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 from support.own_database import sql, sync_status, until
 
-from compat.builds import RELEASE_0_4_0, start
+from compat.builds import LATEST_RELEASE, RELEASE_0_4_0, start
 from meshnode.testing import BlockingLocalMesh
 
 pytestmark = pytest.mark.needs("git", "tar")
@@ -41,10 +41,11 @@ def desk():
 
 
 @pytest.fixture
-def lap(build_of, tmp_path, desk):
-    """Return a function that runs a statement on a device with 0.4.0, and returns its rows as text."""
+def lap(request, build_of, tmp_path, desk):
+    """Return a function that runs a statement on a device with 0.4.0 or the parameter, and returns its rows as text."""
+    build = build_of(getattr(request, "param", RELEASE_0_4_0))
     arguments = "-c", OLD_PROGRAM, tmp_path / "lap", desk.invite().invite, f"127.0.0.1:{desk.status().port}"
-    with start(build_of(RELEASE_0_4_0), *arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    with start(build, *arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
 
         def run(statement, version=0):
             print(version, statement, file=process.stdin, flush=True)
@@ -85,3 +86,17 @@ def test_the_release_follows_a_version_change_that_names_its_input(desk, lap, tm
     until(lambda: lap(PRICES) == str([*CENTS, ("Wine", 900)]))
     desk.wait_synced()
     assert (sql(db, PRICES), desk.conflicts()) == ([*CENTS, ("Wine", 900)], [])
+
+
+@pytest.mark.parametrize("lap", [LATEST_RELEASE], indirect=True)
+def test_a_version_in_a_settings_row_delays_nothing_between_us_and_the_release(desk, lap, tmp_path):
+    db = desk.database(tmp_path / "shop.db")
+    settings = "CREATE TABLE settings AS SELECT 'schema_version' AS key, 1 AS value"
+    with db.migration():
+        sql(db, INSTALL, settings)
+    with db.migration():
+        sql(db, "UPDATE settings SET value = 2")
+    lap(INSTALL)
+    lap(ADD)
+    sql(db, "INSERT INTO products (name, price) VALUES ('Wine', 9)")
+    until(lambda: len(sql(db, PRICES)) == 3 and lap(PRICES) == str(sql(db, PRICES)))

@@ -32,7 +32,7 @@ _TEXTS: Final = _UNSYNCED | {
     "repeated-key": "has several rows with the key {detail}, and other devices get only one: delete the duplicates",
     "unkept-reference": "has a foreign key to {detail!r} that sync cannot keep, so a row may lose its parent or get "
     "another: use ordinary columns whose names total at most 112 bytes, and refer to a key or UNIQUE index",
-    "possible-ledger": "syncs, but may record which migrations have run, so that other devices would skip theirs: list "
+    "possible-ledger": "syncs, but may record which migrations have run, which differs between devices: list "
     "it in `local`, or in `synced` if it holds data",
     "local-parent": "syncs, but refers to the local table {detail!r}: list it in `local`, or in `synced` if its rows "
     "need no parent",

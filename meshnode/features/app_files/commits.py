@@ -68,7 +68,7 @@ class Part(NamedTuple):
 
 def fingerprint(db: sqlite3.Connection, options: FileOptions) -> int:
     """Return a checksum of the schema and version. A commit that began with the present ones is no migration."""
-    version = ledgers.read_version(db, ledgers.find_queries(db, ledgers.with_new_ledgers(db, options)))
+    version = ledgers.find_version(db, ledgers.with_new_ledgers(db, options))
     return zlib.crc32(encode(version), setup.schema_checksum(app_file.read_catalog(db), ()))
 
 

@@ -1,4 +1,4 @@
-"""Read a file's version from `user_version` and from the ledgers of migration tools.
+"""Read a file's version from `user_version`, from the ledgers of migration tools, and from `version_settings`.
 
 A ledger is a table such as `django_migrations`. A *step* is the hash of one migration's name.
 
@@ -20,9 +20,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.codec.digest import blake3_256
-from meshnode.features.app_files import foreign_keys, migration_record
+from meshnode.features.app_files import foreign_keys, migration_record, version_settings
 from meshnode.features.app_files.naming import split_words
 from meshnode.features.app_files.schema import application_tables
+from meshnode.features.app_files.version_settings import Search
 from meshnode.model.collations import fold_case
 from meshnode.model.schema_records import MAX_STEPS, STEP_BYTES, FileVersion
 from meshnode.store.tables.adopted_files import FileOptions
@@ -68,11 +69,9 @@ _NAME_COLUMNS: Final = (
     *((name,) for name in ("version_num", "migration_name", "migration_id", "migrationid", "version_id", "version")),
     *((name,) for name in ("name", "migration", "revision", "hash", "filename", "script", "v", "value")),
 )
-_VERSION_SETTING: Final = re.compile(r"(\w+ )?(db|database|schema) ?(version|ver|revision)( major| minor| number)?")
-_SETTINGS_TABLE: Final = re.compile(r"meta|config|setting|system|info|propert|pref|option")
+_ABOUT_MIGRATIONS: Final = re.compile(r"migrat|schema")
 _LABEL_CHARS: Final = 100
 _SAMPLE_ROWS: Final = 64
-_SETTINGS_ROWS: Final = 1000  # the rows that are searched for a version
 
 
 def has_tool_name(name: str) -> bool:
@@ -116,8 +115,8 @@ def with_new_ledgers(
 def may_be_ledger(db: sqlite3.Connection, table: str) -> bool:
     """Return whether a table looks like the ledger of a tool that is not recognized.
 
-    The user must decide. A member with an earlier release syncs such a table as data. If it counted as a ledger here,
-    this file would have a version that the member's file never reaches.
+    It syncs unless the user keeps it local. A member with an earlier release syncs such a table as data. If it gave
+    this file steps, the member's file would never reach that version, so only its length counts, as a setting.
     """
     return not has_tool_name(table) and looks_like_ledger(db, table)
 
@@ -127,22 +126,6 @@ def looks_like_ledger(db: sqlite3.Connection, table: str) -> bool:
     return name in _OTHER_TOOLS or (bool(_LOOKS_LIKE_LEDGER.search(name)) and _is_ledger(db, table))
 
 
-def version_setting(db: sqlite3.Connection, table: str) -> str:
-    """Return the column or row in which a table seems to keep the schema's version, such as `db_version`, or ""."""
-    columns = [*_column_types(db, table)]
-    # The name of a setting is in one of the first columns.
-    starts = ", ".join(f"substr({quote(name)}, 1, {_LABEL_CHARS})" for name in columns[:3])
-    rows = db.execute(f"SELECT {starts} FROM main.{quote(table)} NOT INDEXED LIMIT {_SETTINGS_ROWS}").fetchall()  # noqa: S608
-    names = [value for row in rows for value in row if isinstance(value, str)]
-    if not _SETTINGS_TABLE.search(fold_case(table)):  # elsewhere, a row may describe something else that has a version
-        names = columns if len(rows) == 1 else []
-    elif "version" in map(fold_case, names):
-        return "version"
-    else:
-        names += columns
-    return next((name for name in names if _VERSION_SETTING.fullmatch(" ".join(split_words(name)))), "")
-
-
 def find_queries(db: sqlite3.Connection, options: FileOptions) -> list[str]:
     """Return a query for the migration names of each ledger."""
     local = (name for name in _candidates(db, options) if name not in options.tables)
@@ -150,8 +133,34 @@ def find_queries(db: sqlite3.Connection, options: FileOptions) -> list[str]:
     return [query for query in queries if query]
 
 
-def read_version(db: sqlite3.Connection, queries: Iterable[str]) -> FileVersion:
-    """Return the file's version: its `user_version`, the steps in its ledgers, and what its application declared."""
+def find_searches(db: sqlite3.Connection, options: FileOptions) -> list[Search]:
+    """Return the queries for a version in the tables that are no ledgers, and that the profile does not keep local."""
+    searches: list[Search] = []
+    candidates = _candidates(db, options)
+    for name in application_tables(db):
+        if name in candidates or is_scratch(name) or options.chosen.profile.is_local(name):
+            continue
+        is_named = fold_case(name) in _OTHER_TOOLS or _ABOUT_MIGRATIONS.search(fold_case(name))
+        searches += version_settings.searches(db, name)
+        if is_named and looks_like_ledger(db, name) and (query := _query(db, name)):
+            searches.append(version_settings.length_of(name, query))
+    return searches
+
+
+def find_version(db: sqlite3.Connection, options: FileOptions) -> FileVersion:
+    return read_version(db, find_queries(db, options), find_searches(db, options))
+
+
+def read_version(db: sqlite3.Connection, queries: Iterable[str], searches: Iterable[Search]) -> FileVersion:
+    """Return the file's version: `user_version`, the ledgers' steps, the settings, and any declared version."""
+    version = _declared_version(db, queries)
+    if not (settings := version_settings.read(db, searches)):
+        return version
+    label = ".".join(map(str, settings[0].numbers))
+    return replace(version, settings=settings, label=label if version.label == "0" else f"{version.label}/{label}")
+
+
+def _declared_version(db: sqlite3.Connection, queries: Iterable[str]) -> FileVersion:
     ((number,),) = db.execute("PRAGMA main.user_version").fetchall()
     version = _version(number, tuple(row for query in queries for row in db.execute(query)))
     record = migration_record.read(db)

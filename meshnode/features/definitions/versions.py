@@ -12,9 +12,11 @@ from enum import Enum, auto
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+from msgspec import msgpack
+
 from meshnode.codec.digest import blake3_256
 from meshnode.model.hlc import ZERO, Hlc
-from meshnode.model.schema_records import FileVersion, Published, VersionChange
+from meshnode.model.schema_records import FileVersion, Published, VersionChange, VersionSetting
 
 _ID_BYTES: Final = 8
 
@@ -43,6 +45,7 @@ class AppVersion:
     steps: frozenset[bytes] = field(compare=False)  # hashes of the migrations that the file lists as applied
     label: str = field(compare=False)  # for messages
     declared: int | None = field(default=None, compare=False)  # by the application, in `Database.migration`
+    settings: tuple[VersionSetting, ...] = field(default=(), compare=False)
 
     @classmethod
     def of(cls, version: FileVersion) -> AppVersion:
@@ -50,8 +53,20 @@ class AppVersion:
         parts = [version.number.to_bytes(8, "big", signed=True), *version.steps]
         if declared is not None:
             parts.append(declared.to_bytes(8, "big"))
+        if settings := version.settings or ():
+            parts.append(msgpack.encode(settings))
         digest = blake3_256(b"".join(parts))
-        return cls(digest[:_ID_BYTES], version.number, frozenset(version.steps), version.label, declared)
+        return cls(digest[:_ID_BYTES], version.number, frozenset(version.steps), version.label, declared, settings)
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether the file records no version in any way."""
+        return not (self.number or self.steps or self.settings) and self.declared is None
+
+    def has_higher_setting(self, other: AppVersion) -> bool:
+        """Return whether a setting that both versions have is higher in this one. Earlier releases publish none."""
+        theirs = {(each.table, each.name): each.numbers for each in other.settings}
+        return any(each.numbers > theirs.get((each.table, each.name), each.numbers) for each in self.settings)
 
     def is_within(self, other: AppVersion) -> bool:
         """Return whether the other version lists every migration that this one does."""
@@ -162,6 +177,10 @@ class Versions:
             return Order.UNKNOWN
         if one.declared is not None and other.declared is not None and one.declared != other.declared:
             return Order.OLDER if one.declared < other.declared else Order.NEWER
+        if one.settings != other.settings:
+            higher, lower = one.has_higher_setting(other), other.has_higher_setting(one)
+            if higher != lower:
+                return Order.NEWER if higher else Order.OLDER
         if one == other or (one.number, one.steps) == (other.number, other.steps):  # only one may be declared
             return Order.SAME
         if (one, other) not in self._orders:

@@ -67,8 +67,8 @@ class Database:
         completes.
 
         `version` is a number that grows with each release that migrates. It tells which device is behind where the
-        migration tool's own records do not. `accepts` is the oldest version whose changes this release can read as they
-        are. An older version's changes wait until a device has migrated them.
+        migration tool's own records do not. An older version's changes wait until a device has migrated them, unless
+        `accepts` names the oldest version that this release can read as it is.
 
         Raises UsageError if a transaction is open at either end of the block, and warns if the block has left rows
         without their parent.

@@ -148,22 +148,3 @@ def test_a_possible_ledger_that_comes_later_is_reported(tmp_path):
     a.settle()
     samples = a.transact(lambda _, tx: tx.execute("SELECT sample FROM meshnode_notices").fetchall())
     assert any("--local tortoise_migrations" in sample for (sample,) in samples)
-
-
-@pytest.mark.parametrize(
-    ("table", "rows", "named"),
-    [
-        ("config (id INTEGER PRIMARY KEY, name, value)", "(1, 'ALARM', 8), (2, 'DB_VERSION', 10)", "DB_VERSION"),
-        ("meta (key TEXT PRIMARY KEY, value)", "('version', 63), (x'ff', x'ff')", "version"),
-        ("app_settings (key TEXT PRIMARY KEY, value)", "('app.schemaVersion', 3)", "app.schemaVersion"),
-        ("library (id INTEGER PRIMARY KEY, schema_version)", "(1, 24)", "schema_version"),
-        ("config (key TEXT PRIMARY KEY, value)", "('theme', 'dark'), ('last version seen', 2)", ""),
-        ("server (id INTEGER PRIMARY KEY, db_version)", "(1, 15), (2, 16)", ""),
-        ("todo (id INTEGER PRIMARY KEY, title)", "(1, 'schema version')", ""),
-    ],
-)
-def test_adopting_warns_about_a_schema_version_among_the_settings(table, rows, named, tmp_path):
-    (a,), name = devices(tmp_path, 1), table.split()[0]
-    a.do(f"CREATE TABLE {table}; INSERT INTO {name} VALUES {rows}")
-    warnings = a.adopt().warnings
-    assert [repr(named) in each and f"--local {name}" in each for each in warnings] == [True] * bool(named)

@@ -448,3 +448,38 @@ def test_a_row_waits_alone_if_compaction_has_dropped_its_converted_value(mesh, d
     new = start(mesh.add("tab"), 2)
     mesh.wait_synced()
     assert (prices(there), prices(new)) == (CENTS, {"Water": 0})
+
+
+def start_with_setting(node, release, **declared):
+    """Run the steps that the file's settings row does not count, and return the file with those steps' numbers."""
+    db = node.database(node.home.path / "shop.db")
+    with db.migration(**declared), closing(db.connect()) as connection:
+        connection.execute("CREATE TABLE IF NOT EXISTS settings (key TEXT PRIMARY KEY, value)")
+        (done,) = connection.execute("SELECT total(value) FROM settings WHERE key = 'schema_version'").fetchone()
+        steps = range(int(done), release)
+        record = f"REPLACE INTO settings VALUES ('schema_version', {release})"
+        connection.executescript(";".join(["BEGIN", *(STEPS[each] for each in steps), record, "COMMIT"]))
+    return db, [each + 1 for each in steps]
+
+
+def test_a_version_in_a_settings_row_orders_the_releases(mesh, desk):
+    old, _ = start_with_setting(desk, 1)
+    add(old, EUROS)
+    there, _ = start_with_setting(lap := mesh.add("lap"), 1)
+    new, _ = start_with_setting(tab := mesh.add("tab"), 2)
+    mesh.wait_synced()
+    assert (prices(there), prices(new)) == (EUROS, {})
+    for node, steps in ((tab, []), (lap, [2]), (desk, [2])):
+        assert start_with_setting(node, 2)[1] == steps
+        mesh.wait_synced()
+    assert prices(old) == prices(there) == prices(new) == CENTS
+    assert [each for node in mesh for each in node.conflicts()] == []
+
+
+def test_an_accepted_versions_settings_row_does_not_make_a_migration_run_again(mesh, desk):
+    start_with_setting(lap := mesh.add("lap"), 3, version=3, accepts=2)
+    old, _ = start_with_setting(desk, 2, version=2)
+    add(old, CENTS)
+    mesh.wait_synced()
+    new, steps = start_with_setting(lap, 3, version=3, accepts=2)
+    assert (steps, prices(new), start_with_setting(desk, 3, version=3)[1]) == ([], CENTS, [3])

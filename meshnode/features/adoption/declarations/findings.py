@@ -127,7 +127,7 @@ def _in_synced_table(
             yield Finding("unfit-rule", name, column, rule)
     if covers(declared.synced, name):
         return
-    if ledgers.looks_like_ledger(db, name) or ledgers.version_setting(db, name):
+    if ledgers.looks_like_ledger(db, name):
         yield Finding("possible-ledger", name)
     for key in foreign_keys.declared(db, name):
         if fold_case(key.parent) in map(fold_case, local) and table.local.keys().isdisjoint(key.columns):

@@ -132,7 +132,7 @@ def _shape(db: sqlite3.Connection, options: FileOptions) -> Shape:
     places = db.execute("SELECT name, rowid, rootpage FROM main.sqlite_master WHERE type = 'table'").fetchall()
     return Shape(
         schema=setup.schema_checksum(app_file.read_catalog(db), ()),
-        ledger=AppVersion.of(ledgers.read_version(db, ledgers.find_queries(db, options))).id,
+        ledger=AppVersion.of(ledgers.find_version(db, options)).id,
         tables={name: (row, page) for name, row, page in places if name in names},
         user_version=db.execute("PRAGMA main.user_version").fetchone()[0],
     )

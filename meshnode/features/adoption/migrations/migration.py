@@ -58,7 +58,7 @@ def version_delay_s(session: Session, db: sqlite3.Connection) -> float:
     if session.is_behind and app_file.first_note_ms(db, captured_to) is not None:
         return _DUE_QUIET_S  # a member has upgraded, so any new write may be the same migration
     # Otherwise only a bulk update is suspect, and only in an application that records versions.
-    has_versions = version.number or session.ledgers
+    has_versions = version.number or version.settings or session.ledgers
     return app_file.QUIET_S if has_versions and app_file.has_bulk_update(db, captured_to) else 0
 
 

@@ -88,17 +88,12 @@ def with_descendants(
 
 
 def ledger_warnings(db: sqlite3.Connection, tables: Sequence[AppTable]) -> dict[str, str]:
-    """Return a warning for each of these tables that may be a ledger or have the schema's version, by its name."""
-    suspicions = {}
-    for table in tables:
-        if ledgers.may_be_ledger(db, table.name):
-            suspicions[table.name] = "may list the migrations that have run"
-        elif setting := ledgers.version_setting(db, table.name):
-            suspicions[table.name] = f"its {quoted(setting)} may be the version of the schema"
+    """Return a warning for each of these tables that may be a ledger, by its name."""
     return {
-        name: f"table {name!r} syncs, but {why}. If so, other devices will skip their migrations: on every device, "
-        f"release the file and adopt it with {flags('--local', [name])}"
-        for name, why in suspicions.items()
+        table.name: f"table {table.name!r} syncs, but may list the migrations that have run. If so, keep it local: on "
+        f"every device, release the file and adopt it with {flags('--local', [table.name])}"
+        for table in tables
+        if ledgers.may_be_ledger(db, table.name)
     }
 
 

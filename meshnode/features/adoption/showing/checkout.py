@@ -28,6 +28,7 @@ from meshnode.features.adoption.showing.created_tables import TableWaits
 from meshnode.features.adoption.showing.edits import EditPages, FileEdits
 from meshnode.features.adoption.showing.incoming import Incoming
 from meshnode.features.adoption.showing.old_changes import OldChanges
+from meshnode.features.adoption.showing.version_rows import VersionRows
 from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.features.adoption.state.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.state.file_conflicts import Detail, Version
@@ -97,7 +98,7 @@ def plan(
     batch = next_batch(workspace, tables, old, queue)
     arrivals.observe(workspace, batch)
     former_keys.correct_copies(workspace, batch.rows)
-    incoming = Incoming(workspace, rejected, old)
+    incoming = Incoming(workspace, rejected, old, VersionRows(workspace, tables.missing_elsewhere))
     postponed = [row for row in file_conflicts.awaiting_repair(tx) if row.table_no in workspace.tables]
     # A row that is hidden over its id can be renumbered once a neighboring id shows that the ids are a counter.
     others = (*postponed, *id_clashes.hidden_neighbors(workspace, batch.rows))

@@ -55,6 +55,11 @@ class TableWaits:
             self._defined = set(filterfalse(options.profile.is_local, self._tables_elsewhere(options.schema, present)))
 
     @property
+    def missing_elsewhere(self) -> Collection[str]:
+        """The tables that this file lacks, and another device's copy of it has."""
+        return self._defined
+
+    @property
     def any_missing(self) -> bool:
         """Whether the file lacks a table that a member created during use, or has in its copy of this file."""
         return bool(self._created or self._defined)
