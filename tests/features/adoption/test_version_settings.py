@@ -135,6 +135,17 @@ def test_the_first_version_that_an_application_records_waits_too(tmp_path):
     assert agreed([a, b], "SELECT price FROM notes") == [(300,), (700,)]
 
 
+def test_an_empty_file_waits_for_the_application_to_create_its_tables(tmp_path):
+    (a, b), shape = devices(tmp_path), NAMED["text"]
+    a.do(f"{NOTES}; {shape.create}; {shape.write.format(1)}")
+    a.adopt()
+    b.do("VACUUM")
+    b.receive_records(a)
+    b.adopt()
+    sync(a, b, strict=False)
+    assert b.query("SELECT name FROM sqlite_master WHERE name IN ('notes', 'settings')") == []
+
+
 def test_the_other_settings_sync(tmp_path):
     a, b = installed(tmp_path, NAMED["text"])
     a.do("INSERT INTO settings VALUES ('theme', 'dark'), ('font size', 12)")

@@ -267,7 +267,8 @@ def members_tables(workspace: Workspace, schema: str, taken: Collection[str]) ->
             continue  # another schema, not replicated here, or already in an adopted file
         sources = [each for each in table.in_files() if each[0] != context.site]
         # A version shows that the application has migrations, which it would then run on tables that exist already.
-        if any((version := table.version_at(site)) and (version.number or version.steps) for site, _, _ in sources):
+        versions = (table.version_at(site) for site, _, _ in sources)
+        if any(each and (each.number or each.steps or each.settings) for each in versions):
             return None
         if sources:
             _, definition, file = max(sources, key=lambda source: source[1].issued)
