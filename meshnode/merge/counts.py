@@ -116,11 +116,19 @@ class CountedCell:
         return self._is_change(own[0], other) and any(own[0].agrees_with(each, self.name) for each in theirs)
 
     def _first_value(self, side: Ranges, other: Ranges) -> Cell:
-        """Return what a side's cell had before its changes, if it shares no value with the other side."""
+        """Return what a side's cell had before its changes, or None if unknown. It shares no value with the other."""
         values = [each for each in self._only_in(side, other) if self.name in each.cells]
-        if not values or self._is_change(values[-1], other):
+        if not values:
+            return None
+        first = values[-1]
+        if not self._is_change(first, other):
+            return first.cells[self.name] or 0
+        was_unwritten = self.name not in self._row.writes[-1].cells
+        has_equal = any(first.agrees_with(each, self.name) for each in self._only_in(other, side))
+        is_from_merged_row = first.kind is Kind.ANNOTATION and has_equal
+        if was_unwritten or is_from_merged_row or self._is_insert(first, other):
             return self._default or 0
-        return values[-1].cells[self.name] or 0
+        return None  # it may have started from a value that its ancestry does not name, as in a restored file
 
     def _only_in(self, side: Ranges, other: Ranges) -> list[Write]:
         return [each for each in self._writes if each.rank in side and each.rank not in other]

@@ -47,6 +47,7 @@ from meshnode.model.tokens import without_internal
 from meshnode.runtime.files import Files
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
+from meshnode.store.tables.counted_columns import CountedColumns
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.renames import with_current_names
@@ -344,7 +345,8 @@ class _Plan:
         base, stored = write.base or {}, table.find(change.key)
         rule_columns = table.destination.merged_columns
         is_deleted = before.row is None or before.deleted_state is not None  # by another device, since it was read
-        columns = _edited_columns(write, change.key, before.row, rule_columns)
+        counts = self._counts_of_others(write, table.destination, stored)
+        columns = _edited_columns(write, change.key, before.row, {*rule_columns, *counts})
         if write.is_base_implied and is_deleted:
             columns = dict(_split_key(table.destination, write)[1])  # the row comes back, in conflict with the delete
             self._rows[row_id] = _Planned(queries.Row(dict(change.key), columns, row_id.key, [], []))
@@ -377,6 +379,17 @@ class _Plan:
         # `edits=None` marks every column as a user's edit.
         change = replace(change, columns=columns, view=View(EVERYTHING, stale, edits=None))
         return _with_defaults(change, table.destination, before.row, write)
+
+    def _counts_of_others(
+        self, write: RequestedWrite, table: ReplicatedTable, stored: queries.StoredRow | None
+    ) -> list[str]:
+        """Return the columns that may be counts, and to which another device has given the write's value already."""
+        if stored is None or stored.row is None:
+            return []
+        base, current = write.base or {}, stored.row.columns
+        edits = {name: each for name, each in write.columns.items() if name in base and not _same(base[name], each)}
+        equal = {name: each for name, each in edits.items() if _same(current.get(name), each)}
+        return [name for name in CountedColumns(self._tx, table).among(equal) if not self._is_own(stored, name)]
 
     def _taken_back(
         self, write: RequestedWrite, stored: queries.StoredRow | None, before: _Planned, rule_columns: Container[str]
@@ -472,16 +485,16 @@ class _Plan:
 
 
 def _edited_columns(
-    write: RequestedWrite, key: Container[str], current: queries.Row | None, rule_columns: Container[str]
+    write: RequestedWrite, key: Container[str], current: queries.Row | None, counted: Container[str]
 ) -> dict[str, Scalar]:
     """Return the columns that the caller changed from the write's base, except those that have that value already."""
     base = write.base or {}
     columns = {}
     for name, value in write.columns.items():
         is_edited = name not in key and not (name in base and _same(base[name], value))
-        # Under a merge rule, an edit counts even if the cell has that value: two devices may each have added 1.
-        has_rule = name in rule_columns and name in base
-        if is_edited and (current is None or _differs(current, name, value, write) or has_rule):
+        # In a count or under a merge rule, even an edit to the cell's value counts: two devices may each have added 1.
+        is_counted = name in counted and name in base
+        if is_edited and (current is None or _differs(current, name, value, write) or is_counted):
             columns[name] = value
     return columns
 

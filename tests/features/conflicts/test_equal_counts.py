@@ -221,3 +221,20 @@ async def test_typed_rows_count_decimals_too():
         await settle(next(iter(mesh)), "count")
         await listed(mesh)
         assert await tables[1].get("cash") == Account("cash", 20, Decimal("1.50"), True)
+
+
+@pytest.mark.parametrize("names_base", [True, False])
+async def test_a_save_counts_although_an_equal_change_has_arrived_since_the_row_was_read(names_base):
+    async with LocalMesh("a", "b") as mesh:
+        here, there = [await node.table("accounts", Account).create(key="id") for node in mesh]
+        await here.upsert(Account("cash", 10, Decimal(1), False))
+        await mesh.wait_synced()
+        row = await here.get("cash")
+        await there.patch("cash", cents=9, is_closed=True)
+        await mesh.wait_synced()
+        base = replace(row) if names_base else None
+        row.cents, row.is_closed = 9, True
+        await here.upsert(row, base=base)
+        assert [each.column for each in await listed(mesh)] == ["cents"]
+        await settle(next(iter(mesh)), "count")
+        assert (await here.get("cash")).cents == 8

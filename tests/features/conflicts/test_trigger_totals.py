@@ -158,6 +158,30 @@ def test_references_flags_and_the_results_of_migrations_need_no_conflict():
         assert query(files[0], "SELECT * FROM tasks") == [(1, 6, 1, 1, 300)]
 
 
+def test_a_save_counts_although_the_file_shows_an_equal_change_already():
+    with ledgers(BY_NAME) as (mesh, files):
+        here, there = files
+        run(here, "INSERT INTO totals VALUES ('tea', 10)")
+        sync(mesh)
+        run(there, "UPDATE totals SET n = 9")
+        sync(mesh)
+        here.save("totals", {"kind": "tea", "n": 9}, base={"kind": "tea", "n": 10})
+        assert count_all(mesh, files) == [[(8,)]] * 2
+
+
+def test_a_total_is_not_added_up_from_zero_if_a_save_does_not_say_where_it_started():
+    with ledgers(ENTRIES + BY_NAME + STEPS["upsert"]) as (mesh, files):
+        here, there = files
+        for db, memo in ((here, "Bus"), (there, "Tea")):
+            enter(db, memo)
+            sync(mesh)
+        here.save("totals", {"kind": "food", "n": 7}, base={"kind": "food", "n": 1})
+        sync(mesh)
+        for node in mesh:
+            (card,) = node.explain_conflicts([each.id for each in node.conflicts()])
+            assert "count" not in [each.name for each in card.choices]
+
+
 def test_a_sale_in_an_adopted_file_counts(tmp_path):
     paths = [tmp_path / f"{name}.db" for name in "ab"]
     for path in paths:

@@ -168,6 +168,11 @@ class FileView:
         # A merge rule needs an ancestor even without a clock. It takes a zero or empty default for no value at all.
         defaults = self._workspace.implied_defaults(self._table)
         shown: dict[str, Any] = {name: self._base.values.get(name, defaults.get(name) or None) for name in rules}
+        # So does counting two equal changes.
+        written = {name: value for each in self._changes for name, value in (each.columns or {}).items()}
+        equal = {name: each for name, each in written.items() if same_value(each, self._stored.values.get(name))}
+        counts = self._workspace.counts_among(self._table, equal)
+        shown |= {name: self._base.values[name] for name in counts if name in self._base.values}
         shown |= {name: Shown(clock) for name, clock in clocks.items()}
         return {name: self._shown_lost_value(name) or shown.get(name, UNSEEN) for name in unseen}
 
