@@ -61,6 +61,8 @@ class CountedCell:
         ours, theirs = one.included(self.name), other.included(self.name)
         if not (self._has_change(ours, theirs) and self._has_change(theirs, ours)):
             return False
+        if self._has_conversion(ours, theirs) != self._has_conversion(theirs, ours):
+            return False  # the units may differ; the other side's migration makes that a conflict
         is_unchanged = self._start(ours, theirs) == one.cells[self.name] == other.cells[self.name]
         return not is_unchanged
 
@@ -76,8 +78,7 @@ class CountedCell:
             included = head.included(self.name)
             if not (self._has_change(included, counted) and self._has_change(counted, included)):
                 return None
-            unshared = (*self._only_in(included, counted), *self._only_in(counted, included))
-            if any(self._is_migrated(each.rank) and not self._is_insert(each, NOTHING) for each in unshared):
+            if self._has_conversion(included, counted) or self._has_conversion(counted, included):
                 return None  # the numbers may have different units
             total = _add_difference(total, self._start(included, counted), head.cells[self.name])
             counted |= included
@@ -135,6 +136,11 @@ class CountedCell:
 
     def _has_change(self, side: Ranges, other: Ranges) -> bool:
         return any(self._is_change(each, other) for each in self._only_in(side, other))
+
+    def _has_conversion(self, side: Ranges, other: Ranges) -> bool:
+        """Return whether a migration that only this side includes has rewritten the cell."""
+        migrated = (each for each in self._only_in(side, other) if self._is_migrated(each.rank))
+        return any(not self._is_insert(each, NOTHING) for each in migrated)
 
     def _is_change(self, write: Write, other: Ranges) -> bool:
         """Return whether a write is a change. `other` has the writes of the side that lacks it."""

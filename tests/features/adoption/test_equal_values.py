@@ -33,15 +33,15 @@ def test_an_edit_that_equals_an_unshown_one_conflicts_with_what_replaces_that(tm
     assert {conflict.ours.value, conflict.theirs.value} == {2, None}
 
 
-def test_an_edit_that_equals_an_unshown_one_is_no_conflict(tmp_path):
+def test_an_edit_that_equals_an_unshown_one_is_a_conflict_only_in_a_number(tmp_path):
     devices = a, b = shop(tmp_path, ONE_ROW)
-    write(a, "UPDATE t SET price = 2")
+    write(a, "UPDATE t SET price = 2, data = 'y'")
     b.receive(a)
-    write(b, "UPDATE t SET price = 2", captured=False)
+    write(b, "UPDATE t SET price = 2, data = 'y'", captured=False)
     b.settle()
-    assert (agreed(devices, PRICES), listed(devices)) == ([(2,)], [])
-    a.do("UPDATE t SET price = 3")
-    assert (agreed(devices, PRICES), listed(devices)) == ([(3,)], [])
+    assert (agreed(devices, PRICES), [each.column for each in listed(devices)]) == ([(2,)], ["price"])
+    a.do("UPDATE t SET data = 'z'")
+    assert (agreed(devices, "SELECT data FROM t"), [each.column for each in listed(devices)]) == ([("z",)], ["price"])
 
 
 def test_an_edit_that_equals_an_unshown_one_does_not_split_its_group(tmp_path):
