@@ -36,8 +36,8 @@ _TEXTS: Final = _UNSYNCED | {
     "it in `local`, or in `synced` if it holds data",
     "local-parent": "syncs, but refers to the local table {detail!r}: list it in `local`, or in `synced` if its rows "
     "need no parent",
-    "skipped-trigger": "has a trigger that does not run for other devices' changes ({detail}): define what it needs in "
-    "`setup`, and rebuild what it has missed",
+    "skipped-trigger": "has a trigger that cannot run for other devices' changes ({detail}), so they wait: define what "
+    "it needs in `setup`",
     "unfit-rule": "ignores the merge rule {detail!r}, which does not suit its type or a key: remove it from `merge`",
     "unknown-name": "is declared, but does not exist: did you mean {detail!r}?",
 }

@@ -3,6 +3,7 @@
 A checkout repeats what an application has already done on another device. There, the triggers' writes to synced tables
 were captured, their checks passed, and the tables' ON CONFLICT clauses had their effect. None of that may happen again.
 The triggers' writes to local columns and to other tables, such as a full-text index, must happen on every device.
+If one of those needs code that only the application has, the write fails, and the checkout waits.
 
 So `sqlite_master` is edited inside a savepoint, SQLite loads the result, and the edit is rolled back. The file is
 unchanged and other connections see nothing. The triggers keep their order, which temporary copies would not.
@@ -19,12 +20,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from meshnode.errors import StoreError
 from meshnode.features.app_files import app_file, newer_sqlite, sql_text
 from meshnode.features.app_files.tables import AppTable
 from meshnode.model import sql_tokens
 from meshnode.model.collations import define_collations, fold_case
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.definition import quote
+from meshnode.store.tables.table_writer import is_row_level
 
 # RAISE(IGNORE) and RAISE(FAIL) end the triggers of a row and keep what was written. FAIL also reports an error.
 _STOP: Final = dict.fromkeys(("IGNORE", "FAIL"), "RAISE(IGNORE)")
@@ -76,8 +79,8 @@ class Cascades:
             raise
 
 
-def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
-    """Load the schema for a checkout, and return why some triggers cannot run here, by name. Needs the write lock.
+def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> None:
+    """Load the schema for a checkout. Needs the write lock.
 
     It lasts until the connection is closed or reads the schema again.
     """
@@ -85,31 +88,26 @@ def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> dict[str, str]:
     table_sql = {
         each.name: sql for each in synced.values() if (sql := sql_text.without_on_conflict(each.sql)) != each.sql
     }
-    copies, failed = _copy_triggers(db, synced)
+    copies = _copy_triggers(db, synced)
     hooks = _cascade_hooks(db, [table for name, table in synced.items() if any(each.table == name for each in copies)])
     _load(db, table_sql, [*copies, *hooks])
-    # A trigger needs a function or module of the application. Add them one by one to find out which.
-    if broken := {table for table in {each.table for each in copies} if _missing_code(db, table)}:
-        runnable = [each for each in copies if each.table not in broken]
-        for copy in (each for each in copies if each.table in broken):
-            _load(db, table_sql, [*runnable, copy])
-            if problem := _missing_code(db, copy.table):
-                failed[copy.name] = problem
-            else:
-                runnable.append(copy)
-        _load(db, table_sql, [*runnable, *hooks])
-    return failed
 
 
-def skipped_triggers(db: sqlite3.Connection, path: Path, tables: Collection[AppTable]) -> dict[str, str]:
-    """Return what `load` would, without changing this connection. It takes the write lock only if code is missing."""
-    copies, failed = _copy_triggers(db, {fold_case(table.name): table for table in tables})
-    if not any(_missing_code(db, table) for table in {each.table for each in copies}):
-        return failed
+def lacking_code(db: sqlite3.Connection, path: Path, tables: Collection[AppTable]) -> dict[str, str]:
+    """Return what the triggers of each synced table lack here, if anything. Other devices' changes to it must wait.
+
+    This leaves the connection as it is, and takes the write lock only if code is missing.
+    """
+    copies = _copy_triggers(db, {fold_case(table.name): table for table in tables})
+    suspects = [table for table in tables if _missing_code(db, table.name, copies)]
+    if not suspects:
+        return {}
+    # Only the steps that write synced tables may need it, and a checkout leaves those out.
     with app_file.open_file(path) as other, app_file.transaction(other, write=True):
         for table in tables:
             define_collations(other, table.stand_ins)
-        return load(other, tables)
+        load(other, tables)
+        return {table.name: why for table in suspects if (why := _missing_code(other, table.name, copies))}
 
 
 def _cascade_hooks(db: sqlite3.Connection, tables: Iterable[AppTable]) -> list[_Copy]:
@@ -126,23 +124,19 @@ def _cascade_hooks(db: sqlite3.Connection, tables: Iterable[AppTable]) -> list[_
     return hooks
 
 
-def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tuple[list[_Copy], dict[str, str]]:
-    """Return the triggers that have an effect on local data, and the reasons for those that cannot be read.
+def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> list[_Copy]:
+    """Return the triggers that have an effect on local data.
 
     In the copies, RAISE(IGNORE) and RAISE(FAIL) still stop later triggers, but never the write of a synced row. Steps
     that only validate are dropped, since they passed on the other device.
     """
-    copies, failed = [], {}
+    copies = []
     for database, rowid, name, sql in db.execute(_TRIGGERS):
         if is_capture_trigger(name):
             continue
         if not isinstance(sql, str):
-            failed[str(name)] = "its definition is not UTF-8"
-            continue
+            raise StoreError(f"the definition of trigger {name!r} is not UTF-8: create it again")
         trigger = sql_text.split_trigger(sql)
-        if missing := [why for table, _ in trigger.steps if table and (why := _missing_tokenizer(db, table))]:
-            failed[name] = missing[0]
-            continue
         can_stop = trigger.is_after or trigger.table not in synced  # stopping earlier would skip the row itself
         steps, writes = [], False
         for written_table, step in trigger.steps:
@@ -158,7 +152,7 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> tu
             copies.append(_Copy(rowid, name, trigger.table, sql, writes, database))
     # On a synced table, a trigger that only stops others is needless unless one of those writes.
     tables_to_keep = {each.table for each in copies if each.writes or each.table not in synced}
-    return [each for each in copies if each.table in tables_to_keep], failed
+    return [each for each in copies if each.table in tables_to_keep]
 
 
 def _local_part(step: str, synced: AppTable | None) -> str | None:
@@ -196,14 +190,22 @@ def _missing_tokenizer(db: sqlite3.Connection, table: str) -> str:
     try:
         db.execute(f"SELECT 1 FROM main.{quote(table)} WHERE {quote(table)} MATCH 'meshnode' LIMIT 1").fetchall()  # noqa: S608
     except sqlite3.DatabaseError as error:
-        if not db.in_transaction:  # the database has failed
+        if not is_row_level(error):  # the database has failed
             raise
         return str(error) if str(error).startswith(("no such tokenizer", "unknown tokenizer")) else ""
     return ""
 
 
-def _missing_code(db: sqlite3.Connection, table: str) -> str:
-    """Return which function, collation or module the triggers on a table lack, or an empty string."""
+def _missing_code(db: sqlite3.Connection, table: str, copies: Iterable[_Copy]) -> str:
+    """Return which function, collation, module or tokenizer the triggers on a table lack, or an empty string."""
+    steps = [
+        step for each in copies if each.table == fold_case(table) for step in sql_text.split_trigger(each.sql).steps
+    ]
+    if not steps:
+        return ""
+    for written, _ in steps:
+        if written and (why := _missing_tokenizer(db, written)):
+            return why
     columns = [quote(name) for (name,) in db.execute("SELECT name FROM pragma_table_info(?, 'main')", (table,))]
     for sql in (
         f"INSERT INTO main.{quote(table)} ({', '.join(columns)}) VALUES ({', '.join(['NULL'] * len(columns))})",  # noqa: S608

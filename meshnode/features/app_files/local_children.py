@@ -15,7 +15,7 @@ from itertools import count
 from typing import Any, Final, NamedTuple
 
 from meshnode.features.app_files import foreign_keys, sql_text
-from meshnode.features.app_files.app_file import needs_application_code
+from meshnode.features.app_files.app_file import missing_code_error, needs_application_code
 from meshnode.features.app_files.foreign_keys import ForeignKey
 from meshnode.features.app_files.tables import AppTable, Values, differing
 from meshnode.features.app_files.writer import Edit, unused_value
@@ -90,13 +90,13 @@ class Link:
         return [*map(parent.get, self.parent_columns)]
 
     def _execute(self, sql: str, values: Sequence[Any]) -> list[Any]:
-        """Run a statement. A table that only the application's own functions or collations can use is left alone."""
+        """Run a statement. Raises StoreError if the table needs the application's own code."""
         try:
             return self._db.execute(sql, values).fetchall()
         except sqlite3.OperationalError as error:
-            if not needs_application_code(error):
-                raise
-            return []
+            if needs_application_code(error):
+                raise missing_code_error(error) from error
+            raise
 
 
 class _Parked(NamedTuple):

@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from meshnode.features.app_files import newer_sqlite
+from meshnode.features.app_files import app_file, newer_sqlite
 from meshnode.features.app_files.app_file import placeholder
 from meshnode.features.app_files.tables import AppTable, Values, differing
 from meshnode.model import sql_tokens
@@ -131,10 +131,12 @@ def _replacement(db: sqlite3.Connection, edit: Edit) -> Values | None:
 
 
 def _execute(db: sqlite3.Connection, sql: str, values: Sequence[Any]) -> int:
-    """Run a statement and return its row count. Raises NewerSqliteError if it fails through no fault of the row."""
+    """Run a statement and return its row count. Raises StoreError if it fails through no fault of the row."""
     try:
         return db.execute(sql, values).rowcount
     except sqlite3.OperationalError as error:
+        if app_file.needs_application_code(error):
+            raise app_file.missing_code_error(error) from error
         is_unknown = newer_sqlite.is_unknown_format(error) or newer_sqlite.may_be_jsonb(error, values)
         # The error looks like the row's fault, but a statement that does not even compile would fail for any row.
         if is_row_level(error) and (is_unknown or not _compiles(db, sql, values)):

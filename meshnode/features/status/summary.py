@@ -22,11 +22,12 @@ _LABELS: Final = {"retired": "this device is retired", "not-a-member": "this dev
 _CAVEATS: Final = {  # by the code of a `TableWarning`
     "repeated-key": "rows that repeat a key in {table!r} stay on this device",
     "unkept-reference": "a foreign key of {table!r} is not kept",
-    "skipped-trigger": "a trigger on {table!r} does not run for other devices' changes",
+    "skipped-trigger": "a trigger on {table!r} cannot run for other devices' changes, so they wait",
 }
 _CALLS: Final = {  # by the code of a problem, or of its cause
     "retired": "node.join(invite)",
     "not-a-member": "node.join(invite)",
+    "question-folder": "node.adopt_file(database, roots=...)",
     "sending-paused": "node.resume() on one copy, and node.join(invite) on the other",
     "offline": "node.set_online(True)",
     "network-failed": "node.set_online(True)",

@@ -172,14 +172,42 @@ def test_functions_of_the_application_never_hide_a_row(tmp_path):
         device.functions["fold"] = str.lower
         device.do(
             """CREATE TABLE t (id TEXT PRIMARY KEY, v CHECK (fold(v) <> ''), folded DEFAULT (fold('X')));
-            CREATE TABLE log (line);
-            CREATE TRIGGER synced AFTER INSERT ON t BEGIN UPDATE t SET folded = fold(NEW.v) WHERE id = NEW.id; END;
-            CREATE TRIGGER local AFTER INSERT ON t BEGIN INSERT INTO log VALUES (fold(NEW.v)); END"""
+            CREATE TRIGGER synced AFTER INSERT ON t BEGIN UPDATE t SET folded = fold(NEW.v) WHERE id = NEW.id; END"""
         )
         device.adopt()
     a.do("INSERT INTO t (id, v) VALUES ('x', 'New')")
     assert agreed(mesh, "SELECT * FROM t") == [("x", "New", "new")]
-    assert b.copy.warnings == ["trigger 'local' does not run for other devices' changes: no such function: fold"]
+    assert b.copy.warnings == []
+
+
+@pytest.mark.parametrize(
+    ("local", "missing"),
+    [
+        ("TABLE log (line DEFAULT 0)", "no such function: fold"),
+        ("VIRTUAL TABLE log USING fts3(line, tokenize porter)", "unknown tokenizer: own"),
+        ("VIRTUAL TABLE log USING fts4(line, tokenize=porter)", "unknown tokenizer: own"),
+        ("VIRTUAL TABLE log USING fts5(line, tokenize=porter)", "no such tokenizer: own"),
+    ],
+    ids=["function", "fts3", "fts4", "fts5"],
+)
+def test_changes_wait_rather_than_skip_a_trigger_that_keeps_local_data(tmp_path, local, missing):
+    a, b = devices(tmp_path)
+    line = "fold(NEW.v)" if "fold" in missing else "NEW.v"
+    a.do("CREATE TABLE t (id TEXT PRIMARY KEY, v)")
+    b.do(
+        f"""CREATE TABLE t (id TEXT PRIMARY KEY, v); CREATE {local};
+        CREATE TRIGGER logged AFTER INSERT ON t BEGIN INSERT INTO log VALUES ({line}); END;
+        PRAGMA writable_schema = ON; UPDATE sqlite_master SET sql = replace(sql, 'porter', 'own')"""
+    )
+    a.adopt()
+    b.adopt()
+    assert b.copy.warnings == [f"other devices' changes to table 't' will wait, because of a trigger: {missing}"]
+    commit(a, "INSERT INTO t VALUES ('x', 'New')")
+    b.receive(a)
+    assert missing in b.settle(strict=False)
+    assert (b.query("SELECT * FROM t"), b.conflicts()) == ([], [])
+    b.do("DROP TRIGGER logged")
+    assert agreed([a, b], "SELECT * FROM t") == [("x", "New")]
 
 
 def test_a_write_between_planning_and_locking_is_captured_first(tmp_path, monkeypatch):

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from support.attached import Item, attached, serving_node, shows
 from support.nodes import loopback
-from support.verbs import done
+from support.verbs import call, done
 
 from meshnode import Node
 
@@ -122,7 +122,8 @@ def test_what_may_still_hold_the_row_is_named(app, tmp_path):
         """PRAGMA writable_schema = ON;
         UPDATE sqlite_master SET sql = replace(sql, 'porter', 'own') WHERE name = 'tokenized'"""
     )
-    assert "'tokenized'" in done(home, "forget", "notes", "id=secret").err
+    refused = call(home, "forget", "notes", "id=secret")
+    assert (refused.code, "not yet erased" in refused.err, "no such tokenizer: own" in refused.err) == (1, True, True)
 
 
 async def test_an_application_s_indexes_in_the_store_are_cleaned(tmp_path):

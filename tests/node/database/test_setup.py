@@ -168,11 +168,11 @@ def test_changes_wait_until_the_program_has_passed_its_setup_again(mesh, desk):
     assert sync_status(lap).problems == []
 
 
-def test_a_skipped_trigger_is_a_warning_until_setup_defines_its_function(desk):
+def test_a_trigger_that_cannot_run_is_a_warning_until_setup_defines_its_function(desk):
     db = start(desk, *INDEXED[:2], setup=None)
     # The other trigger writes only a synced table, so its result arrives with the row.
     synced = "CREATE TRIGGER loud AFTER UPDATE ON entries BEGIN UPDATE entries SET memo = shout(memo) WHERE 0; END"
-    with pytest.warns(SyncWarning, match="added: no such function: shout"), db.migration():
+    with pytest.warns(SyncWarning, match="no such function: shout"), db.migration():
         sql(db, INDEXED[2].replace("AFTER", "BEFORE"), synced)
     assert warned(desk) == [("skipped-trigger", "entries")]
     start(desk)

@@ -35,7 +35,8 @@ def check_schema(
         for table in tables:
             found += _in_synced_table(db, declared, table, local)
         if app_file.POSITION in session.present:  # otherwise the file is described again once that is installed
-            found += _skipped_triggers(db, session.path, tables)
+            lacking = checkout_schema.lacking_code(db, session.path, tables)
+            found += (Finding("skipped-trigger", table, detail=why) for table, why in lacking.items())
     _record(session, found)
 
 
@@ -89,12 +90,6 @@ def _unkept_references(db: sqlite3.Connection, options: FileOptions, tables: Seq
             exists = key.on_delete or columns <= {*map(fold_case, table.names)}
             if parent and exists and (parent, columns) not in kept and exempt.isdisjoint(columns):
                 yield Finding("unkept-reference", table.name, ", ".join(key.columns), parent)
-
-
-def _skipped_triggers(db: sqlite3.Connection, path: Path, tables: Sequence[AppTable]) -> Iterator[Finding]:
-    for name, why in checkout_schema.skipped_triggers(db, path, tables).items():
-        found = db.execute("SELECT tbl_name FROM main.sqlite_master WHERE type = 'trigger' AND name = ?", (name,))
-        yield Finding("skipped-trigger", str((found.fetchone() or [name])[0]), detail=f"{name}: {why}")
 
 
 def _in_local_tables(
