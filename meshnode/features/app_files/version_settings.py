@@ -20,7 +20,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from meshnode.features.app_files import foreign_keys
+from meshnode.features.app_files import app_file, foreign_keys
 from meshnode.features.app_files.naming import split_words
 from meshnode.features.app_files.schema import column_names
 from meshnode.model.collations import fold_case
@@ -59,6 +59,13 @@ def numbers_in(value: object) -> tuple[int, ...]:
 
 def searches(db: sqlite3.Connection, table: str) -> Iterator[Search]:
     """Yield the queries for the versions that a table may have. They hold until the schema changes."""
+    with app_file.if_readable():  # a table that needs the application's code stays local, and so does its version
+        for search in _searches(db, table):
+            db.execute(f"EXPLAIN {search.sql}").close()
+            yield search
+
+
+def _searches(db: sqlite3.Connection, table: str) -> Iterator[Search]:
     columns, source = column_names(db, table), f"main.{quote(table)}"
     if len(table) > _NAME_CHARS or foreign_keys.declared(db, table):
         return
@@ -69,11 +76,11 @@ def searches(db: sqlite3.Connection, table: str) -> Iterator[Search]:
         is_alone = len(significant) == 1
         if (is_alone and fold_case(name) == "version") or ((is_alone or has_settings) and _is_version(name)):
             # A merge of two files leaves the row of each, so all that counts is that the rows agree.
-            values = f"SELECT {quote(name)} AS value FROM {source} LIMIT {_OTHER_ROWS}"  # noqa: S608
+            values = f"SELECT {_plain(name)} AS value FROM {source} NOT INDEXED LIMIT {_OTHER_ROWS}"  # noqa: S608
             sql = f"SELECT {_literal(name)}, min(value) FROM ({values}) HAVING min(value) = max(value)"  # noqa: S608
             yield Search(table, sql, is_named=True)
     if len(pair) == 2 and len(columns) <= SETTINGS_COLUMNS + has_settings:
-        name, value = map(quote, pair)
+        name, value = map(_plain, pair)
         rows = f"SELECT {name} AS name, {value} AS value FROM {source} NOT INDEXED"  # noqa: S608
         likely = " OR ".join(f"name LIKE '%{each}%'" for each in _IN_ANY_NAME)
         limit = SETTINGS_ROWS if has_settings else _OTHER_ROWS
@@ -107,6 +114,11 @@ def _is_version(name: str) -> bool:
 
 def _words(name: str) -> str:
     return " ".join(split_words(name))
+
+
+def _plain(column: str) -> str:
+    """Return a column without its collation, which may be the application's own."""
+    return f"{quote(column)} COLLATE BINARY"
 
 
 def _literal(text: str) -> str:
