@@ -20,7 +20,7 @@ from meshnode.model.counters import Counts
 from meshnode.node.local import LocalNode, open_local
 from meshnode.runtime.bootstrap import create_mesh
 from meshnode.store.log import event_counts
-from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.sqlite.database import Tx, no_fault, skip_write_guards
 from meshnode.store.tables import queries
 
 STEP = 100  # SQLite instructions per progress callback
@@ -54,6 +54,7 @@ async def of_length(folder: Path, events: int) -> Home:
         await add_notes(node)
         await node.import_rows(TABLE, [note(1)])
     with closing(sqlite3.connect(home.database_path)) as connection:
+        connection.set_authorizer(skip_write_guards)
         connection.execute("PRAGMA synchronous = OFF")
         numbers = f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {events})"
         connection.execute(

@@ -13,7 +13,11 @@ COMMITS = 3  # the write with its frame, the peer's copy with its ack, and the s
 
 
 def trace(statements, engine):
-    engine.context.db._connection.set_trace_callback(statements.append)
+    def note(statement):
+        if statement not in statements[-1:]:  # SQLite reports a statement again for each of its table's guards
+            statements.append(statement)
+
+    engine.context.db._connection.set_trace_callback(note)
 
 
 def is_settled(statements):

@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 from support.command import meshnode
+from support.damage import unguarded
 from support.table_mesh import devices
 
 from meshnode import UsageError
@@ -44,8 +45,9 @@ async def test_check(tmp_path):
     async with devices(tmp_path) as mesh:
         desk = await mesh.start("desk")
         await desk.adopt_file(write(tmp_path / "app.db", SCHEMA), whole=False)
-    write(tmp_path / "desk/meshnode.db", 'UPDATE parts SET "recipe:meshnode-parent" = 1')
-    write(tmp_path / "desk/meshnode.db", "UPDATE meshnode_watermarks SET physical = physical + 1000")
+    with unguarded(tmp_path / "desk/meshnode.db") as db:
+        db.execute('UPDATE parts SET "recipe:meshnode-parent" = 1')
+        db.execute("UPDATE meshnode_watermarks SET physical = physical + 1000")
     result = await meshnode("check", home=tmp_path / "desk")
     assert "column 'recipe' holds 1" in result.out
     assert "watermark of" in result.out
