@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from meshnode.api.views.common import ChangeView, RowView
+from meshnode.errors import RowError
 from meshnode.features.tables.row_types import RowType
 from meshnode.features.tables.seen_rows import Origin
 from meshnode.store.log import changes
@@ -70,6 +72,8 @@ class Change(Generic[T]):
     @property
     def new(self) -> dict[str, Any]:
         """The new values of the changed columns, or all values of a new row. A cleared column is None."""
+        with suppress(RowError):
+            _ = self.row  # the program now knows this version, so a later save may replace it
         return self._row_type.read(self.view.columns)
 
     @property

@@ -278,7 +278,7 @@ class _Plan:
         if write.base is not None and self._is_insert(write, table, change, row_id, before):
             unedited = {} if write.is_base_implied else write.base
             row = {**unedited, **columns, **key}
-            return self.changes(replace(write, intent=Intent.UPSERT, columns=row, key=None, base=None))
+            return self.changes(replace(write, intent=Intent.UPSERT, columns=row, key=None, base=None, seen={}))
         if write.base is not None:
             return self._plan_edit(write, table, change, row_id, before)
         if before.row is None and write.intent is Intent.PATCH:
@@ -296,7 +296,21 @@ class _Plan:
             if not columns:
                 return []
         self._rows[row_id] = before.with_columns(columns)
-        return _with_defaults(replace(change, columns=columns), destination, before.row, write)
+        change = replace(change, columns=columns, view=self._view_of_patch(write, table, key, before.row))
+        return _with_defaults(change, destination, before.row, write)
+
+    def _view_of_patch(
+        self, write: RequestedWrite, table: queries.Table, key: Mapping[str, Any], planned: queries.Row
+    ) -> View | None:
+        """Return a view that lacks the values which have arrived since the caller's last read, or None if none has."""
+        changed = [name for name, value in write.seen.items() if _differs(planned, name, value, write)]
+        if not changed or (stored := table.find(key)) is None or stored.row is None:
+            return None
+        rule_columns = table.destination.merged_columns
+        overwritten = [name for name in changed if not self._is_assigned(write, stored, name, rule_columns)]
+        stale = self._collect_unseen(write, table, stored, planned, overwritten, write.seen)
+        self._context.pending.stale_edits += not rule_columns.isdisjoint(stale)
+        return View(EVERYTHING, dict.fromkeys(stale, UNSEEN), edits=None) if stale else None
 
     def _delete_all(
         self, write: RequestedWrite, table: ReplicatedTable, keys: list[dict[str, Any]]

@@ -5,7 +5,8 @@
 | Was read or saved by this program                 | Those values as its `base`                                |
 | Is a copy of one that was read, as from `replace` | The values of the latest saved copy, or else of the read  |
 | Was built anew, and the program has seen its row  | No base, and the most similar version as `seen`           |
-| Was built anew, and the program has not           | Nothing: it is an assignment, like a patch                |
+| Was built anew, and the program has not           | Nothing: it is an assignment                              |
+| Is only some values, as in a patch                | No base, and the values that were last read as `seen`     |
 | Names a base                                      | That, as it was before the program edited it in place     |
 
 A base lets a save leave out the unchanged columns, so it needs proof. A copy has that: it shares objects, such as the
@@ -15,7 +16,7 @@ strings of its key and texts, that only one read has produced. `seen` is a guess
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, TypeAlias
 
@@ -58,9 +59,7 @@ def _complete(
 ) -> RequestedWrite:
     """Return a write with its base, and add the versions that it leaves behind to `saved`."""
     if write.intent is Intent.PATCH:
-        _note_patch(write, objects, sources, saved)
-        write = write if objects.base is None else _with_original_base(write, None, objects, sources, saved)
-        return replace(write, objects=None)
+        return _complete_patch(write, objects, sources, saved)
     versions = SEEN_ROWS.find(sources, objects.row, write.columns)
     parent = _own_version(versions, objects.row) or _copied_version(versions, objects.fields)
     if objects.base is None:
@@ -72,11 +71,18 @@ def _complete(
     return replace(write, objects=None)
 
 
-def _note_patch(write: RequestedWrite, objects: SavedObjects, sources: Sequence[Source], saved: list[Version]) -> None:
-    """Remember a patch, because the program may make the same edit in a row that it saves later."""
+def _complete_patch(
+    write: RequestedWrite, objects: SavedObjects, sources: Sequence[Source], saved: list[Version]
+) -> RequestedWrite:
+    """Do the same for a patch. It is remembered because the program may make the same edit in a row that it saves."""
     key = write.key if isinstance(write.key, Mapping) else dict.fromkeys(SEEN_ROWS.key_names(sources[0]), write.key)
+    if objects.base is None:
+        write = replace(write, seen=_last_seen(SEEN_ROWS.find(sources, None, key), write.columns))
+    else:
+        write = _with_original_base(write, None, objects, sources, saved)
     saved.append(version := SEEN_ROWS.add_saved(sources[0], object(), {**write.columns, **key}, None))
     version.patch = objects.fields
+    return replace(write, objects=None)
 
 
 def _own_version(versions: Sequence[Version], row: object) -> Version | None:
@@ -109,6 +115,17 @@ def _after_patches(
         elif write.columns[name] != base[name]:  # it may have started from either value
             seen[name] = base.pop(name)
     return replace(write, base=base, seen=seen, is_base_implied=True)
+
+
+def _last_seen(versions: Sequence[Version], columns: Collection[str]) -> dict[str, Scalar]:
+    """Return the latest value that the program has seen in each column, or nothing if it has never read the row."""
+    seen: dict[str, Scalar] = {}
+    for version in versions if any(each.reading for each in versions) else ():
+        known = version.reading.page.names if version.reading and version.saved is None else version.saved or ()
+        if names := [name for name in columns if name in known and name not in seen]:
+            values = _stored_values(version)
+            seen |= {name: values.get(name) for name in names}
+    return seen
 
 
 def _copied_version(versions: Sequence[Version], fields: Mapping[str, object]) -> Version | None:

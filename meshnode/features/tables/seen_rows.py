@@ -82,7 +82,7 @@ class Version(msgspec.Struct, eq=False, gc=False):
 
     def is_of(self, row: object) -> bool:
         (held,) = self.holder
-        return row is (held() if type(held) is weakref.ref else held)
+        return row is not None and row is (held() if type(held) is weakref.ref else held)  # a dead reference gives None
 
     @property
     def is_in_use(self) -> bool:

@@ -203,6 +203,20 @@ def test_a_row_is_copied_whole_to_another_key_or_table(desk):
     assert (archive.get(desk.key), desk.notes.get(note.id)) == (desk.note("Call Ann"), note)
 
 
+@pytest.mark.parametrize(("catch_up", "conflicts"), [(None, ["body"]), ("get", []), ("changes", [])])
+def test_a_patch_lists_the_value_that_arrived_since_the_row_was_read(desk, catch_up, conflicts):
+    note = desk.notes.get(desk.key)
+    with desk.notes.changes() as changes:
+        desk.remotely(body="Call Ann on 555")
+        if catch_up == "changes":
+            assert next(changes).new == {"body": "Call Ann on 555"}
+    if catch_up == "get":
+        desk.notes.get(desk.key)
+    for ending in " now", " today":
+        desk.notes.patch(desk.key, body=note.body + ending)
+    assert desk.outcome() == (desk.note("Call Ann today"), conflicts)
+
+
 def test_an_edit_that_a_patch_has_saved_is_not_repeated(desk):
     note = desk.notes.get(desk.key)
     note.body, note.views = "Call", 1
