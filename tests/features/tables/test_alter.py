@@ -208,7 +208,7 @@ REFUSED: dict[str, tuple[dict[str, Any], type[Exception], str]] = {
     "taken": ({"rename_columns": {"done": "Heading"}}, RegistrationError, "already has a column 'heading'"),
     "retype": ({"add_columns": {"done": "TEXT"}}, RegistrationError, "already has a column 'done'"),
     "sql": ({"add_columns": {"x": "TEXT; DROP TABLE notes"}}, RegistrationError, "not a SQLite type name"),
-    "keyword": ({"add_columns": {"x": "SELECT"}}, RegistrationError, "SQLite cannot alter"),
+    "keyword": ({"add_columns": {"x": "TEXT SELECT"}}, RegistrationError, "SQLite cannot alter"),
     "half": ({"rename_columns": {"done": "ok"}, "add_columns": {"": "TEXT"}}, RegistrationError, "invalid name"),
 }
 
