@@ -121,6 +121,18 @@ class Unconverted(msgspec.Struct, frozen=True, array_like=True):
         return rank[-8:]
 
 
+class Firing(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The writes to a table that fire triggers which write synced rows, other than to stamp the row itself."""
+
+    tables: tuple[str, ...]  # that those triggers write, as the file names them
+    on_insert: bool = False
+    on_delete: bool = False
+    on_update: tuple[str, ...] = ()  # by column
+
+    def is_fired_by_update(self, columns: Iterable[str]) -> bool:
+        return any(name in self.on_update for name in columns)
+
+
 class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     """How an adopted file has a table."""
 
@@ -138,6 +150,7 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     creation: Creation | None = None  # if the profile's `create` covers the table
     key_collations: tuple[tuple[str, str], ...] = ()  # by column, except BINARY; a reference may use any equal text
     starters: bytes = b""  # the rows that the signer's migrations have inserted (protocol §21.8)
+    firing: Firing | None = None
 
 
 class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -410,6 +423,8 @@ def _check_file(file: FileTable) -> None:
     _require(file.profile is None or 0 <= file.profile.at_ms <= MAX_REVISION, "a time must fit in 63 bits")
     if file.creation is not None:
         _check_creation(file.creation, file.name)
+    if file.firing is not None:
+        _check_names((*file.firing.tables, *file.firing.on_update))
     for unique in file.uniques:
         _require(0 < len(unique) <= limits.PAYLOAD_COLUMNS, "a unique constraint has too few or too many columns")
         _check_names(unique)

@@ -18,6 +18,7 @@ from typing import TypeAlias
 import msgspec
 
 from meshnode.codec import cbor
+from meshnode.engine.apply import skipped_triggers
 from meshnode.engine.apply.ancestry_writer import AncestryWriter
 from meshnode.engine.apply.commit import IngestBatch
 from meshnode.engine.apply.local_changes import API_VIEW, LocalChange, View
@@ -52,12 +53,19 @@ _DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # mess
 
 
 def write_changes(
-    context: Context, tx: Tx, changes: Sequence[LocalChange], *, changeset: bool = False, ends_undo: bool = True
+    context: Context,
+    tx: Tx,
+    changes: Sequence[LocalChange],
+    *,
+    changeset: bool = False,
+    ends_undo: bool = True,
+    checks_triggers: bool = True,
 ) -> list[Event]:
     """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed.
 
     With `changeset`, adopted files show the events together or not at all. With `ends_undo`, an application can no
-    longer undo its earlier commits to a file that has one of these tables.
+    longer undo its earlier commits to a file that has one of these tables. With `checks_triggers`, no change may need
+    an application's trigger to write synced rows.
     """
     key = context.key
     if key is None:
@@ -76,6 +84,8 @@ def write_changes(
         _check_origin(change, destination, key.site)
     if any(change.columns is None for change in changes):
         _check_deleted(tx, changes, destinations)
+    if checks_triggers:
+        skipped_triggers.check(context, tx, changes)
     now_ms, store = context.env.wall_ms(), partial(_store_within_quota, tx)
     timed = list(_with_ancestry(context, tx, zip(repeat(now_ms), changes), API_VIEW))
     # Ancestry can add events, such as the annotation before a delete. They must be shown together with their change.

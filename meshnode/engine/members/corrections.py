@@ -38,7 +38,7 @@ def correct_merged_values(context: Context, after: Membership, cutoff: Hlc) -> N
 
     def correct(rows: list[RowId], tx: Tx) -> None:
         if changes := [each for row in rows for each in _corrections(context, tx, after, reading(cutoff), row)]:
-            write_changes(context, tx, changes)
+            write_changes(context, tx, changes, checks_triggers=False)
 
     rows = context.transact(partial(_edited_rows, context, after, cutoff))
     for page in (rows[at : at + BATCH_EVENTS] for at in range(0, len(rows), BATCH_EVENTS)):

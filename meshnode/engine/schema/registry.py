@@ -225,7 +225,7 @@ def _adopt_batch(
             continue  # it has events, or the user has erased it with `forget`
         changes += [LocalChange(schema, name, key, columns, view=view) for columns in _payloads(destination, row)]
     if changes:
-        write_changes(context, tx, changes)
+        write_changes(context, tx, changes, checks_triggers=False)
     is_last_page = len(page) < BATCH_EVENTS
     return None if is_last_page else tuple(page[-1][: len(destination.key)])
 

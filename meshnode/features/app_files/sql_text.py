@@ -6,8 +6,9 @@ such as DESC, BEGIN and RAISE, can also be names, so only a reserved word means 
 
 from __future__ import annotations
 
+import re
 import sqlite3
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import lru_cache
 from itertools import takewhile
@@ -18,6 +19,11 @@ from meshnode.store.sqlite.database import Queryable
 
 _CACHED: Final = 1024  # statements, which every checkout reads again
 _CONFLICT_CLAUSE: Final = 3  # tokens in `ON CONFLICT IGNORE`
+# `id = new.id`, either way round, with a space between any two tokens
+_SAME_AS_IN_ROW: Final = re.compile(
+    r"(?:\( )?(?:(?:\S+ \. )?(.+) (?:=|= =|is) (?:new|old) \. \1"
+    r"|(?:new|old) \. (.+) (?:=|= =|is) (?:\S+ \. )?\2)(?: \))?"
+)
 
 
 class Trigger(NamedTuple):
@@ -143,6 +149,24 @@ def only_assigning(statement: str, columns: Collection[str]) -> str | None:
             kept.append(text_of(statement, assignment))
     rest = statement[tokens[end - 1].end :]
     return f"{text_of(statement, tokens[:start])} {', '.join(kept)} {rest}" if kept else None
+
+
+def is_stamp(statement: str, keys: Iterable[Collection[str]], columns: Collection[str]) -> bool:
+    """Return whether a step that writes its trigger's table sets only that row, from none of its other `columns`.
+
+    `keys` has each set of columns that identifies a row. All names are folded.
+    """
+    tokens = tokenize(statement)
+    words = [token.word if token.depth == 0 else "" for token in tokens]
+    if words[0] != "UPDATE" or "WHERE" not in words or "OR" in words[words.index("WHERE") :]:
+        return False
+    assignments, condition = tokens[words.index("SET") + 1 : words.index("WHERE")], tokens[words.index("WHERE") + 1 :]
+    assigned = {each[0].name for each in split_tokens(assignments, ",", 0)}
+    if any(each.word == "FROM" or (each.name in columns and each.name not in assigned) for each in assignments):
+        return False
+    terms = (" ".join(token.name for token in each) for each in split_tokens(condition, "AND", 0))
+    fixed = {found[1] or found[2] for each in terms if (found := _SAME_AS_IN_ROW.fullmatch(each))}
+    return any(fixed.issuperset(key) for key in keys)
 
 
 def raises(sql: str) -> set[str]:

@@ -19,6 +19,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.features.app_files.paths import Paths
 from meshnode.model.collations import BUILT_IN, Collation, Compare, comparable_text, fold_case, simplest_equal
 from meshnode.model.profiles import OnClash
+from meshnode.model.schema_records import Firing
 from meshnode.model.tokens import parent_name
 from meshnode.store.tables.affinity import Affinity, reads_as_number
 from meshnode.store.tables.definition import Column, quote
@@ -180,6 +181,7 @@ class AppTable:
     rowid: str = ""  # a name for the rowid, if the profile states the key
     has_loose_key: bool = False  # nothing keeps that key unique; of the rows with one key, only the first syncs
     totals: frozenset[str] = frozenset()  # the columns that triggers write, once `totals.with_totals` has found them
+    firing: Firing | None = None  # the writes that fire triggers which write synced rows, likewise
 
     @cached_property
     def quoted(self) -> str:

@@ -1,4 +1,4 @@
-"""Find the *totals*: the columns of synced tables that triggers write.
+"""Find the *totals*: the columns of synced tables that triggers write, and which writes fire those triggers.
 
 A trigger runs only on the device that made the change. If two devices' triggers arrive at one number, each has missed
 the other's change, so that is a conflict even in a new row, or with only 0 and 1 (`merge/counts.py`).
@@ -11,13 +11,15 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Final
+from functools import cache
+from typing import Final, NamedTuple
 
 from meshnode.features.app_files import schema, sql_text
 from meshnode.features.app_files.sql_text import Trigger
 from meshnode.features.app_files.tables import AppTable
 from meshnode.model import sql_tokens
 from meshnode.model.collations import fold_case
+from meshnode.model.schema_records import Firing
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.definition import quote
 
@@ -25,69 +27,129 @@ _TRIGGERS: Final = (
     "SELECT name, sql FROM main.sqlite_master WHERE type = 'trigger'"
     " UNION ALL SELECT name, sql FROM temp.sqlite_master WHERE type = 'trigger'"
 )
+_ROWID: Final = (("rowid",), ("oid",), ("_rowid_",))
+_VERBS: Final = {sqlite3.SQLITE_INSERT: "INSERT", sqlite3.SQLITE_UPDATE: "UPDATE", sqlite3.SQLITE_DELETE: "DELETE"}
 
-_Written = tuple[str, str | None]  # a table's folded name, and a column's or None for all
+
+class _Write(NamedTuple):
+    """A trigger's write to a synced column or row."""
+
+    table: str
+    column: str | None  # None for a delete, or a key column
+    is_stamp: bool  # it sets something like a modification time, in the row that fired the trigger
 
 
 def with_totals(db: sqlite3.Connection, tables: Sequence[AppTable]) -> list[AppTable]:
-    """Return the tables with their `totals`."""
-    found = db.execute(_TRIGGERS).fetchall()
-    triggers = [
-        sql_text.split_trigger(sql) for name, sql in found if isinstance(sql, str) and not is_capture_trigger(name)
+    """Return the tables with their `totals` and `firing`."""
+    triggers = _Triggers(db, tables)
+    written = {each for table, verb in triggers.events for each in triggers.writes(table, verb)}
+    return [
+        replace(
+            table,
+            totals=frozenset(each.column for each in written if each.table == table.name and each.column),
+            firing=_firing(triggers, table, tables) if written else None,
+        )
+        for table in tables
     ]
-    written = set[_Written]()
-    for table, statement in dict.fromkeys(each for trigger in triggers for each in _firing(db, trigger)):
+
+
+def _firing(triggers: _Triggers, table: AppTable, tables: Sequence[AppTable]) -> Firing | None:
+    def written(source: str, verb: str, column: str | None = None) -> set[str]:
+        return {each.table for each in triggers.writes(fold_case(source), verb, column) if not each.is_stamp}
+
+    by_insert, by_update = written(table.name, "INSERT"), written(table.name, "UPDATE")
+    by_delete = {name for each in _deleted_with(table, tables) for name in written(each, "DELETE")}
+    if not (targets := by_insert | by_update | by_delete):
+        return None
+    columns = tuple(name for name in table.columns if by_update and written(table.name, "UPDATE", name))
+    return Firing(tuple(sorted(targets)), bool(by_insert), bool(by_delete), columns)
+
+
+def _deleted_with(table: AppTable, tables: Sequence[AppTable]) -> list[str]:
+    """Return a table's name, and those of the tables to which a delete cascades from it."""
+    names = [table.name]
+    for parent in names:
+        children = (x for x in tables for each in x.references if (each.parent, each.on_delete) == (parent, "CASCADE"))
+        names += {each.name for each in children}.difference(names)
+    return names
+
+
+class _Triggers:
+    """The application's triggers. Tables and views are given by their folded names."""
+
+    def __init__(self, db: sqlite3.Connection, tables: Sequence[AppTable]) -> None:
+        found = db.execute(_TRIGGERS).fetchall()
+        self._db = db
+        self._synced = {fold_case(each.name): each for each in tables}
+        self._by_name = {
+            name: sql_text.split_trigger(sql)
+            for name, sql in found
+            if isinstance(sql, str) and not is_capture_trigger(name)
+        }
+        self.events = {(each.table, _verb_of(each)) for each in self._by_name.values()}
+        self.writes = cache(self._find_writes)
+
+    def _find_writes(self, table: str, verb: str, column: str | None = None) -> set[_Write]:
+        """Return what a statement's triggers write. An UPDATE sets one column, or else all."""
+        if (table, verb) not in self.events:
+            return set()
         try:
-            written |= _trigger_writes(db, statement)
+            return self._compile(self._statement(table, verb, column))
         except sqlite3.OperationalError as error:
             if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_ERROR:
                 raise
             # A trigger needs the application's own code, so any column that it can reach may be a total.
-            written.update((name, None) for name in _reached_tables(triggers, table))
-    return [replace(each, totals=_written_columns(each, written)) for each in tables]
+            return set(self._reachable(table))
+
+    def _statement(self, table: str, verb: str, column: str | None) -> str:
+        if verb == "INSERT":
+            return f"INSERT INTO {quote(table)} DEFAULT VALUES"
+        if verb == "DELETE":
+            return f"DELETE FROM {quote(table)}"  # noqa: S608
+        names = [column] if column else schema.column_names(self._db, table)
+        return f"UPDATE {quote(table)} SET {', '.join(f'{quote(name)} = NULL' for name in names)}"  # noqa: S608
+
+    def _compile(self, statement: str) -> set[_Write]:
+        """Compile a statement without running it, and return what its triggers would write."""
+        written = set[_Write]()
+
+        def note(action: int, table: str | None, column: str | None, _database: str | None, name: str | None) -> int:
+            if name and table and action in _VERBS:
+                written.update(self._synced_part(self._by_name.get(name), fold_case(table), _VERBS[action], column))
+            return sqlite3.SQLITE_OK
+
+        self._db.set_authorizer(note)
+        try:
+            self._db.execute(f"EXPLAIN {statement}").close()
+        finally:
+            self._db.set_authorizer(None)
+        return written
+
+    def _reachable(self, table: str) -> Iterator[_Write]:
+        """Yield the targets that a table's triggers name, and those that their triggers name in turn."""
+        reached = [table]
+        for source in reached:
+            for trigger in (each for each in self._by_name.values() if each.table == source):
+                for target, step in ((name, sql) for name, sql in trigger.steps if name):
+                    yield from self._synced_part(trigger, target, sql_text.verb(step), None)
+                    if target not in reached:
+                        reached.append(target)
+
+    def _synced_part(self, trigger: Trigger | None, target: str, verb: str, column: str | None) -> list[_Write]:
+        """Return what syncs of a trigger's write to one column, or else to whole rows."""
+        if (table := self._synced.get(target)) is None:
+            return []
+        is_stamp = trigger is not None and trigger.table == target and _only_stamps(trigger, table)
+        names = [each for each in table.names if column is None or fold_case(each) == fold_case(column)]
+        return [_Write(table.name, x if x in table.columns and verb != "DELETE" else None, is_stamp) for x in names]
 
 
-def _firing(db: sqlite3.Connection, trigger: Trigger) -> Iterator[tuple[str, str]]:
-    """Yield a trigger's table or view, with the statement that fires the trigger."""
-    table = quote(trigger.table)
-    if sql_tokens.has_keyword(trigger.header, "INSERT"):
-        yield trigger.table, f"INSERT INTO {table} DEFAULT VALUES"
-    elif sql_tokens.has_keyword(trigger.header, "DELETE"):
-        yield trigger.table, f"DELETE FROM {table}"  # noqa: S608
-    else:
-        assignments = ", ".join(f"{quote(name)} = NULL" for name in schema.column_names(db, trigger.table))
-        yield trigger.table, f"UPDATE {table} SET {assignments}"  # noqa: S608
+def _verb_of(trigger: Trigger) -> str:
+    return next(verb for verb in ("INSERT", "DELETE", "UPDATE") if sql_tokens.has_keyword(trigger.header, verb))
 
 
-def _trigger_writes(db: sqlite3.Connection, statement: str) -> set[_Written]:
-    """Compile a statement without running it, and return what its triggers would write."""
-    written = set[_Written]()
-
-    def note(action: int, table: str | None, column: str | None, _database: str | None, trigger: str | None) -> int:
-        if trigger and table and action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE):
-            written.add((fold_case(table), column and fold_case(column)))
-        return sqlite3.SQLITE_OK
-
-    db.set_authorizer(note)
-    try:
-        db.execute(f"EXPLAIN {statement}").close()
-    finally:
-        db.set_authorizer(None)
-    return written
-
-
-def _reached_tables(triggers: Sequence[Trigger], table: str) -> set[str]:
-    """Return the tables that a table's triggers name as their targets, and those that their triggers name in turn."""
-    reached, todo = set[str](), [table]
-    while todo:
-        source = todo.pop()
-        steps = (step for each in triggers if each.table == source for step in each.steps)
-        targets = {name for name, sql in steps if name and sql_text.verb(sql) != "DELETE"}
-        todo += targets - reached
-        reached |= targets
-    return reached
-
-
-def _written_columns(table: AppTable, written: set[_Written]) -> frozenset[str]:
-    name = fold_case(table.name)
-    return frozenset(each for each in table.columns if written & {(name, None), (name, fold_case(each))})
+def _only_stamps(trigger: Trigger, table: AppTable) -> bool:
+    """Return whether a trigger writes its own table only to stamp the row that fired it."""
+    keys = [*_ROWID, *([*map(fold_case, each.columns)] for each in table.uniques if each.columns)]
+    columns = [*map(fold_case, table.columns)]
+    return all(sql_text.is_stamp(step, keys, columns) for target, step in trigger.steps if target == trigger.table)

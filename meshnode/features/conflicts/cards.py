@@ -256,6 +256,7 @@ class Card:
         plan.check_constraints()
         if option.cascades:
             plan.delete_descendants()
+        plan.check_triggers()
         needs_write = plan.changes or option.name == VALUE  # a preview does not have the user's value yet
         if needs_write and not may_write(self._scope.context):
             raise UsageError("this device may not write to the mesh now")

@@ -30,6 +30,7 @@ from typing import Any, NamedTuple
 
 from meshnode.api.views.common import Values
 from meshnode.codec import cbor
+from meshnode.engine.apply import skipped_triggers
 from meshnode.engine.apply.local_changes import AllExcept, LocalChange
 from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store, repeats
@@ -195,6 +196,28 @@ class Plan:
             if entry.kind is Kind.UNIQUE and (rivals := self.rivals(entry.row)):
                 raise UsageError(f"{self._scope.causes.phrase(rivals[0])} has this value already: choose another")
 
+    def check_triggers(self) -> None:
+        """Raise UsageError if the plan deletes or restores a row without the total that its triggers keep.
+
+        If both sides have fired the triggers, the total is a conflict of its own, and the user chooses it there.
+        """
+        context, workspace = self._scope.context, self._scope.workspace
+        written = [workspace.tables[row.table_no].app.name for row in self.changes] if workspace else []
+        for row, changes in self.changes.items():
+            picked = [each.entry for each in self._picked[row]]
+            is_relative = not picked and changes[-1].columns is not None  # it comes back with a picked row
+            if not (is_relative or row in self._moved or any(map(self._have_both_fired, picked))):
+                skipped_triggers.check(context, self._tx, changes, besides=written)
+
+    def _have_both_fired(self, entry: Conflict) -> bool:
+        if entry.kind is not Kind.DELETE:
+            return entry.kind is not Kind.ORPHAN
+        table = self._scope.context.tables.numbered(self._tx, entry.row.table_no)
+        state = row_states.get(self._tx, *entry.row)
+        edited = [*entry.cells, *(state.columns if state and state.tombstone else ())]
+        firings = skipped_triggers.firings_of(self._tx, table.schema, table.name)
+        return any(each.is_fired_by_update(edited) for each in firings)
+
     def rivals(self, row: RowId) -> list[RowId]:
         """Return the other shown rows that would clash with this row's planned values on a unique index."""
         workspace, row = self._scope.workspace, self._present(row)
@@ -213,10 +236,11 @@ class Plan:
     def carry_out(self) -> Event | None:
         """Close the conflicts and sign the changes. Return the last event, or None if no row changes."""
         context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
+        self.check_triggers()
         settled_ids, confirmations = self._close_conflicts()
         changes = [self._signable(each, settled_ids) for each in (*self._ordered, *confirmations)]
         if workspace is None:  # no adopted file is involved
-            events = write_changes(context, tx, changes, changeset=True) if changes else []
+            events = write_changes(context, tx, changes, changeset=True, checks_triggers=False) if changes else []
             event = events[-1] if events else None
         else:
             event = file_resolution.sign_now(workspace, changes)

@@ -265,6 +265,6 @@ def _carry_out(context: Context, tx: Tx, files: Files, plans: Sequence[_Plan], d
             conflict_store.open_unmerged(tx, queued.table_no, queued.key)
             repeats.join(tx, RowId(queued.table_no, queued.key))
     if changes:
-        write_changes(context, tx, changes, ends_undo=False)
+        write_changes(context, tx, changes, ends_undo=False, checks_triggers=False)
         # Wakes `follow`, which looks at the queue again.
         context.pending.merges += 1

@@ -11,6 +11,7 @@ from meshnode.api.interface import PAGE_BYTES, values_size
 from meshnode.api.times import checked_time
 from meshnode.api.views.common import Key
 from meshnode.api.views.history import RevertedRow, RevertReport
+from meshnode.engine.apply import skipped_triggers
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.history import transactions
 from meshnode.features.history.completeness import file_warnings, tables_of
@@ -20,6 +21,7 @@ from meshnode.features.history.table_history import Cutoff, TableHistory, usable
 from meshnode.features.whole_files import history as whole_history
 from meshnode.model.formatting import pluralize
 from meshnode.model.problems import Problem, Remedy
+from meshnode.model.schema_records import Firing
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.sqlite import meta
@@ -54,6 +56,8 @@ class RevertScope:
         # The end of the log. A preview returns it, and the revert gets it back as `previewed`.
         self.position = meta.read_counter(tx, meta.NEXT_POSITION) - 1
         self._key = request.key
+        self._is_partial = request.table is not None or request.by is not None  # it may leave a trigger's writes
+        self._refusal: UsageError | None = None  # once a step has met such a trigger
         self._warnings: list[str] = []
         membership = runtime.membership(tx)
         self._plans: list[RevertPlan] = []
@@ -80,6 +84,7 @@ class RevertScope:
             # Some of its events may be missing from the log, or belong to a table that cannot be used here.
             if transaction.is_partial or len(histories) < len(transaction.table_nos):
                 self._warnings.append(_PARTIAL)
+                self._is_partial = True
         self._warnings += file_warnings(tx, [each.table.no for each in histories])
         self.table = "" if request.table is None else histories[0].table.text
 
@@ -89,11 +94,30 @@ class RevertScope:
         for plan in self._plans:
             table_no = plan.history.table.no
             if table_no >= last_table_no:
-                yield from plan.steps(self._key, last_key if table_no == last_table_no else b"")
+                entry = plan.history.rows.entry
+                firings = skipped_triggers.firings_of(plan.history.tx, entry.schema, entry.name)
+                for steps in plan.steps(self._key, last_key if table_no == last_table_no else b""):
+                    self._check_triggers(entry.name, firings, steps)
+                    yield steps
+
+    def _check_triggers(self, table: str, firings: Sequence[Firing], steps: Sequence[RevertStep]) -> None:
+        """Raise UsageError if a write that has fired a trigger may be reverted without the trigger's, or vice versa."""
+        for step in steps:
+            self._is_partial |= step.view.action == "skip"
+            for firing in (each for each in firings if _may_fire(step, each)):
+                self._refusal = skipped_triggers.refusal(table, firing)
+        if self._refusal and self._is_partial:
+            raise self._refusal
 
     def warnings(self) -> list[str]:
         """Say why the steps so far may be wrong or incomplete."""
         return [*self._warnings, *(each for plan in self._plans for each in plan.history.warnings(self.to_ms))]
+
+
+def _may_fire(step: RevertStep, firing: Firing) -> bool:
+    if step.view.action == "update":
+        return firing.is_fired_by_update(step.cells or ())
+    return {"restore": firing.on_insert, "delete": firing.on_delete, "skip": True}[step.view.action]
 
 
 def _check_arguments(request: RevertRequest) -> None:

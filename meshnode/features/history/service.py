@@ -159,7 +159,9 @@ def _write_batch(
         else:
             rows.append(steps[0].skipped(CHANGED_SINCE).view)
     if changes:
-        write_changes(context, tx, changes, changeset=True, ends_undo=ends_undo)
+        # `RevertScope` has checked that the triggers' writes are reverted too, but one may have been skipped since.
+        has_skipped = any(each.action == "skip" for each in rows)
+        write_changes(context, tx, changes, changeset=True, ends_undo=ends_undo, checks_triggers=has_skipped)
     return rows
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from meshnode.features.app_files import schema, totals
 from meshnode.model.profiles import Profile
+from meshnode.model.schema_records import Firing
 
 TABLES = """
 CREATE TABLE notes (id INTEGER PRIMARY KEY, body TEXT, size INTEGER AS (length(body)));
@@ -46,6 +47,41 @@ def test_an_update_makes_only_its_own_columns_totals(event):
 )
 def test_an_insert_writes_every_column(body):
     assert found(("AFTER INSERT ON notes", body)) == {"counts.Count", "counts.label"}
+
+
+def firing(*triggers):
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(TABLES)
+        for at, (event, body) in enumerate(triggers):
+            db.execute(f"CREATE TRIGGER t{at} {event} BEGIN {body}; END")
+        tables, _ = schema.describe(db, ["notes", "counts"], Profile())
+        return {table.name: table.firing for table in totals.with_totals(db, tables) if table.firing}
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        "SET label = datetime('now') WHERE name = new.name",
+        "SET label = now_in_app() WHERE NEW.rowid == counts.rowid",
+        'SET count = old.count + 1 WHERE ("name" IS old.name) AND count = old.count',
+    ],
+)
+def test_a_trigger_that_stamps_its_own_row_lets_the_node_write(step):
+    assert firing(("AFTER UPDATE ON counts", f"UPDATE counts {step}")) == {}
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        "SET count = count + 1 WHERE name = new.label",
+        "SET count = count + 1 WHERE name = new.name OR name = 'all'",
+        "SET count = length(new.label) WHERE name = new.name",
+        "SET count = (SELECT count(*) FROM notes) WHERE name = new.name",
+    ],
+)
+def test_one_that_computes_a_value_or_writes_another_row_does_not(step):
+    found = firing(("AFTER UPDATE OF label ON counts", f"UPDATE counts {step}"))
+    assert found == {"counts": Firing(("counts",), on_update=("label",))}
 
 
 def test_a_trigger_that_only_reads_or_deletes_keeps_no_total():

@@ -1,9 +1,10 @@
 """A total that triggers keep in a synced table is right or a conflict, in a database that declares nothing."""
 
 import sqlite3
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
+from support.ledgers import ledgers, query, run, sync
 
 from meshnode.testing import BlockingLocalMesh
 
@@ -25,34 +26,6 @@ STEPS = {
     f"CREATE TRIGGER tallied INSTEAD OF INSERT ON tally BEGIN {UPSERT}; END;"
     + ENTERED.format("INSERT INTO tally VALUES (new.kind)"),
 }
-
-
-def run(db, script):
-    with closing(db.connect()) as connection:
-        connection.executescript(script)
-
-
-def query(db, sql):
-    with closing(db.connect()) as connection:
-        return connection.execute(sql).fetchall()
-
-
-def sync(mesh):
-    mesh.heal()
-    mesh.wait_synced(timeout_s=15)
-    mesh.wait_synced(timeout_s=15)  # a device may answer what it has received
-    mesh.partition()
-
-
-@contextmanager
-def ledgers(schema, names=("a", "b")):
-    with BlockingLocalMesh(*names) as mesh:
-        files = [node.database(node.home.path / "app.db") for node in mesh]
-        for db in files:
-            with db.migration(version=1):
-                run(db, schema)
-        sync(mesh)
-        yield mesh, files
 
 
 def enter(db, memo, kind="food"):

@@ -154,6 +154,7 @@ def _definition(
         answers=tuple((name, each) for name in app.names if isinstance(each := answers.get(name), str)),
         marks_key_changes=True,
         key_collations=app.uniques[0].collated_columns,
+        firing=app.firing,
         # These are about rows, and not part of the schema, so carry them over.
         starters=earlier.file.starters if earlier and earlier.file else b"",
         choices=earlier.file.choices if earlier and earlier.file else (),
