@@ -64,7 +64,7 @@ class CountedCell:
         if self._has_conversion(ours, theirs) != self._has_conversion(theirs, ours):
             return False  # the units may differ; the other side's migration makes that a conflict
         is_unchanged = self._start(ours, theirs) == one.cells[self.name] == other.cells[self.name]
-        return not is_unchanged
+        return self.is_total or not is_unchanged  # the rows behind a total may have changed all the same
 
     def may_be_flag(self) -> bool:
         """Return whether no trigger keeps the cell, and it has had only 0, 1 and null."""

@@ -3,30 +3,12 @@
 import asyncio
 
 import pytest
-from support.ledgers import ledgers, query, run, sync
+from support.ledgers import FIRST_ROWS, LEDGER, ledgers, query, run, sync
 from support.waiting import moment
 
 from meshnode.errors import UsageError
 
 pytestmark = pytest.mark.slow
-LEDGER = """
-CREATE TABLE accounts (id INTEGER PRIMARY KEY, name TEXT, balance INTEGER);
-CREATE TABLE trips (id INTEGER PRIMARY KEY, name TEXT);
-CREATE TABLE entries (
-    id INTEGER PRIMARY KEY, memo TEXT, cents INTEGER, edited TEXT, trip REFERENCES trips ON DELETE CASCADE
-);
-CREATE TRIGGER entered AFTER INSERT ON entries BEGIN UPDATE accounts SET balance = balance + new.cents; END;
-CREATE TRIGGER removed AFTER DELETE ON entries BEGIN UPDATE accounts SET balance = balance - old.cents; END;
-CREATE TRIGGER corrected AFTER UPDATE OF cents ON entries
-    BEGIN UPDATE accounts SET balance = balance - old.cents + new.cents; END;
-CREATE TRIGGER stamped AFTER UPDATE OF memo ON entries
-    BEGIN UPDATE entries SET edited = datetime('now') WHERE id = new.id; END;
-"""
-FIRST_ROWS = """
-INSERT INTO accounts VALUES (1, 'Cash', 0);
-INSERT INTO trips VALUES (1, 'Rome');
-INSERT INTO entries (id, memo, cents) VALUES (1, 'Bus', 500);
-"""
 REFUSED = "triggers that write to 'accounts'"
 
 

@@ -4,7 +4,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from support.ledgers import ledgers, query, run, sync
+from support.ledgers import FIRST_ROWS, LEDGER, ledgers, query, run, sync
 
 from meshnode.testing import BlockingLocalMesh
 
@@ -153,6 +153,41 @@ def test_a_total_is_not_added_up_from_zero_if_a_save_does_not_say_where_it_start
         for node in mesh:
             (card,) = node.explain_conflicts([each.id for each in node.conflicts()])
             assert "count" not in [each.name for each in card.choices]
+
+
+SWAP = "BEGIN; DELETE FROM entries; INSERT INTO entries (memo, cents) VALUES ('{}', 500); COMMIT"
+SAME_EDIT = "UPDATE entries SET cents = 700"
+
+
+@pytest.mark.parametrize(
+    "scripts",
+    [
+        (SWAP.format("Tea"), "DELETE FROM entries"),
+        (SWAP.format("Tea"), SWAP.format("Jam")),
+        (SAME_EDIT, SAME_EDIT),
+        (SWAP.format("Tea"), "PRAGMA foreign_keys = ON; DELETE FROM trips"),
+    ],
+    ids=["one nets zero", "both net zero", "same edit", "cascade"],
+)
+def test_changes_behind_a_total_are_a_conflict_even_if_they_leave_it_as_it_was(scripts):
+    with ledgers(LEDGER) as (mesh, files):
+        run(files[0], FIRST_ROWS + "UPDATE entries SET trip = 1")
+        sync(mesh)
+        for db, script in zip(files, scripts, strict=True):
+            run(db, script)
+        sync(mesh)
+        assert all("balance" in [each.column for each in node.conflicts()] for node in mesh)
+
+
+def test_editing_the_row_of_a_total_does_not_write_the_total():
+    with ledgers(LEDGER) as (mesh, files):
+        run(files[0], FIRST_ROWS)
+        sync(mesh)
+        run(files[0], "DELETE FROM entries")
+        run(files[1], "UPDATE accounts SET name = 'Wallet'")
+        sync(mesh)
+        assert [node.conflicts() for node in mesh] == [[], []]
+        assert query(files[0], "SELECT name, balance FROM accounts") == [("Wallet", 0)]
 
 
 def test_a_sale_in_an_adopted_file_counts(tmp_path):

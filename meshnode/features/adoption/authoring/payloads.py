@@ -45,6 +45,8 @@ def changed_cells(
     to_merge = _edits_to_merge(change, unsigned, stored)
     changed = {*differing(own, stored.values, syncable), *without_event, *to_merge}
     changed.update(unsigned.written if unsigned.may_be_other_row else ())
+    if totals := {name: own.get(name) for name in unsigned.written if name in change.table.app.totals}:
+        changed.update(change.workspace.counts_among(change.table, totals))  # even if its changes have cancelled out
     changed.difference_update(_record_sum_conflicts(change, unsigned, stored, own))
     payload = _repeated_cells(change, unsigned, stored, own, syncable)
     for cells in (*_edited_groups(change, unsigned, own), *_added_groups(change, unsigned, stored, own)):
