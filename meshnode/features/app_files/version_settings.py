@@ -34,6 +34,7 @@ _OTHER_ROWS: Final = 64  # and those of a table whose name does not suggest sett
 _NAME_CHARS: Final = 60
 _VERSION: Final = re.compile(
     r"(\w+ ){0,2}(db|database|schema|migration) ?(version|ver|revision|rev|level)( major| minor| number)?"
+    r"|(\w+ )?(data|model|format|storage|structure) ?version"
     r"|user version|(last|current|latest) migration"
 )
 _IN_SETTINGS: Final = ("version", "schema")  # these count only in a table that is named like one of settings

@@ -35,6 +35,7 @@ def one_row(table, column, others=""):
 
 
 NAMED = {
+    "data": pairs("options", "data_version", "'{}'"),
     "text": pairs("settings", "schema_version", "'{}'"),
     "dotted": pairs("meta", "version", "'1.' || ({} + 8)"),
     "any table": pairs("store", "app.dbVersion"),
