@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from support.own_database import ENTRIES, LEGS, held_back, insert, memos, sql
+from support.own_database import ENTRIES, LEGS, held_back, insert, memos, sql, until
 
 from meshnode import UsageError
 
@@ -94,6 +94,18 @@ def test_a_write_through_a_blob_reaches_other_devices(mesh, db, connection, tmp_
         blob.write(b"new")
     mesh.wait_synced()
     assert memos(theirs) == ["new", "other"]
+
+
+def test_a_write_through_a_plain_connections_blob_reaches_other_devices(mesh, desk, tmp_path):
+    files = [node.database(tmp_path / f"{name}.db") for node, name in ((desk, "a"), (mesh.add("lap"), "b"))]
+    for db in files:
+        with db.migration(version=1):
+            sql(db, "CREATE TABLE scans (id INTEGER PRIMARY KEY, image BLOB)")
+    sql(files[0], "INSERT INTO scans VALUES (1, zeroblob(4))")
+    mesh.wait_synced()
+    with closing(sqlite3.connect(files[0].path)) as plain, plain.blobopen("scans", "image", 1) as blob:
+        blob.write(b"scan")
+    until(lambda: sql(files[1], "SELECT image FROM scans") == [(b"scan",)])
 
 
 def test_a_write_through_a_blob_syncs_in_an_attached_file(desk, connection, tmp_path):

@@ -11,7 +11,7 @@ from typing import Final
 
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.state.bindings import BoundTable
-from meshnode.features.adoption.state.session import Session
+from meshnode.features.adoption.state.session import FileChangedError, Session
 from meshnode.features.app_files import app_file
 from meshnode.features.app_files.tables import AppTable
 from meshnode.model.collations import define_collations
@@ -21,8 +21,6 @@ _PAGE_ROWS: Final = 64  # few, because they may be large
 
 def tables_of(session: Session) -> list[BoundTable]:
     """Return the tables that must be searched."""
-    if not session.tables or session.options.own:  # `node.database`'s connections note their own blobs
-        return []
     tables = [table for table in session.tables if _blob_columns(table.app)]
     return [] if tables and session.options.profile.name in catalog.shipped() else tables  # those applications use SQL
 
@@ -33,6 +31,8 @@ def note(session: Session) -> None:
         define_collations(db, session.options.profile.collations)
         written = [(table.app, key) for table in tables_of(session) for key in _written_keys(session, db, table)]
         with session.verified(db, write=bool(written)):
+            if written and app_file.last_note(db) != session.state.note:
+                raise FileChangedError  # ordinary writes may explain the differences, so capture them first
             for table, key in written:
                 app_file.add_note(db, table, key, session.now_ms, app_file.WRITTEN)
 
