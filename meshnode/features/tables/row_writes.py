@@ -397,13 +397,15 @@ class _Plan:
     def _counts_of_others(
         self, write: RequestedWrite, table: ReplicatedTable, stored: queries.StoredRow | None
     ) -> list[str]:
-        """Return the columns that may be counts, and to which another device has given the write's value already."""
+        """Return the columns that may be counts, and to which another caller has given the write's value already."""
         if stored is None or stored.row is None:
             return []
         base, current = write.base or {}, stored.row.columns
         edits = {name: each for name, each in write.columns.items() if name in base and not _same(base[name], each)}
         equal = {name: each for name, each in edits.items() if _same(current.get(name), each)}
-        return [name for name in CountedColumns(self._tx, table).among(equal) if not self._is_own(stored, name)]
+        counts = CountedColumns(self._tx, table).among(equal)
+        repeated = self._written_by_caller(write, stored, stored.row, stored.state.columns.keys() & counts)
+        return [name for name in counts if name not in repeated]
 
     def _taken_back(
         self, write: RequestedWrite, stored: queries.StoredRow | None, before: _Planned, rule_columns: Container[str]

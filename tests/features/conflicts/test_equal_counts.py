@@ -238,3 +238,57 @@ async def test_a_save_counts_although_an_equal_change_has_arrived_since_the_row_
         assert [each.column for each in await listed(mesh)] == ["cents"]
         await settle(next(iter(mesh)), "count")
         assert (await here.get("cash")).cents == 8
+
+
+@dataclass
+class Item:
+    id: str
+    stock: int = 10
+    is_new: bool = True
+
+
+async def sell_in_two_blocks(items):
+    async with items.edit("tea") as one, items.edit("tea") as other:
+        one.stock -= 1
+        other.stock -= 1
+        one.is_new = other.is_new = False
+
+
+async def sell_from_two_reads(items):
+    for row in [await items.get("tea"), await items.get("tea")]:
+        row.stock -= 1
+        await items.upsert(row)
+        await items.upsert(row)
+
+
+async def sell_from_two_bases(items):
+    for base in [await items.get("tea"), await items.get("tea")]:
+        await items.patch("tea", stock=9, base=base)
+        await items.patch("tea", stock=9, base=base)
+
+
+@pytest.mark.parametrize("sell", [sell_in_two_blocks, sell_from_two_reads, sell_from_two_bases])
+async def test_two_callers_on_one_device_count_once_each(sell):
+    async with LocalMesh("a", "b") as mesh:
+        a, b = mesh
+        items = await a.table("items", Item).create(key="id")
+        await items.upsert(Item("tea"))
+        await sell(items)
+        assert [each.column for each in await listed(mesh)] == ["stock"]
+        await settle(b, "count")
+        assert await values(mesh) == {8}
+
+
+@pytest.mark.parametrize("names_base", [False, True])
+@pytest.mark.parametrize("copies", [False, True])
+async def test_a_repeated_save_is_one_change(names_base, copies):
+    async with LocalMesh("a") as mesh:
+        (node,) = mesh
+        items = await node.table("items", Item).create(key="id")
+        await items.upsert(Item("tea"))
+        row = await items.get("tea")
+        base = replace(row) if names_base else None
+        row.stock -= 1
+        saves = [await items.upsert(replace(row) if copies else row, base=base) for _ in range(3)]
+        assert [each.events for each in saves] == [1, 0, 0]
+        assert await node.conflicts() == []
