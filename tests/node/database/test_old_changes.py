@@ -183,13 +183,18 @@ def test_retiring_the_author_shows_its_rows_and_lists_their_values(mesh, desk):
     until(lambda: not desk.conflicts())
 
 
-def test_retiring_the_author_leaves_a_notice_if_no_column_is_known(mesh, desk):
+def test_retiring_the_author_lists_every_value_if_no_column_is_known(mesh, desk):
     new = start(desk, 2)
     add(start(mesh.add("lap"), 1), EUROS)
     mesh.wait_synced()
     desk.retire("lap")
     until(lambda: prices(new) == EUROS)
     assert [each.table for each in desk.notices(kind="unconverted")] == ["products"]
+    for column in ("name", "price"):  # a row lists one value at a time
+        until(lambda: [each.column for each in desk.conflicts()] == [column] * len(EUROS))  # noqa: B023
+        receipts = desk.settle_conflicts([each.id for each in desk.conflicts()], choice="current")
+        assert all(each.settled for each in receipts), receipts
+    until(lambda: not desk.conflicts())
 
 
 def test_a_shown_value_is_listed_once_its_column_is_known_to_be_rewritten(mesh, desk, old):

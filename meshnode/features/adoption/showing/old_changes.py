@@ -148,7 +148,7 @@ class OldChanges:
         return False
 
     def _report_unconverted(self, workspace: Workspace, table: BoundTable, ranks: Iterable[Rank]) -> None:
-        """Record a notice for writes that no device will migrate, if no conflict can name a value to check."""
+        """Record a notice for writes that no device will migrate, if it is not known which columns need it."""
         if not all(self.conversions.knows_column(table, rank) for rank in ranks):
             sample = f"table {table.app.name!r} shows changes of an old version that no device has migrated: check them"
             workspace.notice(UNCONVERTED, table, sample)

@@ -132,6 +132,14 @@ class Conversions:
         rewrites = (each for found in self._rewrites[table.no].values() for each in found)
         return any(self._compare(version, each.after) is Order.OLDER for each in rewrites)
 
+    def is_in_unknown_format(self, table: BoundTable, rank: Rank) -> bool:
+        """Return whether an unreadable write's author never migrates it, and no rewritten column is known."""
+        if not self.is_unreadable(table, rank) or self.is_awaited(table, rank) or self.knows_column(table, rank):
+            return False
+        write = self._write(table.no, rank)
+        later = (each for each in self._arrived if each.site == write.site and write.hlc <= each.change.after)
+        return not any(self._is_accepted(each.after) and not self._is_accepted(each.before) for each in later)
+
     def is_left_over(self, table: BoundTable, column: str, value: Any) -> bool:
         """Return whether a reader's value in a cell without a write is a result that no writer's file has.
 
