@@ -17,12 +17,12 @@ import zlib
 from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import islice, pairwise
 from operator import length_hint
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.msgpack import Decoder, decode, encode
 
 from meshnode.features.app_files import app_file, ledgers, setup
-from meshnode.features.app_files.app_file import Key, NoteId
+from meshnode.features.app_files.app_file import Key, Note, NoteId
 from meshnode.features.app_files.tables import AppTable, Values
 from meshnode.limits import MIB
 from meshnode.store.tables.adopted_files import FileOptions
@@ -40,6 +40,7 @@ CREATE: Final = (
     " (after INTEGER PRIMARY KEY, last INTEGER, at REAL, fingerprint INTEGER, stale BLOB, images BLOB) WITHOUT ROWID"
 )
 _CLEARED_EVERY: Final = 16  # notes, while the node is behind and each statement competes with it for the GIL
+_SLOW_MS: Final = 500  # below the pause at which history starts a new transaction
 _SEEDS: Final = -2  # minus a table's number, the `after` of its seeds; -1 is that of a dummy
 _SHOWN: Final = -(2**63)  # the `after` of the row whose `fingerprint` says which events the last checkout showed
 _NO_NOTE: Final = (0, 0.0)
@@ -64,6 +65,15 @@ class Part(NamedTuple):
 
     def is_written_later(self, row: NotedRow) -> bool:
         return self.last_notes.get(row, 0) > self.until
+
+
+class _Span(NamedTuple):
+    """A commit's notes: the number before the first and that of the last, and the times of the first and the last."""
+
+    after: int
+    last: int
+    start_ms: int
+    end_ms: int
 
 
 def fingerprint(db: sqlite3.Connection, options: FileOptions) -> int:
@@ -237,6 +247,24 @@ def stale_cells(db: sqlite3.Connection, after: int, until: int) -> StaleCells:
         for row, values in decode(data, type=StaleCells).items():
             cells[row] = values | cells.get(row, {})
     return cells
+
+
+class SlowCommits:
+    """Dates the writes of a commit that took long at its end. History would otherwise split it where it paused."""
+
+    def __init__(self, db: sqlite3.Connection, after: int, until: int) -> None:
+        first_at = "(SELECT at FROM meshnode_notes WHERE seq > after ORDER BY seq LIMIT 1)"
+        sql = f"SELECT after, last, {first_at}, c.at FROM {_BOUNDARIES} AND after < ? ORDER BY after"  # noqa: S608
+        found = app_file.rows_if_present(db, sql, (after, until))
+        spans = (_Span(start, last, *map(app_file.note_ms, times)) for start, last, *times in found)
+        self._spans = [each for each in spans if each.end_ms - each.start_ms > _SLOW_MS]
+
+    def dated(self, note: Note) -> Note:
+        for span in (each for each in self._spans if each.after < note.seq <= each.last):
+            times = {name: getattr(note, name) or 0 for name in ("written_ms", "deleted_ms", "first_ms")}
+            moved: dict[str, Any] = {name: span.end_ms for name, at_ms in times.items() if at_ms >= span.start_ms}
+            return note._replace(**moved)
+        return note
 
 
 def read_shown(db: sqlite3.Connection) -> bytes | None:

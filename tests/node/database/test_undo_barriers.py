@@ -1,6 +1,7 @@
 """Undo takes back the user's last action, wholly and nothing more, or refuses."""
 
 import sqlite3
+import time
 from contextlib import closing
 
 import pytest
@@ -220,3 +221,14 @@ def test_a_commit_is_not_undone_without_a_row_that_its_replace_removed(db):
     sql(db, "PRAGMA foreign_keys = OFF", *replace)
     signed(db)
     assert_refuses(db, "signed at once")
+
+
+def test_history_keeps_a_commit_whole_although_it_has_paused(desk, db):
+    before = content(db)
+    with closing(db.connect()) as connection, connection:
+        connection.execute("DELETE FROM notes WHERE id = 1")
+        connection.execute("UPDATE notes SET title = 'Renamed' WHERE id = 2")
+        time.sleep(1.1)
+        connection.execute("INSERT INTO notes VALUES (3, 'Three')")
+    report = desk.revert(transaction=desk.activity().transactions[0].id)
+    assert (report.changed, content(db)) == (3, before)
