@@ -108,6 +108,8 @@ class PeerExchange:
         # A connected peer needs no files, unless this node is stopping before the peer has everything.
         if site in self._runtime.peers.linked and not (stopping and (due.needs_reply or due.blobs)):
             return
+        if state.written and not state.vanished and bundle_name(state.written) not in self.outbox.files:
+            await self._save(vanished=state.written)  # a new bundle would make an empty mount point look right
         is_intact = await in_thread(partial(self.outbox.is_intact, bundle_name(state.written)))
         # `epoch` is that of our latest bundle, and is cleared once that file is lost or damaged.
         if state.epoch and not is_intact:

@@ -16,7 +16,7 @@ from nacl.exceptions import CryptoError
 from meshnode.errors import BehindError, MembershipError, MeshError, reason_of
 from meshnode.features.blobs.wanted import RowNeeds, wanted_blobs
 from meshnode.features.bundles.service import BundleService
-from meshnode.features.folder.channel import channels
+from meshnode.features.folder.channel import Channel, bundle_name, channels
 from meshnode.features.folder.drive import PATIENCE_S, Drive, device_of
 from meshnode.features.folder.exchange import PeerExchange
 from meshnode.features.replication.mesh import Mesh
@@ -24,6 +24,7 @@ from meshnode.home.config import sync_folder_of
 from meshnode.model.membership import Member
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import references
+from meshnode.store.delivery.folder_state import FolderState
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import run_in_thread_shielded as in_thread
 
@@ -53,7 +54,9 @@ async def _read(runtime: Runtime, bundles: BundleService, member: Member, folder
     assert context.key is not None
     outbox, inbox = channels(folder, drive, context.mesh_id, context.key, member.public_key)
     exchange = PeerExchange(runtime, bundles, "", member, outbox, inbox)  # only sending needs this device's name
-    await in_thread(inbox.scan)
+    await in_thread(exchange.scan)
+    if _is_other_folder(await exchange.read_state(), outbox, inbox):
+        raise BehindError("files that were in it are gone, as when its drive is not mounted")
     await exchange.receive()
     while inbox.has_unchecked:
         await exchange.receive()
@@ -61,6 +64,17 @@ async def _read(runtime: Runtime, bundles: BundleService, member: Member, folder
         raise BehindError("its newest file is incomplete, is not downloaded, or has changes that were rejected")
     if await runtime.storage.read(partial(_lacks_content, author=member.site)):
         raise BehindError("some of its large values or attachments have not arrived")
+
+
+def _is_other_folder(state: FolderState, outbox: Channel, inbox: Channel) -> bool:
+    """Return whether the folder lacks a bundle that would be there if it were the one in use.
+
+    Each device keeps its latest bundle. Ours only matters if the member has never written any.
+    """
+    if state.read or inbox.newest:
+        return inbox.newest < state.read
+    ours = state.vanished or state.written
+    return ours != 0 and bundle_name(ours) not in outbox.files
 
 
 def _lacks_content(tx: Tx, author: bytes) -> bool:

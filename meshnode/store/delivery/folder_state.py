@@ -11,7 +11,7 @@ from meshnode.store.sqlite.database import Tx
 
 
 class FolderState(msgspec.Struct, frozen=True):
-    """The exchange with one peer. Losing it only causes files to be read and written again."""
+    """The exchange with one peer. If it is lost, files are read and written again."""
 
     written: int = 0  # sequence number of our latest bundle
     epoch: bytes = b""  # of that bundle
@@ -22,6 +22,7 @@ class FolderState(msgspec.Struct, frozen=True):
     read_by_peer: int = 0  # sequence number of our latest bundle that the peer has imported
     owes_reply: bool = False  # the peer has asked for a reply, which is not written yet
     has_gap: bool = False  # the peer's bundle builds on events that are missing here
+    vanished: int = 0  # sequence number of our first bundle that went missing, as when its drive was unmounted
 
 
 def read(tx: Tx, peer: bytes) -> FolderState:

@@ -2,7 +2,9 @@
 
 import os
 import random
+import shutil
 import threading
+from contextlib import contextmanager
 
 import pytest
 from support.folder import files, notes, paired
@@ -70,6 +72,48 @@ async def test_a_missing_folder_must_be_given_up_first(desk, folder):
         with pytest.raises(MembershipError, match=r"it is missing.*clear the setting `sync_folder`"):
             await node.retire("device1")
         await node.set_config({"sync_folder": ""})
+        await node.retire("device1")
+        assert await is_retired(node)
+
+
+@contextmanager
+def unmounted(folder):
+    """Leave an empty mount point in the folder's place."""
+    away = folder.rename(folder.with_name("away"))
+    folder.mkdir()
+    yield
+    shutil.rmtree(folder)
+    away.rename(folder)
+
+
+@pytest.mark.parametrize("has_read", [False, True])
+@pytest.mark.parametrize("runs", [0, 2])
+async def test_an_empty_mount_point_is_refused_even_after_the_node_has_written_to_it(tmp_path, folder, has_read, runs):
+    desk, lap = await paired(tmp_path, folder, folder)
+    if has_read:
+        await lap.visit()
+    await desk.visit()
+    await lap.visit(thesis="last chapter")
+    Home(desk.home).change_setting("sync_folder", str(folder))
+    with unmounted(folder):
+        for run in range(runs):
+            await desk.visit(draft=str(run))
+        async with stopped(desk) as node:
+            with pytest.raises(MembershipError, match=r"are gone.*clear the setting `sync_folder`"):
+                await node.retire("device1")
+            assert not await is_retired(node)
+    async with stopped(desk) as node:
+        await node.retire("device1")
+        assert (await notes(node))["thesis"] == "last chapter"
+
+
+async def test_a_device_that_never_used_the_folder_is_retired_once_the_drive_is_back(tmp_path, folder):
+    desk, _ = await paired(tmp_path, folder, folder)
+    await desk.visit(draft="first")
+    with unmounted(folder):
+        await desk.visit()
+    await desk.visit(draft="second")
+    async with desk.on() as node:
         await node.retire("device1")
         assert await is_retired(node)
 
