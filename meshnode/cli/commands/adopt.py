@@ -29,7 +29,7 @@ _MODES = {
     "whole": "Whole file, recommended. Nothing is added or merged, so use one device at a time",
     "rows": "Rows. Changes merge, but that is right only if the schema states the application's rules",
 }
-_NO_MODE = "the file has no profile, so adopting it needs `--whole`, which is recommended, or `--rows`, as shown here"
+_NO_MODE = "The file has no profile, so adopting it needs `--whole` (recommended) or `--rows`. This previews `--rows`."
 _ORIGINS = {
     "replace": "New: the application has just created it. Back it up, and give it the mesh's rows",
     "copy": "Copy of another device's file. Where they differ, the mesh wins",
@@ -140,14 +140,14 @@ def run_adopt(options: argparse.Namespace) -> None:
     references = dict(map(_parse_reference, options.reference))
     is_interactive = sys.stdin.isatty() and sys.stderr.isatty() and not options.as_json
     view = (_adopt_asking if is_interactive and not options.dry_run else _adopt_once)(options, references)
+    if view.whole_recommended and options.whole is None:  # a dry run; without that, the command is refused
+        print(_NO_MODE, file=sys.stderr if options.as_json else sys.stdout)
     print_with(_print_whole if view.whole else _print, view, options.output)
     warnings = []
     if view.dry_run:  # otherwise the file asks for it
         warnings += [f"name this device's folder with `--root {root}=DIR`" for root in _without_folder(view)]
     if view.readable_by_others:
         warnings.append(f"other users of this device can read {view.database}: use chmod 600 to prevent that")
-    if view.whole_recommended and options.whole is None:
-        warnings.append(_NO_MODE)
     print_warnings([*view.warnings, *warnings])
     if view.waiting:
         print_note(f"meshnode: the file does not sync yet: {printable(view.waiting)}")

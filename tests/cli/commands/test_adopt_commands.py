@@ -116,7 +116,10 @@ async def test_a_script_must_say_how_a_file_without_a_profile_syncs(tmp_path):
     home, path = await new_file(tmp_path, CARDS)
     before = (tmp_path / "app.db").read_bytes()
     preview = await meshnode("adopt", path, "--dry-run", home=home)
-    assert (preview.code, "needs `--whole`" in preview.err) == (0, True)
+    assert (preview.code, "needs `--whole`" in preview.out.splitlines()[0]) == (0, True)
+    as_json = await meshnode("adopt", path, "--dry-run", "--output", "json", home=home)
+    assert (as_json.out[0], "needs `--whole`" in as_json.err) == ("{", True)
+    assert "--whole" not in (await meshnode("adopt", path, "--rows", "--dry-run", home=home)).out
     refused = await meshnode("adopt", path, home=home)
     assert (refused.code, "`--whole`" in refused.err, "`--rows`" in refused.err) == (2, True, True)
     assert (tmp_path / "app.db").read_bytes() == before
