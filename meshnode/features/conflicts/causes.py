@@ -22,6 +22,7 @@ from meshnode.features.conflicts.value_display import brief
 from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.features.definitions.versions import AppVersion
 from meshnode.merge.counts import is_number
+from meshnode.model.ancestry import Periods
 from meshnode.model.conflict import ID_BYTES, Kind, Side
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
@@ -31,12 +32,15 @@ from meshnode.model.schema_records import MergeRule
 from meshnode.model.site import short_text
 from meshnode.model.tokens import without_internal
 from meshnode.runtime.site_lookup import named_sites
-from meshnode.store.log import event_log, key_marks
+from meshnode.store.log import event_log, key_marks, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import declared_rules, queries, row_states
+from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
+from meshnode.store.tables.row_heads import HeadReader
+from meshnode.store.tables.value_lookup import lookup_event
 
 _NAMED_ROWS: Final = 3  # per table in a sentence
 _UNREADABLE: Final = (NotFoundError, CorruptStateError, EnvelopeError)  # none of these may hide a conflict
@@ -367,11 +371,32 @@ class Causes:
         column, (first, second) = entry.column or "", map(self.device, entry.sides)
         one, other = (self.value_text(entry.row, column, side.value) if side.kept else "" for side in entry.sides)
         shows_values = one and other and one != other
-        if first == second:  # as before and after a restore
+        if first == second:  # as from two threads, or before and after a restore
+            if others := self._replaced_devices(entry):
+                earlier, later = (one, other) if entry.ours.rank < entry.theirs.rank else (other, one)
+                steps = f"set {column} to {earlier} while {others} changed it too, and {first} then set it to {later}"
+                return f"{first} {steps}" if shows_values else f"{first} and {others} changed {column}"
+            if self.is_equal_count(entry):
+                return f"{first} changed {column} to {one} twice"
             return f"{first} wrote two competing values for {column}" + (f": {one} and {other}" if shows_values else "")
         if shows_values:
             return f"{first} set {column} to {one} while {second} set it to {other}"
         return f"{first} and {second} both changed {column}" + (f" to {one}" if self.is_equal_count(entry) else "")
+
+    def _replaced_devices(self, entry: Conflict) -> str:
+        """Name the other devices whose writes only the later of one device's two conflicting writes includes."""
+        try:
+            table = open_replicated_table(self.tx, self._tables.numbered(self.tx, entry.table_no))
+            ranks = sorted(side.rank for side in entry.sides)
+            events = list(filter(None, (lookup_event(self.tx, SiteNumbers(), rank) for rank in ranks)))
+            if isinstance(table, str) or len(events) < len(ranks):
+                return ""
+            reader = HeadReader(self.tx, SiteNumbers(), table, Periods(schema_records.announcements(self.tx)))
+            earlier, later = (reader.write_of(event).included(entry.column) for event in events)
+        except _UNREADABLE:
+            return ""
+        others = (site for site in self._devices if site != entry.ours.site)
+        return " and ".join(self._devices[site] for site in others if later.last_of(site) > earlier.last_of(site))
 
     def _verb(self, entry: Conflict) -> str:
         """Return "added" if the conflicting write inserted the row, or else "edited"."""

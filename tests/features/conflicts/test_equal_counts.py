@@ -1,5 +1,6 @@
 """Two devices that change a number to the same result get a conflict, which can count both changes."""
 
+import asyncio
 from dataclasses import dataclass, replace
 from decimal import Decimal
 
@@ -109,6 +110,17 @@ async def test_a_later_sale_leaves_the_conflict_open_and_counts_too(mesh):
     assert await listed(mesh)
     await settle(a, "count")
     assert await values(mesh) == {5}
+
+
+async def test_a_summary_names_the_device_whose_sale_a_later_one_builds_on(mesh):
+    a, b, _ = mesh
+    await put([a], stock=9)
+    await asyncio.sleep(0.01)  # so that the second sale wins
+    await put([b], stock=9)
+    await listed(mesh)
+    await put([a], stock=6)
+    (conflict,) = await listed(mesh)
+    assert conflict.summary == "a set stock to 9 while b changed it too, and a then set it to 6."
 
 
 async def test_the_conflicts_of_one_column_share_a_card(mesh):
@@ -274,7 +286,7 @@ async def test_two_callers_on_one_device_count_once_each(sell):
         items = await a.table("items", Item).create(key="id")
         await items.upsert(Item("tea"))
         await sell(items)
-        assert [each.column for each in await listed(mesh)] == ["stock"]
+        assert [each.summary for each in await listed(mesh)] == ["a changed stock to 9 twice."]
         await settle(b, "count")
         assert await values(mesh) == {8}
 
