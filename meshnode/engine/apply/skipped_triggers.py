@@ -47,17 +47,20 @@ def check(context: Context, tx: Tx, changes: Iterable[LocalChange], *, besides: 
     known, generation = context.cache(_Firings), schema_records.generation(tx)
     if known.generation != generation:
         known.generation, known.by_table = generation, {}
+    tables: dict[tuple[str, str], queries.Table] = {}
     for change in changes:
         name = change.schema, change.table
         if name not in known.by_table:
             known.by_table[name] = firings_of(tx, *name)
         for firing in known.by_table[name]:
-            if set(firing.tables).difference(besides) and _fires(tx, change, firing):
+            if name not in tables:
+                tables[name] = queries.Table(tx, *name)
+            if set(firing.tables).difference(besides) and _fires(tables[name], change, firing):
                 raise refusal(change.table, firing)
 
 
-def _fires(tx: Tx, change: LocalChange, firing: Firing) -> bool:
-    stored = queries.Table(tx, change.schema, change.table).find(change.key)
+def _fires(table: queries.Table, change: LocalChange, firing: Firing) -> bool:
+    stored = table.find(change.key)
     row = stored.row if stored and stored.row and not stored.row.incomplete else None
     if change.columns is None:
         return row is not None and firing.on_delete

@@ -18,15 +18,23 @@ CREATE VIEW tally AS SELECT 1 AS n;
 RAISE = "UPDATE OR IGNORE Counts SET count = count + 1"
 
 
-def found(*triggers):
+def described(*triggers):
     with closing(sqlite3.connect(":memory:")) as db:
         db.executescript(TABLES)
         for at, (event, body) in enumerate(triggers):
             db.execute(f"CREATE TRIGGER t{at} {event} BEGIN {body}; END")
         tables, _ = schema.describe(db, ["notes", "counts"], Profile())
         for _ in range(2):  # the second time, sqlite3 has the statements in its cache
-            columns = {f"{table.name}.{name}" for table in totals.with_totals(db, tables) for name in table.totals}
-        return columns
+            examined = totals.with_totals(db, tables)
+        return examined
+
+
+def found(*triggers):
+    return {f"{table.name}.{name}" for table in described(*triggers) for name in table.totals}
+
+
+def firing(*triggers):
+    return {table.name: table.firing for table in described(*triggers) if table.firing}
 
 
 @pytest.mark.parametrize(
@@ -47,15 +55,6 @@ def test_an_update_makes_only_its_own_columns_totals(event):
 )
 def test_an_insert_writes_every_column(body):
     assert found(("AFTER INSERT ON notes", body)) == {"counts.Count", "counts.label"}
-
-
-def firing(*triggers):
-    with closing(sqlite3.connect(":memory:")) as db:
-        db.executescript(TABLES)
-        for at, (event, body) in enumerate(triggers):
-            db.execute(f"CREATE TRIGGER t{at} {event} BEGIN {body}; END")
-        tables, _ = schema.describe(db, ["notes", "counts"], Profile())
-        return {table.name: table.firing for table in totals.with_totals(db, tables) if table.firing}
 
 
 @pytest.mark.parametrize(
