@@ -7,7 +7,7 @@ from contextlib import suppress
 from operator import length_hint
 
 import meshnode
-from meshnode.errors import BusyError, NoRoomError, NotFoundError, UsageError
+from meshnode.errors import BusyError, MembershipError, NoRoomError, NotFoundError, UsageError
 from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
 from meshnode.limits import MIB
@@ -278,10 +278,17 @@ async def retire(mesh: Mesh, _device: Device, _chance: Chance) -> None:
         site = (await lost.node.status()).site
         await lost.stop()
         await authority.start()
-        with suppress(BusyError, NotFoundError):  # a restored authority must catch up first
+        try:
             await authority.node.retire(site)
-            mesh.devices.pop(), mesh.members.pop()
-            _lost_disk(mesh, lost, "is retired", -1, set())
+        except (BusyError, NotFoundError):  # a restored authority must catch up first
+            return
+        except MembershipError as error:
+            # The provider truncates files, and a restored authority looks for one that it has since replaced.
+            if "may be in the sync folder" not in str(error):
+                raise
+            return
+        mesh.devices.pop(), mesh.members.pop()
+        _lost_disk(mesh, lost, "is retired", -1, set())
 
 
 async def carry_bundle(mesh: Mesh, device: Device, chance: Chance) -> None:
