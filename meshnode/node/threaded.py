@@ -139,7 +139,7 @@ class BlockingIterator(Iterator[T], Generic[T]):
     a subscription ends, and any other iterator raises ClosedError.
     """
 
-    def __init__(self, loop: LoopThread, source: AsyncIterator[T], at_once: int, *, endless: bool) -> None:
+    def __init__(self, loop: LoopThread, source: AsyncIterator[T], at_once: int, *, endless: bool = False) -> None:
         self._loop = loop
         self._source = source
         self._at_once = at_once
