@@ -43,12 +43,15 @@ def test_a_used_device_joins_a_new_installation_of_the_next_release(example, tmp
         example.bookmarks.MIGRATIONS.append("ALTER TABLE links ADD COLUMN title TEXT DEFAULT 'Untitled'")
         phone = start(mesh.add("phone"), "phone.db")
         mesh.wait_synced()
+        assert phone.query(example.VIEW) == []  # the release does not say that it can read the older one's rows
+
+        upgraded = start(mesh.restart(desk), "desk.db")
+        mesh.wait_synced()
         assert phone.query(example.VIEW) == [{"name": "Work", "host": "a.example", "is_read": 0, "visits": 0}]
         assert phone.query("SELECT icon FROM links") == [{"icon": None}]
 
         with closing(phone.connect()) as sql, sql:
             sql.execute("UPDATE links SET title = 'Plums'")
-        upgraded = start(mesh.restart(desk), "desk.db")
         mesh.wait_synced()
         assert upgraded.query("SELECT name FROM folders ORDER BY name") == [{"name": "Inbox"}, {"name": "Work"}]
         assert upgraded.query("SELECT title, icon FROM links") == [{"title": "Plums", "icon": b"\0"}]
