@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 from support.ledgers import FIRST_ROWS, LEDGER, ledgers, query, run, sync
+from support.waiting import wait_until
 
 from meshnode.testing import BlockingLocalMesh
 
@@ -93,6 +94,8 @@ def test_a_trigger_that_is_added_later_makes_its_column_a_total():
         for at, db in enumerate(files):
             run(db, STEPS["upsert"])
             enter(db, f"entry {at}")
+        # An insert that is signed only after the other has arrived does not say where its total started.
+        wait_until(lambda: all(node.activity().transactions for node in mesh))
         assert count_all(mesh, files) == [[(2,)]] * 2
 
 
