@@ -6,7 +6,7 @@ person knows which. So concurrent writes of one number are a conflict if each si
 A change is any write of the cell but these, which give the same result however many devices make them:
 
 - an insert, unless it puts an amount in a *total*: a column that a trigger keeps;
-- a decision or an undo;
+- a decision or an undo, unless it writes a total, since the rows behind that may have changed too;
 - a migration's result;
 - a write-back.
 """
@@ -84,6 +84,10 @@ class CountedCell:
             counted |= included
         return total
 
+    def writes_apart(self, head: Write, other: Write) -> list[Write]:
+        """Return the writes that one head includes and the other does not."""
+        return self._only_in(head.included(self.name), other.included(self.name))
+
     def share_value(self, one: Write, other: Write) -> bool:
         """Return whether both writes include an earlier one."""
         return one.included(self.name).overlaps(other.included(self.name))
@@ -151,7 +155,7 @@ class CountedCell:
             seen = (each for each in self._writes if each is not write and each.rank in write.included(self.name))
             return not any(each.agrees_with(write, self.name) for each in seen)
         if claim.is_deliberate:
-            return False
+            return self.is_total
         if not self._is_insert(write, other):
             return True
         first = self._writes[-1]

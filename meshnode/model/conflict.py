@@ -28,6 +28,8 @@ WRITE: Final = "write"  # two events conflict
 VALUE: Final = "value"  # a value of an adopted file has lost
 INCOMPLETE: Final = "incomplete"  # a file hides what an edit has left of a deleted row
 
+COMPUTED_TOTAL: Final = "in doubt: the application's triggers give this total another value"  # a `Detail.text`
+
 _DIRECTLY_COMPARABLE: Final = (type(None), bool, int, str, bytes)
 
 WrittenValue: TypeAlias = "Cell | dict[str, Cell]"

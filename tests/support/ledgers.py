@@ -42,9 +42,9 @@ def sync(mesh):
 
 
 @contextmanager
-def ledgers(schema, names=("a", "b")):
+def ledgers(schema, names=("a", "b"), **options):
     with BlockingLocalMesh(*names) as mesh:
-        files = [node.database(node.home.path / "app.db") for node in mesh]
+        files = [node.database(node.home.path / "app.db", **options) for node in mesh]
         for db in files:
             with db.migration(version=1):
                 run(db, schema)

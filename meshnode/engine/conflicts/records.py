@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, ClassVar, Literal, TypeAlias
 
-from meshnode.model.conflict import INCOMPLETE, VALUE, WRITE, Detail, Kind, Side, Status, Version
+from meshnode.model.conflict import COMPUTED_TOTAL, INCOMPLETE, VALUE, WRITE, Detail, Kind, Side, Status, Version
 from meshnode.model.conflict import conflict_id as derive_id
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -84,6 +84,11 @@ class _Record(ABC):
     def is_unconverted(self) -> bool:
         """Whether it is about a value that a migration has missed. Both sides are then that one write."""
         return self.kind is Kind.CELL and bool(self.detail.text) and self.ours.rank == self.theirs.rank
+
+    @property
+    def is_computed_total(self) -> bool:
+        """Whether its first side is what the application's triggers give for a total, which no device has written."""
+        return self.detail.text == COMPUTED_TOTAL
 
     @property
     def is_suspected_delete(self) -> bool:

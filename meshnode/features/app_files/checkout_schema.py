@@ -93,6 +93,17 @@ def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> None:
     _load(db, table_sql, [*copies, *hooks])
 
 
+def load_for_replay(db: sqlite3.Connection) -> None:
+    """Load a schema with the capture triggers, and all that the application's triggers write, but not their checks."""
+    found = db.execute(_TRIGGERS).fetchall()
+    capturing = [
+        _Copy(rowid, name, sql_text.split_trigger(sql).table, sql, writes=True, database=database)
+        for database, rowid, name, sql in found
+        if is_capture_trigger(name)
+    ]
+    _load(db, {}, [*_copy_triggers(db, {}), *capturing])
+
+
 def lacking_code(db: sqlite3.Connection, path: Path, tables: Collection[AppTable]) -> dict[str, str]:
     """Return what the triggers of each synced table lack here, if anything. Other devices' changes to it must wait.
 

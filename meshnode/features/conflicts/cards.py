@@ -170,6 +170,8 @@ class Card:
             subject = _SUBJECTS[Kind.DELETE].format(removed="given another key")
         elif lead.is_unconverted:
             subject = f"{lead.column} was not converted"
+        elif lead.is_computed_total:
+            subject = f"{lead.column} may be wrong"
         elif self._causes.is_equal_count(lead):
             subject = f"equal counts in {lead.column}"
         elif lead.is_suspected_delete:
@@ -323,7 +325,10 @@ class Card:
         """Offer each version of the cell, their changes added up, its current value, and the user's own value."""
         row, column, entries = self._group.row, self._lead.column or "", self._group.entries
         versions = candidates(self._causes, self._group)
+        now = self._causes.values(row).get(column)
         for each in versions:
+            if each.is_computed_total and now != each.entry.theirs.value:
+                continue  # it would discard the changes since
             # The text is empty if the value is no longer available, or does not fit in a sentence.
             text = self._causes.value_text(row, column, each.loaded.value) if each.loaded.kept else ""
             text = text or f"{each.owner} version"
@@ -336,11 +341,10 @@ class Card:
             )
         if self._causes.is_missing(row) or self._lacks_file():
             return  # no other value can be written
-        if (total := counting.counted_value(self._causes.tx, self._group)) is not None:
+        if (total := counting.counted_value(self._causes, self._group)) is not None:
             label = "Count both" if len(versions) == 2 else f"Count all {len(versions)}"
             effect = f"Adds up the changes, and sets {column} to {total!s} on every device."
             yield Option(COUNT, label, effect, [Pick(self._lead, {column: total})], entries[1:])
-        now = self._causes.values(row).get(column)
         if not any(each.shown for each in versions):
             picks, effect = [Pick(self._lead, {column: now})], f"Leaves {column} as it is now, on every device."
             yield Option("keep", "Keep the later version", effect, picks, entries[1:], is_current=True)

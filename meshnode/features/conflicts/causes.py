@@ -21,20 +21,21 @@ from meshnode.features.conflicts import versions
 from meshnode.features.conflicts.value_display import brief
 from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.features.definitions.versions import AppVersion
+from meshnode.features.history import transactions
 from meshnode.merge.counts import is_number
 from meshnode.model.ancestry import Periods
-from meshnode.model.conflict import ID_BYTES, Kind, Side
+from meshnode.model.conflict import ID_BYTES, SITE_OF_RANK, Kind, Side
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.row_names import row_name, row_noun
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.site import short_text
-from meshnode.model.tokens import without_internal
+from meshnode.model.tokens import plain_name, without_internal
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.log import event_log, key_marks, schema_records
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
+from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import declared_rules, queries, row_states
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
@@ -103,6 +104,7 @@ class Causes:
         self._membership = membership
         self._tables = TableNumbers()
         self._missing_parent = cache(self._find_missing_parent)
+        self._rows_behind: dict[object, set[RowId]] = {}
 
     # --- Grouping
 
@@ -155,6 +157,27 @@ class Causes:
             if table and (period := table.period(rank)) and period.starts_with(hlc_of_rank(rank)):
                 return Batch(entry.schema, period.version)
         return None
+
+    def rows_behind(self, table_no: int, rank: Rank) -> set[RowId]:
+        """Return the rows that were written together with a total, and whose triggers write its table."""
+        site, hlc = rank[SITE_OF_RANK], hlc_of_rank(rank)
+        key = table_no, hlc.physical, transactions.run_key(site, hlc, table_no)  # a bulk write has many totals
+        if key not in self._rows_behind:
+            target = self._tables.numbered(self.tx, table_no)
+            tables = self._tables.registered(self.tx)
+            sources = [each.no for each in tables if each.no is not None and self._has_trigger_on(each, target)]
+            self._rows_behind[key] = transactions.rows_written_with(self.tx, site, hlc, sources)
+        return self._rows_behind[key]
+
+    @cached_property
+    def hidden_rows(self) -> set[RowId]:
+        """The rows that a file hides, or shows in another version than the store's."""
+        return {each.row for each in conflict_store.select(self.tx, "active")}
+
+    def _has_trigger_on(self, source: TableEntry, target: TableEntry) -> bool:
+        files = (each.file for each in schema_records.definitions_of(self.tx, source.schema, source.name))
+        firings = (file.firing for file in files if file and file.firing)
+        return source.schema == target.schema and any(plain_name(target.name) in each.tables for each in firings)
 
     @cached_property
     def _mesh(self) -> MeshSchema | None:
@@ -326,6 +349,8 @@ class Causes:
         match entry.kind:
             case Kind.CELL if entry.is_unconverted:
                 text = f"A migration converted {entry.column}, but missed {self.phrase(row)}"
+            case Kind.CELL if entry.is_computed_total:
+                text = f"Rows behind {entry.column} were merged, hidden or restored, so triggers compute another value"
             case Kind.CELL:
                 text = self._cell_summary(entry)
             case Kind.DELETE if entry.is_suspected_delete:

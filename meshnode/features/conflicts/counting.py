@@ -3,28 +3,30 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import combinations
 from typing import Final
 
 from meshnode.errors import CorruptStateError, EnvelopeError
-from meshnode.features.conflicts.causes import Group
+from meshnode.features.conflicts.causes import Causes, Group
 from meshnode.features.conflicts.conflict_queries import open_row
-from meshnode.merge.counts import is_number
-from meshnode.merge.heads import Kind
+from meshnode.merge.counts import CountedCell, is_number
+from meshnode.merge.heads import Kind, Write
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_heads import LoggedCounts
 
 _TOGETHER_MS: Final = 10  # between the writes of one statement
 _MOST_EVENTS: Final = 1_000  # read for one card
 
 
-def counted_value(tx: Tx, group: Group) -> Cell:
+def counted_value(causes: Causes, group: Group) -> Cell:
     """Return the cell's current number plus the changes that have lost, or None if the log does not tell them."""
-    column = group.lead.column
+    tx, column = causes.tx, group.lead.column
     if column is None or not all(each.derived and is_number(each.ours.value) for each in group.entries):
         return None
     with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not hide the other choices
@@ -42,8 +44,24 @@ def counted_value(tx: Tx, group: Group) -> Cell:
         is_merged = table.has_token and not all(cell.share_value(winner, each) for each in losers)
         if is_merged and cell.is_total and _may_replace_row(tx, table.no, counts.history.writes[-1].rank):
             return None
+        if cell.is_total and not _has_separate_rows(causes, table.no, cell, [winner, *losers]):
+            return None
         return cell.total([winner, *losers])
     return None
+
+
+def _has_separate_rows(causes: Causes, table_no: int, cell: CountedCell, heads: list[Write]) -> bool:
+    """Return whether each side has changed other rows behind a total, and none of those is hidden.
+
+    Otherwise the changes do not add up: two devices that correct one entry from 5 to 7 have added 2, and not 4.
+    """
+
+    def rows_behind(head: Write, other: Write) -> set[RowId]:
+        return set().union(*(causes.rows_behind(table_no, each.rank) for each in cell.writes_apart(head, other)))
+
+    pairs = ((rows_behind(one, other), rows_behind(other, one)) for one, other in combinations(heads, 2))
+    hidden = causes.hidden_rows
+    return all(ours.isdisjoint(theirs) and hidden.isdisjoint(ours | theirs) for ours, theirs in pairs)
 
 
 def _may_replace_row(tx: Tx, table_no: int, insert: Rank) -> bool:

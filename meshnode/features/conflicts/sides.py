@@ -39,13 +39,17 @@ class Candidate(msgspec.Struct):
     side: Side  # as the conflict store has it
     loaded: Side  # with its value, if that is available
     shown: bool  # the application sees this version now
-    owner: str = ""  # such as "lap's", or "lap's second" if it wrote several
+    owner: str = "the computed"  # if a device wrote it, "lap's", or "lap's second" if it wrote several
 
     @property
     def row(self) -> RowId:
         """The row that this version belongs to. In a conflict between two rows, the second side is the other row."""
         has_two_rows = self.entry.kind not in (Kind.CELL, Kind.DELETE)
         return self.entry.rival if has_two_rows and self.side is self.entry.sides[1] else self.entry.row
+
+    @property
+    def is_computed_total(self) -> bool:
+        return self.entry.is_computed_total and self.side is self.entry.sides[0]
 
 
 def candidates(causes: Causes, group: Group) -> list[Candidate]:
@@ -65,8 +69,9 @@ def candidates(causes: Causes, group: Group) -> list[Candidate]:
     if group.lead.kind is Kind.CELL and group.lead.between_events:
         # Put the shown value last. A value that a restore lost can rank higher, because a later event carries it.
         ordered.sort(key=lambda each: each.shown)
-    totals, seen = Counter(each.side.site for each in ordered), Counter[bytes]()
-    for each in ordered:
+    written = [each for each in ordered if not each.is_computed_total]
+    totals, seen = Counter(each.side.site for each in written), Counter[bytes]()
+    for each in written:
         site = each.side.site
         seen[site] += 1
         ordinal = {1: " first", 2: " second"}.get(seen[site], f" no. {seen[site]}") if totals[site] > 1 else ""

@@ -11,7 +11,7 @@ becomes one changeset. Its events keep their times, so it is split wherever the 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from heapq import merge
 from itertools import groupby, pairwise, takewhile
 from typing import Final, NamedTuple
@@ -27,6 +27,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import known_sites
 from meshnode.store.sqlite.stored_events import id_prefix
 from meshnode.store.sqlite.u64 import from_sql, to_sql
+from meshnode.store.tables.pending_rows import RowId
 
 ID_DIGITS: Final = 12
 _PAGE: Final = 512
@@ -102,6 +103,13 @@ def find(tx: Tx, transaction_id: str) -> LoggedTransaction:
             return next(each for each in _split_at_pauses(_run_of(tx, entry)) if each.end >= entry.hlc)
     text = f"this device has no transaction {quoted(str(transaction_id))}"
     raise NotFoundError(Problem("no-transaction", text, Remedy("history", "", "lists them")))
+
+
+def rows_written_with(tx: Tx, site: bytes, hlc: Hlc, table_nos: Collection[int]) -> set[RowId]:
+    """Return the rows of some tables that were written in the same run as an event."""
+    own = _entries(tx, "site = ? AND physical = ? AND logical = ?", site, *map(to_sql, hlc))
+    parts = (each for entry in own for each in _split_at_pauses(_run_of(tx, entry)))
+    return {RowId(no, key) for part in parts for no in table_nos for key in part.rows(tx, no)}
 
 
 def in_span(tx: Tx, site: bytes, span: Span) -> LoggedTransaction:

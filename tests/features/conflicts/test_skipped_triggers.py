@@ -83,7 +83,7 @@ def test_an_entry_whose_parent_was_deleted_is_not_deleted_without_its_amount(pai
     run(here, "INSERT INTO entries (memo, cents, trip) VALUES ('Tea', 300, 1)")
     run(there, "DELETE FROM trips")
     sync(mesh)
-    ids = [each.id for each in node.conflicts()]
+    ids = [each.id for each in node.conflicts() if each.kind == "orphan"]
     (refused,) = node.settle_conflicts(ids, prefer="b")
     assert not refused.settled
     assert REFUSED in refused.text

@@ -29,6 +29,7 @@ from meshnode.features.adoption.showing.edits import EditPages, FileEdits
 from meshnode.features.adoption.showing.incoming import Incoming
 from meshnode.features.adoption.showing.old_changes import OldChanges
 from meshnode.features.adoption.showing.version_rows import VersionRows
+from meshnode.features.adoption.showing.wrong_totals import Doubts
 from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.features.adoption.state.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.state.file_conflicts import Detail, Version
@@ -78,6 +79,7 @@ class Plan(msgspec.Struct):
     moved: list[RowId] = []  # the rows to which it gives other keys
     provisional: set[RowId] = set()  # hidden rows whose parents may be in a later batch
     shown: bytes | None = None  # the record of `shown_events`, if the file will then show the whole log
+    doubts: Doubts = msgspec.field(default_factory=Doubts)
 
 
 def plan(
@@ -108,6 +110,7 @@ def plan(
     remaining = pages(workspace, rows)
     while remaining:
         _plan_page(workspace, incoming, remaining, gap, result)
+    result.doubts.add_errors(workspace, result.edits)
     old.update_authors(workspace)
     result.has_unlisted = arrivals.list_overdue(workspace)
     return result
@@ -139,6 +142,7 @@ def _plan_page(
     _report_visibility(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
     cycles.record(workspace, affected.before, affected.after)
     set_back.record(workspace, affected.before, affected.after)
+    result.doubts.add_rows(workspace, affected.before, affected.after)
     if gap is not None:
         # A row that now enters the file may be one that the application deleted during the gap.
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)

@@ -50,6 +50,12 @@ def add_or_renew(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any
         repeats.join(tx, row)
 
 
+def replace_with(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any, status: Status = Status.OPEN) -> None:
+    """Like `add`, but replace the conflict of this kind and identity."""
+    conflict_store.put(tx, RowConflict.of(_id(tx, row, detail.kind, *identity), row, detail, status, now_ms))
+    repeats.join(tx, row)
+
+
 def end(tx: Tx, row: RowId, kind: str, *identity: Any) -> None:
     """Resolve the conflict that `add` has recorded under this kind and identity, if there is one."""
     conflict = conflict_store.get(tx, _id(tx, row, kind, *identity))
@@ -173,6 +179,17 @@ def undecided(tx: Tx, table_no: int, kind: str) -> list[RowConflict]:
         for each in conflict_store.row_conflicts(tx, where, table_no, encode_detail(kind))
         if each.detail.kind == kind
     ]
+
+
+def with_text(tx: Tx, text: str) -> list[RowConflict]:
+    """Return the conflicts of any status whose detail has this text."""
+    found = conflict_store.row_conflicts(tx, "instr(detail, ?)", encode_detail(text))
+    return [each for each in found if each.detail.text == text]
+
+
+def has_had_any(tx: Tx, row: RowId) -> bool:
+    """Return whether a row has a conflict of any kind and status, even one between events."""
+    return tx.execute("SELECT 1 FROM meshnode_conflicts WHERE table_no = ? AND key = ?", row).fetchone() is not None
 
 
 def any_active(tx: Tx) -> bool:
