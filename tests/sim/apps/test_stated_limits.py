@@ -123,7 +123,7 @@ def test_only_an_edit_in_the_two_seconds_before_a_migration_may_split_a_transact
     assert outcome.findings == []
     assert excuses(outcome) == {"a newer version has rewritten the rest of the transaction"}
     with patch.object(migration, "RECENT_MS", 4000):
-        assert edit_before_a_migration(2.5).failed == {"transactions_are_whole"}
+        assert edit_before_a_migration(2.1).failed == {"transactions_are_whole"}
 
 
 def test_the_two_seconds_count_from_the_delayed_signing_once_a_member_has_upgraded():
