@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 from support.ledgers import FIRST_ROWS, LEDGER, ledgers, query, run, sync
+from support.own_database import signed
 from support.waiting import wait_until
 
 from meshnode.testing import BlockingLocalMesh
@@ -54,12 +55,30 @@ def test_each_device_creates_the_total_and_later_raises_it(table, steps):
             assert count_all(mesh, files) == [[(total,)]] * 2
 
 
+def enter_apart_and_meet(mesh, files, *first):
+    """Make an entry on each device, in turn, and let these devices meet before the others."""
+    for at, db in enumerate(files):
+        enter(db, f"entry {at}")
+        signed(db)
+    mesh.partition(*(list(mesh)[each] for each in first))
+    mesh.wait_synced(timeout_s=15)
+
+
 @pytest.mark.parametrize("table", [BY_NAME, BY_ID], ids=["by name", "by id"])
 def test_three_devices_create_the_total(table):
     with ledgers(ENTRIES + table + STEPS["upsert"], "abc") as (mesh, files):
-        for at, db in enumerate(files):
-            enter(db, f"entry {at}")
+        enter_apart_and_meet(mesh, files, 0, 2)
         assert count_all(mesh, files) == [[(3,)]] * 3
+
+
+def test_a_count_is_kept_if_the_row_that_it_was_merged_into_is_merged_in_turn():
+    with ledgers(ENTRIES + BY_ID + STEPS["upsert"], "abc") as (mesh, files):
+        enter_apart_and_meet(mesh, files, 1, 2)
+        sync(mesh)
+        first, *_ = mesh
+        first.settle_conflicts([each.id for each in first.conflicts()], choice="count")
+        sync(mesh)
+        assert [query(db, "SELECT n FROM totals") for db in files] == [[(3,)]] * 3
 
 
 def test_a_later_entry_does_not_outdate_the_total_that_another_device_has_created():

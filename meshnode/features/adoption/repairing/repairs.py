@@ -420,10 +420,21 @@ class Repairs:
     def _list_equal_sums(self, row: RowId, base: BaseRow) -> None:
         """Record conflicts for a row that has just become a duplicate, if that may lose an increment to a sum."""
         before = self._before[row]
-        if before is not None and before.hidden is not Hidden.DUPLICATE and row not in self._counted:
-            self._counted.add(row)
-            if changes := merged_rows.list_equal_sums(self._workspace, row, base):
-                self._changes.setdefault(RowId(row.table_no, base.rival or b""), []).extend(changes)
+        if before is None or row in self._counted:
+            return
+        if before.hidden is Hidden.DUPLICATE and not self._has_lost_rival(row, before, base):
+            return
+        self._counted.add(row)
+        if changes := merged_rows.list_equal_sums(self._workspace, row, base):
+            self._changes.setdefault(RowId(row.table_no, base.rival or b""), []).extend(changes)
+
+    def _has_lost_rival(self, row: RowId, before: BaseRow, base: BaseRow) -> bool:
+        """Return whether the row that stood for a duplicate has become one too, which hides its conflicts."""
+        if before.rival is None or before.rival == base.rival:
+            return False
+        former = RowId(row.table_no, before.rival)
+        verdict = self._verdicts.get(former)
+        return verdict is not None and verdict.base.hidden is Hidden.DUPLICATE
 
     def _finish_rename(self, row: RowId) -> None:
         """Write this device's values under their columns' new names, in a row that the migration did not see."""
