@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
-from meshnode.errors import UsageError
+from meshnode.errors import CorruptStateError, UsageError
 from meshnode.model.conflict import same_value
 from meshnode.model.formatting import quoted
 from meshnode.model.schema_records import Firing
@@ -30,7 +30,13 @@ class _Firings(Cache):
 
 def firings_of(tx: Tx, schema: str, table: str) -> list[Firing]:
     """Return what fires a table's triggers in each member's file, if those write synced rows."""
-    files = (each.file for each in schema_records.definitions_of(tx, schema, table) if not each.removed)
+    try:
+        definitions = schema_records.definitions_of(tx, schema, table)
+    except CorruptStateError:
+        if tx.adopted:
+            raise
+        return []  # `check` reports it; it must not stop the writes of a node that has only its own tables
+    files = (each.file for each in definitions if not each.removed)
     return [file.firing for file in files if file and file.firing]
 
 
