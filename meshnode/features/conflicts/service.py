@@ -262,7 +262,8 @@ def _scope(context: Context, tx: Tx, workspace: Workspace | None, *, writes: boo
 
 def _with_reasons(tx: Tx, card: ConflictCard, groups: Sequence[Group]) -> ConflictCard:
     """Add why merge rules have left a card's conflicts. That repeats the merges, so it is not for the writer thread."""
-    cells = [each.lead for each in groups if each.lead.kind is Kind.CELL][:_REASONS]
+    leads = (each.lead for each in groups)
+    cells = [each for each in leads if each.kind is Kind.CELL and not each.is_computed_total][:_REASONS]
     reasons = dict.fromkeys(filter(None, (ruled_cell.why_unmerged(tx, each) for each in cells)))
     return replace(card, summary=card.summary + "".join(f" The edits were not merged, because {x}." for x in reasons))
 
