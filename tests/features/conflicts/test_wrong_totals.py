@@ -213,8 +213,15 @@ def test_a_total_with_the_rule_sum_is_checked_too(is_hidden):
     with ledgers(ADDED, merge={"accounts.balance": "sum"}) as (mesh, files):
         diverge(mesh, files, *(("DELETE FROM trips", ENTER.format("2, 1, 50, NULL")) if is_hidden else edits))
         _, later = mesh
-        assert wrong_accounts(files[0])
-        correct_totals(mesh, files, later)
+        wrong = dict(wrong_accounts(files[0]))
+        listed = {each.key["id"]: each.id for each in later.conflicts() if each.column == "balance"}
+        assert wrong
+        assert listed.keys() == wrong.keys()
+        # The computed value is no longer offered if the rule has merged the total since.
+        for account, right in wrong.items():
+            assert later.settle_conflicts([listed[account]], choice="value", value=right)[0].settled
+        sync(mesh)
+        assert not any(map(wrong_accounts, files))
 
 
 @pytest.mark.parametrize("needs_code", [False, True], ids=["plain", "with the application's function"])
