@@ -250,7 +250,10 @@ def stale_cells(db: sqlite3.Connection, after: int, until: int) -> StaleCells:
 
 
 class SlowCommits:
-    """Dates the writes of a commit that took long at its end. History would otherwise split it where it paused."""
+    """Dates the writes of a commit that took long at its start. History would otherwise split it where it paused.
+
+    A later date would put an insert after the time in its row's token, by which history knows that the row is new.
+    """
 
     def __init__(self, db: sqlite3.Connection, after: int, until: int) -> None:
         first_at = "(SELECT at FROM meshnode_notes WHERE seq > after ORDER BY seq LIMIT 1)"
@@ -262,7 +265,7 @@ class SlowCommits:
     def dated(self, note: Note) -> Note:
         for span in (each for each in self._spans if each.after < note.seq <= each.last):
             times = {name: getattr(note, name) or 0 for name in ("written_ms", "deleted_ms", "first_ms")}
-            moved: dict[str, Any] = {name: span.end_ms for name, at_ms in times.items() if at_ms >= span.start_ms}
+            moved: dict[str, Any] = {name: span.start_ms for name, at_ms in times.items() if at_ms > span.start_ms}
             return note._replace(**moved)
         return note
 
