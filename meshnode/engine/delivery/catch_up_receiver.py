@@ -83,7 +83,8 @@ def _end_changesets(context: Context, tx: Tx, peer: bytes, until: Hlc) -> None:
     is_blocked = any(split_clock(newest)[:2] <= max(finished.values()) for newest in remaining)
     for changeset in sorted(states if is_blocked else states | covered):
         changesets.end(tx, changeset)
-        if tx.adopted and changeset not in states:  # a file shows it with the state, which has superseded its rest
+        # The state has the writes that replaced this changeset's missing events, so a file must show both together.
+        if tx.adopted and changeset not in states:
             pending_rows.add(tx, pending_rows.rows_of(tx, changeset), state_mark(peer).changeset)
     # Merge now, before the history is compared with the rows.
     context.pending.waiting_rows |= deferred_merges.release(context, tx, Stage.STATE)

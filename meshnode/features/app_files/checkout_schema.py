@@ -209,9 +209,8 @@ def _missing_tokenizer(db: sqlite3.Connection, table: str) -> str:
 
 def _missing_code(db: sqlite3.Connection, table: str, copies: Iterable[_Copy]) -> str:
     """Return which function, collation, module or tokenizer the triggers on a table lack, or an empty string."""
-    steps = [
-        step for each in copies if each.table == fold_case(table) for step in sql_text.split_trigger(each.sql).steps
-    ]
+    triggers = [sql_text.split_trigger(each.sql) for each in copies if each.table == fold_case(table)]
+    steps = [step for trigger in triggers for step in trigger.steps]
     if not steps:
         return ""
     for written, _ in steps:

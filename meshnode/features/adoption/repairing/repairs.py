@@ -422,13 +422,13 @@ class Repairs:
         before = self._before[row]
         if before is None or row in self._counted:
             return
-        if before.hidden is Hidden.DUPLICATE and not self._has_lost_rival(row, before, base):
+        if before.hidden is Hidden.DUPLICATE and not self._rival_became_duplicate(row, before, base):
             return
         self._counted.add(row)
         if changes := merged_rows.list_equal_sums(self._workspace, row, base):
             self._changes.setdefault(RowId(row.table_no, base.rival or b""), []).extend(changes)
 
-    def _has_lost_rival(self, row: RowId, before: BaseRow, base: BaseRow) -> bool:
+    def _rival_became_duplicate(self, row: RowId, before: BaseRow, base: BaseRow) -> bool:
         """Return whether the row that stood for a duplicate has become one too, which hides its conflicts."""
         if before.rival is None or before.rival == base.rival:
             return False

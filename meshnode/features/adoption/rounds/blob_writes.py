@@ -22,7 +22,9 @@ _PAGE_ROWS: Final = 64  # few, because they may be large
 def tables_of(session: Session) -> list[BoundTable]:
     """Return the tables that must be searched."""
     tables = [table for table in session.tables if _blob_columns(table.app)]
-    return [] if tables and session.options.profile.name in catalog.shipped() else tables  # those applications use SQL
+    if tables and session.options.profile.name in catalog.shipped():
+        return []  # none of those applications is known to write a blob in place
+    return tables
 
 
 def note(session: Session) -> None:
