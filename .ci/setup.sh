@@ -20,6 +20,7 @@ normal_priority=()
 
 run bash .ci/install-packages
 
-# The Hyperswarm tests use the real package, on a private DHT in network namespaces.
-run npm install --silent --ignore-scripts --no-audit --no-fund --prefix "$scratch/npm" hyperswarm@4
+# The Hyperswarm tests use the real package, on a private DHT in network namespaces. The date pins its
+# dependencies, whose later builds crash a Node.js older than 22.14, such as Debian's.
+run npm install --silent --ignore-scripts --no-audit --no-fund --before 2026-11-15 --prefix "$scratch/npm" hyperswarm@4
 export NODE_PATH=$scratch/npm/node_modules
