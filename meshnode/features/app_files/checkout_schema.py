@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from meshnode.errors import StoreError
-from meshnode.features.app_files import app_file, newer_sqlite, sql_text
+from meshnode.features.app_files import app_file, missing_code, newer_sqlite, sql_text
 from meshnode.features.app_files.tables import AppTable
 from meshnode.model import sql_tokens
 from meshnode.model.collations import define_collations, fold_case
@@ -203,7 +203,8 @@ def _missing_tokenizer(db: sqlite3.Connection, table: str) -> str:
     except sqlite3.DatabaseError as error:
         if not is_row_level(error):  # the database has failed
             raise
-        return str(error) if str(error).startswith(("no such tokenizer", "unknown tokenizer")) else ""
+        missing = missing_code.named_in(error)
+        return str(error) if missing and missing.kind is missing_code.Kind.TOKENIZER else ""
     return ""
 
 
@@ -225,6 +226,6 @@ def _missing_code(db: sqlite3.Connection, table: str, copies: Iterable[_Copy]) -
         try:
             db.execute(f"EXPLAIN {sql}").fetchall()
         except sqlite3.OperationalError as error:
-            if app_file.needs_application_code(error):
+            if missing_code.is_cause_of(error):
                 return newer_sqlite.explain(error)
     return ""

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from meshnode.errors import StoreError
-from meshnode.features.app_files.app_file import needs_application_code
+from meshnode.features.app_files import missing_code
 from meshnode.model.collations import Collation, define_collations
 from meshnode.model.problems import WRONG_ORDER, Problem
 from meshnode.store.tables.definition import quote
@@ -36,7 +36,11 @@ def check(db: sqlite3.Connection, stand_ins: Mapping[str, Collation], skip: Coll
     """Raise StoreError if a stand-in does not fit an index of a table outside `skip`."""
     define_collations(db, stand_ins)
     for table, name in tables_using(db, stand_ins).items():
-        if table not in skip and (fault := _fault(db, table)):
+        try:
+            fault = "" if table in skip else _fault(db, table)
+        except UnicodeDecodeError:  # Python cannot pass it to a stand-in
+            fault = "the file has text that is not UTF-8"
+        if fault:
             text = (
                 f"an index of table {table!r} is not in the order of the profile's stand-in {stand_ins[name].value!r} "
                 f"for the collation {name!r} ({fault}): run the application's own database check, change the text "
@@ -51,10 +55,8 @@ def _fault(db: sqlite3.Connection, table: str) -> str:
     try:
         lines = db.execute(f"PRAGMA main.integrity_check({quote(table)})").fetchall()
         key_fault = _key_fault(db, table)
-    except UnicodeDecodeError:
-        return "it has text that is not UTF-8"
     except sqlite3.OperationalError as error:
-        if not needs_application_code(error):
+        if not missing_code.is_cause_of(error):
             raise
         return ""  # then the node cannot write the table either
     # Complaints about values may have crowded out the others. Only the check of the whole file takes a higher limit.

@@ -14,8 +14,8 @@ from functools import cached_property
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from meshnode.features.app_files import foreign_keys, sql_text
-from meshnode.features.app_files.app_file import missing_code_error, needs_application_code
+from meshnode.features.app_files import foreign_keys, missing_code, sql_text
+from meshnode.features.app_files.app_file import missing_code_error
 from meshnode.features.app_files.foreign_keys import ForeignKey
 from meshnode.features.app_files.tables import AppTable, Values, differing
 from meshnode.features.app_files.writer import Edit, unused_value
@@ -94,7 +94,7 @@ class Link:
         try:
             return self._db.execute(sql, values).fetchall()
         except sqlite3.OperationalError as error:
-            if needs_application_code(error):
+            if missing_code.is_cause_of(error):
                 raise missing_code_error(error) from error
             raise
 

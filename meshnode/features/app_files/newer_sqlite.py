@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from meshnode.errors import StoreError
-from meshnode.features.app_files import sql_text
+from meshnode.features.app_files import missing_code, sql_text
 from meshnode.model.collations import fold_case
 from meshnode.store.sqlite.connection import UPGRADE_SQLITE
 
@@ -72,7 +72,8 @@ def explain(error: sqlite3.Error) -> str:
     text = str(error)
     if text.startswith("wrong number of arguments"):
         return f"{text}, which may need a newer SQLite than this Python's {sqlite3.sqlite_version}"
-    needed = needed_for(text.removeprefix("no such function: "))
+    missing = missing_code.named_in(error)
+    needed = needed_for(missing.name) if missing and missing.kind is missing_code.Kind.FUNCTION else ""
     return f"{text}, which needs {needed}" if needed else text
 
 
@@ -98,5 +99,5 @@ def check_virtual_tables(db: sqlite3.Connection, path: Path, synced: Iterable[st
         except sqlite3.OperationalError as error:
             if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:  # another problem, such as a lock or damage
                 raise
-            if not str(error).startswith(("no such", "unknown tokenizer")):  # those are the application's own
+            if not missing_code.is_cause_of(error):
                 raise NewerSqliteError(path, f"table {name!r}: {error}") from error

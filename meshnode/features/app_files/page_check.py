@@ -7,20 +7,18 @@ plain definitions of the same b-trees. A check that still cannot run raises.
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from meshnode.features.app_files import newer_sqlite
+from meshnode.features.app_files import missing_code, newer_sqlite
 from meshnode.model import sql_tokens
 from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.sqlite.database import BUSY_MS
 from meshnode.store.tables.table_writer import is_row_level
 from meshnode.util.sqlite_uri import sqlite_uri
 
-_MISSING_CODE: Final = re.compile(r"no such collation sequence: (.+)|(?:unknown|no such) function: (.+?)(?:\(\))?")
 _REPORT_HEADING: Final = "***"
 
 
@@ -47,14 +45,14 @@ def with_stand_ins(db: sqlite3.Connection, sql: str) -> sqlite3.Cursor:
         try:
             return db.execute(sql)
         except sqlite3.OperationalError as error:
-            missing = _MISSING_CODE.fullmatch(str(error))
-            if missing is None or missing[0] in defined:
+            missing = missing_code.named_in(error)
+            if missing is None or missing.kind is missing_code.Kind.TOKENIZER or missing in defined:
                 raise
-            defined.add(missing[0])
-            if missing[1]:
-                db.create_collation(missing[1], lambda left, right: (left > right) - (left < right))
+            defined.add(missing)
+            if missing.kind is missing_code.Kind.COLLATION:
+                db.create_collation(missing.name, lambda left, right: (left > right) - (left < right))
             else:
-                db.create_function(missing[2], -1, lambda *_: 0, deterministic=True)
+                db.create_function(missing.name, -1, lambda *_: 0, deterministic=True)
 
 
 def _quick_check(db: sqlite3.Connection, limit: int) -> list[str]:

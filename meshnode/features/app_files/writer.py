@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from meshnode.features.app_files import app_file, newer_sqlite
+from meshnode.features.app_files import app_file, missing_code, newer_sqlite
 from meshnode.features.app_files.app_file import placeholder
 from meshnode.features.app_files.tables import AppTable, Values, differing
 from meshnode.model import sql_tokens
@@ -135,7 +135,7 @@ def _execute(db: sqlite3.Connection, sql: str, values: Sequence[Any]) -> int:
     try:
         return db.execute(sql, values).rowcount
     except sqlite3.OperationalError as error:
-        if app_file.needs_application_code(error):
+        if missing_code.is_cause_of(error):
             raise app_file.missing_code_error(error) from error
         is_unknown = newer_sqlite.is_unknown_format(error) or newer_sqlite.may_be_jsonb(error, values)
         # The error looks like the row's fault, but a statement that does not even compile would fail for any row.

@@ -14,6 +14,7 @@ from support.working_copies import agreed, devices, sync
 from meshnode import Node, open_database
 from meshnode.errors import MeshError
 from meshnode.features.app_files import index_order
+from meshnode.model.collations import Collation
 from meshnode.store.tables.adopted_files import Existing
 
 pytestmark = pytest.mark.slow
@@ -120,3 +121,18 @@ async def test_all_that_opens_the_file_has_the_stand_in(tmp_path):
     await asyncio.to_thread(done, home, "check", "--repair")
     await asyncio.to_thread(done, home, "release")
     assert (application(NAMES), application("PRAGMA integrity_check")) == ([("a",), ("B",)], [("ok",)])
+
+
+def test_unreadable_text_in_another_table_is_an_error_of_the_file():
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
+        db.create_collation("unicase", lambda one, other: (one > other) - (one < other))
+        db.executescript(f"{DECKS}; CREATE TABLE other (name TEXT UNIQUE)")
+        db.executemany("INSERT INTO t (name) VALUES (?)", [(f"n{at:03}",) for at in range(100)])
+        db.execute("INSERT INTO other VALUES ('a'), (CAST(x'ff' AS TEXT))")
+        # So many nulls in a NOT NULL column make the check of `t` go on to the whole file.
+        db.executescript(
+            "PRAGMA writable_schema = ON; UPDATE sqlite_master SET sql = replace(replace(sql, ', n)', ', n NOT NULL)'),"
+            " 'TEXT UNIQUE', 'TEXT COLLATE unicase UNIQUE'); PRAGMA writable_schema = RESET"
+        )
+        with pytest.raises(MeshError, match="not UTF-8"):
+            index_order.check(db, {"unicase": Collation("casefold")}, skip=["other"])
