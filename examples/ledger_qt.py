@@ -48,7 +48,6 @@ from meshnode import (
     Settings,
     SettleReceipt,
     SyncStatus,
-    as_problem,
 )
 
 COLORS = {"up to date": "seagreen", "syncing": "steelblue", "needs attention": "darkorange"}
@@ -166,8 +165,7 @@ class Window(QMainWindow):
             try:
                 result = future.result()
             except (LedgerError, MeshError, DBAPIError) as error:
-                message = str(error.orig if isinstance(error, DBAPIError) else error)
-                (failed or self.tell)(as_problem(error).text or message)
+                (failed or self.tell)(user_text(error))
             else:
                 done(result)
 
@@ -395,11 +393,17 @@ def describe(side: CardSide) -> str:
     return "\n".join(filter(None, [side.heading + (" (shown now)" if side.shown else ""), *fields, side.note]))
 
 
+def user_text(error: Exception) -> str:
+    if isinstance(error, MeshError):
+        return error.text
+    return str(error.orig if isinstance(error, DBAPIError) else error)
+
+
 if __name__ == "__main__":
     application = QApplication(sys.argv)
     try:
         window = Window()
     except (LedgerError, MeshError) as error:  # for example, the ledger is already open
-        sys.exit(str(error))
+        sys.exit(user_text(error))
     window.show()
     sys.exit(application.exec())

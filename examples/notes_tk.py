@@ -87,7 +87,10 @@ class Window(tk.Tk):
 
     def report_callback_exception(self, kind: type[BaseException], error: BaseException, trace: object) -> None:
         """Show an error from a callback in a dialog."""
-        messagebox.showerror("Notes", str(error))
+        if isinstance(error, MeshError):
+            messagebox.showerror("Notes", error.text, detail=str(error))
+        else:
+            messagebox.showerror("Notes", str(error))
 
     def show(self, notes: list[Note]) -> None:
         """Refresh the list. The selected note is read again, since it may be newer than this result."""
@@ -160,7 +163,7 @@ class Welcome(Sheet):
         try:
             node = self.window.open(invite=invite.strip())
         except MeshError as error:
-            self.window.calls.put(partial(self.show_message, str(error)))
+            self.window.calls.put(partial(self.show_message, error.text))
         else:
             self.window.calls.put(self.destroy)
             self.window.calls.put(partial(self.window.begin, node))

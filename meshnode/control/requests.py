@@ -89,7 +89,8 @@ class Failure(msgspec.Struct, frozen=True, kw_only=True):
     """An error, as a response body or as the last line of a stream."""
 
     error: str  # a class name from `meshnode.errors`
-    message: str  # a description for people; its wording may change
+    message: str  # the details, for a programmer; its wording may change
+    text: str = MeshError.text  # for an application's user; its wording may change
     code: int | None = None  # the close code, if the error concerns a peer connection (protocol §7)
 
 
@@ -155,19 +156,28 @@ class RefusedError(Exception):
 
 
 def encode_error(error: MeshError) -> Failure:
+    """Describe an error under its nearest class in `meshnode.errors`."""
+    kind = next(each for each in type(error).__mro__ if each.__module__ == errors.__name__)
     code = getattr(error, "code", None)
-    return Failure(error=type(error).__name__, message=str(error), code=None if code is None else int(code))
+    return Failure(error=kind.__name__, message=str(error), text=error.text, code=None if code is None else int(code))
 
 
 def decode_error(failure: Failure) -> MeshError:
     """Rebuild an error from a response body. An unknown class becomes MeshError."""
     kind = getattr(errors, failure.error, None)
+    error: MeshError
     if not (isinstance(kind, type) and issubclass(kind, MeshError)):
-        return MeshError(failure.message)
-    if issubclass(kind, ProtocolError | TransportError):  # these carry a connection's close code
-        code = CloseCode(failure.code) if failure.code in set(CloseCode) else None
-        return kind(failure.message) if code is None else kind(failure.message, code)
-    return kind(failure.message)
+        error = MeshError()
+    elif issubclass(kind, ProtocolError | TransportError) and failure.code in set(CloseCode):
+        error = kind("", CloseCode(failure.code))
+    elif issubclass(kind, errors.RowError):
+        error = kind("", "", "")
+    elif issubclass(kind, errors.UnansweredError):
+        error = kind("", asked=False)
+    else:
+        error = kind("")
+    error.args, error.text = (failure.message,), failure.text
+    return error
 
 
 def http_status(kind: type[MeshError]) -> int:

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 import msgspec
 
-from meshnode.errors import BusyError, ConfigError, reason_of
+from meshnode.errors import BusyError, ConfigError, ErrorText, reason_of
 from meshnode.util.forks import close_in_forks
 
 if sys.platform == "win32":
@@ -174,9 +174,9 @@ async def acquire_lock_or(
             return lock
         waited_s, holder = loop.time() - started, holder_of(path)
         if command != EMBEDDED and holder is not None and holder.unreachable and waited_s >= _EMBEDDED_WAIT_S:
-            raise BusyError(unreachable_text(path, holder))
+            raise BusyError(unreachable_text(path, holder), text=ErrorText.ALREADY_RUNNING)
         if waited_s >= wait_s:
-            raise BusyError(busy_text(path))
+            raise BusyError(busy_text(path), text=ErrorText.ALREADY_RUNNING)
         await asyncio.sleep(LOCK_POLL_S)
 
 

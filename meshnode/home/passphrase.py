@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from meshnode.errors import IdentityError, LockedError, MeshError, UsageError
+from meshnode.errors import ErrorText, IdentityError, LockedError, MeshError, UsageError
 
 Ask = Callable[[str], str | None]
 """Prompts the user and returns the answer, or None if prompting is not possible."""
@@ -88,7 +88,7 @@ class Passphrase:
 
     def _accept(self, path: Path, plaintext: bytes | None, passphrase: bytes) -> bytes:
         if plaintext is None:
-            raise IdentityError(f"wrong passphrase for {path}; try again")
+            raise IdentityError(f"wrong passphrase for {path}; try again", text=ErrorText.CANNOT_UNLOCK)
         self._cached = passphrase
         return plaintext
 

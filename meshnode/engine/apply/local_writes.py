@@ -26,7 +26,7 @@ from meshnode.engine.apply.validation import APPLIED
 from meshnode.engine.core.ancestry_periods import by_own_range
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
-from meshnode.errors import BusyError, MembershipError, NotFoundError, UsageError
+from meshnode.errors import BusyError, ErrorText, MembershipError, NotFoundError, UsageError
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
 from meshnode.model.blobs import LargeValue, blob_of
@@ -71,7 +71,7 @@ def write_changes(
     if key is None:
         raise UsageError("cannot write: this device's key is not loaded")
     if context.membership.retired(key.site) is not None and not context.env.is_embedded:
-        raise MembershipError(RETIRED_HERE)
+        raise MembershipError(RETIRED_HERE, text=ErrorText.RETIRED)
     names = [(change.schema, change.table) for change in changes]
     tables = {name: require_table(context, tx, *name) for name in dict.fromkeys(names)}
     destinations = [tables[name][1] for name in names]
@@ -117,7 +117,10 @@ def _check_applied(batch: IngestBatch, events: Sequence[Event], results: Sequenc
                 "`meshnode forget … --undo` first"
             )
         why = _DROP_MESSAGES.get(result.reason or "", result.text())
-        raise MembershipError(f"this device may not write to {plain_name(event.table)!r}: {why}")
+        raise MembershipError(
+            f"this device may not write to {plain_name(event.table)!r}: {why}",
+            text=ErrorText.READ_ONLY if result.reason == "role" else None,
+        )
     for entry, row in batch.rows.withheld:
         # A row that already had a reason to be withheld is not this write's fault.
         if row.reason_before is None:

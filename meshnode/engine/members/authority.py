@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.members.membership import add_records, stored_records
-from meshnode.errors import MembershipError, UsageError
+from meshnode.errors import ErrorText, MembershipError, UsageError
 from meshnode.limits import HONOURED_RECORDS, LABEL_BYTES
 from meshnode.model.authorization import (
     RETIRED_HERE,
@@ -174,13 +174,14 @@ def _issue(
     key = signer if signer is not None else own_key(context)
     # The recovery key could sign, but peers refuse a retired device's connections.
     if signer is not None and context.membership.retired(context.site) is not None:
-        raise MembershipError(f"cannot publish a membership change: {RETIRED_HERE}")
+        raise MembershipError(f"cannot publish a membership change: {RETIRED_HERE}", text=ErrorText.RETIRED)
     body = body_at(next_issued(context, key.site, subject))
     _check_can_issue(context, tx, key.site, body)
     # The notice means that a peer has confirmed the system time, so it is the HLC that is wrong.
     if body.issued > future_limit(context.env.wall_ms()) and notices.is_active(tx, CLOCK_AHEAD):
         raise MembershipError(
-            f"this change would be dated in the future, and other devices would reject it. {HOW_TO_REPAIR}"
+            f"this change would be dated in the future, and other devices would reject it. {HOW_TO_REPAIR}",
+            text=ErrorText.WRONG_CLOCK,
         )
     data = seal_record(key, context.mesh_id, body)
     if alone:

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
-from meshnode.errors import BusyError, ConfigError, MeshError, UsageError
+from meshnode.errors import BusyError, ConfigError, ErrorText, MeshError, UsageError
 from meshnode.features.integrity.database_rebuild import pending_replacements
 from meshnode.home.app_home import DATABASE
 from meshnode.home.config_file import change_settings
@@ -57,7 +57,7 @@ def swap_in(staged: Home, home: Home, databases: Mapping[Path, Path], *, force: 
     home.prepare()
     lock = try_lock(home.lock_path, "restore")
     if lock is None:
-        raise BusyError(busy_text(home.lock_path))
+        raise BusyError(busy_text(home.lock_path), text=ErrorText.ALREADY_RUNNING)
     with lock, ExitStack() as folders:
         arriving = [(_move_near(source, target, folders), target) for source, target in databases.items()]
         if not force:  # again, now under the lock

@@ -32,7 +32,7 @@ from meshnode.engine.delivery.relay_watermarks import (
     save_peer_watermarks_untrusted,
 )
 from meshnode.engine.members.membership import accept_introduction_untrusted, add_records, add_schema_records_untrusted
-from meshnode.errors import BundleError, BusyError, MembershipError, ProtocolError
+from meshnode.errors import BundleError, BusyError, ErrorText, MembershipError, ProtocolError
 from meshnode.features.bundles import peer_cursors
 from meshnode.features.bundles.bundle_format import Bundle, BundleRequests
 from meshnode.features.bundles.peer_cursors import apply_report, has_reached_any, record_requests
@@ -152,7 +152,7 @@ def _admit_untrusted(context: Context, tx: Tx, head: Bundle, introduction: Seque
     """Require the writer to be a member, according to the stored records and its introduction (protocol §7)."""
     membership, name = context.membership, short_text(head.site)
     if membership.retired(context.site) is not None:
-        raise MembershipError(RETIRED_HERE)
+        raise MembershipError(RETIRED_HERE, text=ErrorText.RETIRED)
     if membership.retired(head.site) is not None:
         raise MembershipError(f"device {name}, which wrote this bundle, was retired; nothing was imported")
     known = membership.is_peer(head.site, head.public_key) or accept_introduction_untrusted(

@@ -18,7 +18,7 @@ from meshnode.engine.apply.local_changes import AllExcept, LocalChange, View
 from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
-from meshnode.errors import UsageError
+from meshnode.errors import ErrorText, UsageError
 from meshnode.features.app_files.limits import payloads
 from meshnode.features.history.revert_plan import CHANGED_SINCE, RevertStep
 from meshnode.features.history.revert_scope import FIRST_ROW, Orphans, RevertRequest, RevertScope, Tally
@@ -109,7 +109,10 @@ class RevertService:
                 _check_reverted(step.view)
                 orphans.add(step)
             if tables := orphans.counts():
-                raise UsageError(f"the last change cannot be undone: rows of {min(tables)} refer to one that it added")
+                raise UsageError(
+                    f"the last change cannot be undone: rows of {min(tables)} refer to one that it added",
+                    text=ErrorText.UNDO_REFUSED,
+                )
             tally.add_warnings(scope.warnings())
             return tally, steps
 
@@ -134,7 +137,9 @@ class RevertService:
 
 def _check_reverted(row: RevertedRow) -> None:
     if row.action == "skip":
-        raise UsageError(f"the last change cannot be undone: {row.table} {row.label}: {row.reason}")
+        raise UsageError(
+            f"the last change cannot be undone: {row.table} {row.label}: {row.reason}", text=ErrorText.UNDO_REFUSED
+        )
 
 
 def _write_batch(

@@ -16,7 +16,7 @@ from heapq import merge
 from itertools import groupby, pairwise, takewhile
 from typing import Final, NamedTuple
 
-from meshnode.errors import NotFoundError
+from meshnode.errors import ErrorText, NotFoundError
 from meshnode.model.changeset import mark_of
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import quoted
@@ -116,7 +116,9 @@ def in_span(tx: Tx, site: bytes, span: Span) -> LoggedTransaction:
     """Return a site's events in a span as one transaction. Raises NotFoundError if some have left the log."""
     entries = list(takewhile(lambda each: each.hlc <= span[1], _walk(tx, site, span[0], backward=False)))
     if not entries or _split_at_pauses(entries)[0].is_partial:
-        raise NotFoundError("the last change cannot be undone, because it has left the history")
+        raise NotFoundError(
+            "the last change cannot be undone, because it has left the history", text=ErrorText.NOTHING_TO_UNDO
+        )
     return LoggedTransaction(entries, is_partial=False)
 
 

@@ -15,7 +15,7 @@ from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
 from meshnode.engine.apply import deferred_merges
 from meshnode.engine.core.context import Context
 from meshnode.engine.members.authority import own_key
-from meshnode.errors import BusyError, CloseCode, NotFoundError, PairingError, UsageError
+from meshnode.errors import BusyError, CloseCode, ErrorText, NotFoundError, PairingError, UsageError
 from meshnode.features.adoption import rematching
 from meshnode.features.adoption.service import AdoptionService
 from meshnode.features.identity.renewal import switch_identity
@@ -213,13 +213,19 @@ class JoinService:
         names = [each.name for each in others if each.current]
         if names and self._is_member and not confirmed.leave_members:
             confirm = "to confirm, pass --leave-members (`leave_members=True`)"
-            raise UsageError(Problem("leaves-members", leaving_text(names).removesuffix("."), detail=confirm))
+            raise UsageError(
+                Problem("leaves-members", leaving_text(names).removesuffix("."), detail=confirm),
+                text=ErrorText.ALREADY_PAIRED,
+            )
         if not confirmed.leave_members:
             await storage.transact(partial(left_behind.check_no_foreign_rows, site))
         if not confirmed.leave_content:
             await storage.transact(left_behind.check_content_present)
         for path, problem in file_problems.items():
-            raise UsageError(f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file")
+            raise UsageError(
+                f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file",
+                text=ErrorText.NOT_SYNCED,
+            )
         # Tables whose ids SQLite assigns are read from their file again, so it must hold all their values.
         rematched = await asyncio.to_thread(rematching.tables_with_ids, self._adoption.sessions)
         await storage.transact(lambda context, tx: rematching.check_files_complete(context, tx, rematched))
@@ -267,7 +273,10 @@ class JoinService:
         """Succeed without a change, so that an interrupted merge can simply be repeated."""
         home, context = self._runtime.home, self._context
         if inviter == context.site:
-            raise UsageError("this invite was created by this device: use it on the device that should join")
+            raise UsageError(
+                "this invite was created by this device: use it on the device that should join",
+                text=ErrorText.OWN_INVITE,
+            )
         if not merge:
             raise UsageError(f"there is already a node in {home.path}, and it is a member of that mesh")
         mesh = JoinedMesh(context.mesh_id, context.founder, inviter, (), ())

@@ -11,7 +11,7 @@ from meshnode.api.interface import LEAVE_S, Operations
 from meshnode.api.views.members import LeaveView, RecordView
 from meshnode.engine.conflicts import revoked_shares
 from meshnode.engine.members.authority import check_can_leave
-from meshnode.errors import MembershipError
+from meshnode.errors import ErrorText, MembershipError
 from meshnode.features.members import administration
 from meshnode.features.members.queries import await_acknowledgements
 from meshnode.features.replication.mesh import Mesh
@@ -99,7 +99,8 @@ class MemberService:
         if others and stale:
             path, reason = min(stale.items())
             raise MembershipError(
-                f"this device has not left, because no other has confirmed that it has all of {path}: {reason}"
+                f"this device has not left, because no other has confirmed that it has all of {path}: {reason}",
+                text=ErrorText.LAST_CHANGES_UNSENT,
             )
 
         def all_lack_writes(tx: Tx) -> bool:  # `behind` also counts records and relayed events
@@ -110,7 +111,8 @@ class MemberService:
         if len(others) > 0 and await self._runtime.storage.read(all_lack_writes):
             raise MembershipError(
                 "this device has not left, because no other has confirmed its last changes: sync until one has, or "
-                "leave without them by retiring this device from another, or with `node.leave(timeout_s=0)`"
+                "leave without them by retiring this device from another, or with `node.leave(timeout_s=0)`",
+                text=ErrorText.LAST_CHANGES_UNSENT,
             )
 
 

@@ -11,16 +11,10 @@ from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import CandidateView, JoinStatus, JoinView, PairingState
 from meshnode.errors import MeshError, NotFoundError, PairingError, PairingOutcome
 from meshnode.features.pairing import dialogue
-from meshnode.model.problems import as_problem
 from meshnode.util.tasks import cancel_and_wait, racing
 
 T = TypeVar("T")
 
-_TEXTS: Final = {
-    "cancelled": "Pairing was cancelled.",
-    "timed out": "Pairing timed out. Check that the devices can reach each other, and start again on both.",
-    "refused": "Pairing was refused. To try again, start again on both devices.",
-}
 _INVITE_OUTCOMES: Final[dict[str, PairingOutcome]] = {"withdrawn": "cancelled", "expired": "timed out"}
 
 
@@ -124,8 +118,7 @@ class Attempt:
 def ended(error: MeshError) -> PairingState:
     """Return the final state of an attempt that did not succeed."""
     step = error.outcome if isinstance(error, PairingError) else "failed"
-    text = _TEXTS.get(step) or f"Pairing failed: {as_problem(error).text or error}"
-    return PairingState(step, text, error=error)
+    return PairingState(step, error.text, error=error)
 
 
 def _paired(name: str) -> PairingState:

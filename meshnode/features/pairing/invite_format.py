@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from meshnode import limits
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256, derive_key
-from meshnode.errors import CodecError, InviteError, MalformedError
+from meshnode.errors import CodecError, ErrorText, InviteError, MalformedError
 from meshnode.model.iroh_address import IrohAddress, parse_iroh_address_untrusted
 
 PREFIX = "meshnode-invite:"
@@ -87,7 +87,9 @@ def parse_invite_untrusted(text: str) -> Invite:
     if not isinstance(fields, dict) or type(fields.get("v")) is not int:
         raise InviteError("this invite is damaged: it has no version field")
     if fields["v"] not in (VERSION, IROH_VERSION):
-        raise InviteError("this invite was made by another version of meshnode: upgrade this device")
+        raise InviteError(
+            "this invite was made by another version of meshnode: upgrade this device", text=ErrorText.NEWER_INVITE
+        )
     return _invite_of(fields)
 
 

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, Literal, Protocol
 
-from meshnode.errors import CloseCode, MeshError, PairingError, ProtocolError, UnansweredError
+from meshnode.errors import CloseCode, ErrorText, MeshError, PairingError, ProtocolError, UnansweredError
 from meshnode.features.pairing import invite_protocol
 from meshnode.features.pairing.frame_stream import FrameStream, LinkClosedError
 from meshnode.features.pairing.invite_format import Invite
@@ -221,7 +221,7 @@ def _error_for_close(error: LinkClosedError, on_asked: Callable[[], None]) -> Pa
             "the inviter has not approved this device yet: try again with the same invite", asked=True
         )
     if error.code is CloseCode.NOT_AUTHENTICATED and str(error) == DECLINED:
-        return PairingError(invite_protocol.DECLINED_MESSAGE, outcome="refused")
+        return PairingError(invite_protocol.DECLINED_MESSAGE, outcome="refused", text=ErrorText.DENIED)
     if error.code is not None and error.code in invite_protocol.REFUSED:
         return PairingError(invite_protocol.REFUSED[error.code], error.code)
     lost = f"the connection to the inviter was lost ({error}): try again with the same invite"

@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from meshnode.api.views.pairing import JoinView
-from meshnode.errors import CloseCode, PairingError, TransportError, UnansweredError, UsageError
+from meshnode.errors import CloseCode, ErrorText, PairingError, TransportError, UnansweredError, UsageError
 from meshnode.features.discovery.dial_state import DialAddress
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.features.pairing.invite_handshake import run_joiner
@@ -103,6 +103,7 @@ def check_not_expired(invite: Invite) -> None:
         raise PairingError(
             "this invite has expired: make a new one with `meshnode invite`, or set this device's clock",
             outcome="timed out",
+            text=ErrorText.INVITE_EXPIRED,
         )
 
 
@@ -121,7 +122,7 @@ async def pair(
     require_enabled(config)
     search, last_error = InviterSearch(invite, key, config), ""
     who = f"this device is {name!r} ({short_text(key.site)})"
-    has_waited = False
+    has_waited, timeout_text = False, ErrorText.OUT_OF_REACH
 
     def announce_waiting() -> None:
         nonlocal has_waited
@@ -138,16 +139,17 @@ async def pair(
                     link = await search.reach()
                 return await _handshake(link, invite, key, name, announce_waiting), _addresses_to_keep(link, invite)
             except TimeoutError:
-                raise PairingError(last_error or search.unreachable(), outcome="timed out") from None
+                raise PairingError(last_error or search.unreachable(), outcome="timed out", text=timeout_text) from None
             except UnansweredError as error:
                 last_error = str(error)
                 if error.asked:  # wait for approval until the invite expires
                     last_error = "the invite expired before the inviter approved this device: ask for a new one"
+                    timeout_text = ErrorText.INVITE_EXPIRED
                     deadline = clock() + max(0.0, (invite.expires_ms - wall_ms()) / 1000)
             except PairingError as error:
                 # A denial invalidates the invite, so a refusal after waiting for approval probably means one.
                 if has_waited and error.refusal is CloseCode.NOT_AUTHENTICATED:
-                    raise PairingError(DECLINED_MESSAGE, outcome="refused") from error
+                    raise PairingError(DECLINED_MESSAGE, outcome="refused", text=ErrorText.DENIED) from error
                 raise
             await asyncio.sleep(AGAIN_S)
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from meshnode.errors import CloseCode, PairingError, ProtocolError
+from meshnode.errors import CloseCode, ErrorText, PairingError, ProtocolError
 from meshnode.features.pairing.invite_format import Invite
 from meshnode.features.pairing.proofs import (
     PairingParties,
@@ -144,7 +144,8 @@ def verify_admission_untrusted(
         raise PairingError(
             f"this device's clock is {behind_s} s behind the mesh's, and the limit is {SKEW_MS // 1000} s: set the "
             "clock and try again. If it is right, correct the inviting device's clock and run "
-            "`meshnode clock --repair` there"
+            "`meshnode clock --repair` there",
+            text=ErrorText.WRONG_CLOCK,
         )
     return membership
 

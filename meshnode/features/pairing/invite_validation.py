@@ -12,7 +12,7 @@ from meshnode import limits
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.members.authority import HOW_TO_REPAIR, MAX_NAMED, issue_role, issue_vouch, own_key
 from meshnode.engine.members.membership import all_records, load_introduction
-from meshnode.errors import CloseCode, MembershipError, NotFoundError, UsageError
+from meshnode.errors import CloseCode, ErrorText, MembershipError, NotFoundError, UsageError
 from meshnode.features.clock.recovery import is_ahead
 from meshnode.features.pairing import invite_store
 from meshnode.features.pairing.invite_format import SECRET_BYTES, Invite
@@ -61,9 +61,12 @@ def create_invite(
         raise UsageError(f"invite TTL must be positive, got {ttl_ms} ms")
     check_role(role)
     if not may_admit(context):
-        raise MembershipError(no_authority_problem(context, tx))
+        raise no_authority_error(context, tx)
     if is_ahead(context):
-        raise MembershipError(f"this device dates its changes in the future, so no device could join. {HOW_TO_REPAIR}")
+        raise MembershipError(
+            f"this device dates its changes in the future, so no device could join. {HOW_TO_REPAIR}",
+            text=ErrorText.WRONG_CLOCK,
+        )
     invite_store.remove_expired(tx, now_ms)
     if invite_store.open_count(tx, now_ms) >= limits.OPEN_INVITES:
         raise UsageError(f"the limit of {limits.OPEN_INVITES} open invites is reached: withdraw one first")
@@ -165,12 +168,14 @@ def may_admit(context: Context) -> bool:
     return context.membership.may_sign(own_key(context).site, issued)
 
 
-def no_authority_problem(context: Context, tx: Tx) -> Problem:
+def no_authority_error(context: Context, tx: Tx) -> MembershipError:
     if context.membership.retired(context.site) is not None:
-        return Problem("retired", "a retired device cannot invite others", detail=RETIRED_HERE)
+        problem = Problem("retired", "a retired device cannot invite others", detail=RETIRED_HERE)
+        return MembershipError(problem, text=ErrorText.RETIRED)
     able = [site_label(tx, context.membership, each.site) for each in authorities(context.membership)]
     where = f"add devices from {', '.join(able[:MAX_NAMED])}" if able else "the mesh currently has none"
-    return Problem("not-an-authority", f"this device is not an authority of the mesh: {where}")
+    problem = Problem("not-an-authority", f"this device is not an authority of the mesh: {where}")
+    return MembershipError(problem, text=ErrorText.MAY_NOT_INVITE)
 
 
 def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...]:

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from meshnode.api.views.pairing import ANY_DEVICE, JoinView, NearbyDeviceView
-from meshnode.errors import CloseCode, PairingError, TransportError, UsageError
+from meshnode.errors import CloseCode, ErrorText, PairingError, TransportError, UsageError
 from meshnode.features.pairing.invite_join import DIAL_S, join_new_home
 from meshnode.features.pairing.nearby_handshake import BUSY, Confirm, endpoint_config, run_guest
 from meshnode.home.config import Config, require_enabled
@@ -83,10 +83,16 @@ class Nearby:
         while True:
             change, matches = self._changed.listen(), self._matching(named)
             if len(matches) > 1 and named == ANY_DEVICE:
-                raise UsageError("several nearby devices are open to pairing: name one, or use an invite")
+                raise UsageError(
+                    "several nearby devices are open to pairing: name one, or use an invite",
+                    text=ErrorText.SEVERAL_NEARBY,
+                )
             if len(matches) > 1:
                 ids = ", ".join(short_text(each.site) for each in matches)
-                raise UsageError(f"several nearby devices are named {quoted(named)}: use a short id instead ({ids})")
+                raise UsageError(
+                    f"several nearby devices are named {quoted(named)}: use a short id instead ({ids})",
+                    text=ErrorText.SEVERAL_NEARBY,
+                )
             now = loop.time()
             # An id is unique. For a name, wait a moment in case a second device announces it too.
             has_waited = accept_at and now >= accept_at
@@ -94,7 +100,7 @@ class Nearby:
                 return matches[0]
             accept_at = (accept_at or now + SETTLE_S) if matches else 0.0
             if not matches and (now >= deadline or self._disabled_reason):
-                raise PairingError(self._not_found_message(named), outcome="timed out")
+                raise PairingError(self._not_found_message(named), outcome="timed out", text=ErrorText.OUT_OF_REACH)
             await ChangeNotifier.wait(change, max(0.0, (accept_at or deadline) - now))
 
     def _matching(self, named: str) -> list[DiscoveredSite]:
@@ -181,11 +187,15 @@ async def _reach(endpoint: Endpoint, addresses: Sequence[Address], expected: byt
             )
         except TransportError as error:
             if error.reason == BUSY:
-                raise PairingError("the other device is busy pairing with another one: try again") from error
+                raise PairingError(
+                    "the other device is busy pairing with another one: try again", text=ErrorText.PAIRING_BUSY
+                ) from error
             failures.append(str(error))
     tried = "; ".join(failures) or "nothing"
     raise PairingError(
-        f"the other device cannot be reached (tried {tried}): is it still open to pairing?", outcome="timed out"
+        f"the other device cannot be reached (tried {tried}): is it still open to pairing?",
+        outcome="timed out",
+        text=ErrorText.OUT_OF_REACH,
     )
 
 

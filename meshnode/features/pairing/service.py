@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
-from meshnode.errors import EnvelopeError, MembershipError, NotFoundError, UsageError
+from meshnode.errors import EnvelopeError, NotFoundError, UsageError
 from meshnode.features.pairing import approval, invite_store
 from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.features.replication.mesh import Mesh
@@ -161,10 +161,10 @@ def stored_iroh_address(engine: Engine, config: Config) -> IrohAddress:
 
 def founder_public_key(engine: Engine) -> bytes:
     """Return the founder's public key for nearby pairing. Raises MembershipError on a non-authority."""
-    from meshnode.features.pairing.invite_validation import may_admit, no_authority_problem  # loads the engine
+    from meshnode.features.pairing.invite_validation import may_admit, no_authority_error  # loads the engine
 
     if not may_admit(engine.context):
-        raise MembershipError(engine.context.transact(lambda tx: no_authority_problem(engine.context, tx)))
+        raise engine.context.transact(lambda tx: no_authority_error(engine.context, tx))
     return engine.context.founder
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshnode.api.views.history import RevertReport
-from meshnode.errors import BusyError, NotFoundError, UsageError
+from meshnode.errors import BusyError, ErrorText, NotFoundError, UsageError
 from meshnode.features.adoption.embedding import Barrier, Follower, UndoStep
 from meshnode.features.app_files.app_file import NoteId
 from meshnode.node.database.own_file import OwnFile
@@ -38,7 +38,10 @@ async def revert_step(file: OwnFile, services: Services, *, redo: bool) -> Rever
             raise BusyError(f"nothing can be undone in {file.path} now: {last_round.problem}")
         if (step := _newest_step(file, follower, redo=redo)) is None:
             since = f" since {stack.barrier}" if stack.barrier and not redo else ""
-            raise NotFoundError(f"there is no commit to {'redo' if redo else 'undo'}{since}")
+            raise NotFoundError(
+                f"there is no commit to {'redo' if redo else 'undo'}{since}",
+                text=ErrorText.NOTHING_TO_REDO if redo else ErrorText.NOTHING_TO_UNDO,
+            )
         try:
             report, written = await services.reverts.revert_commit(step.span)
         except (UsageError, NotFoundError):

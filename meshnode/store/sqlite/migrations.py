@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from meshnode.errors import StoreError
+from meshnode.errors import ErrorText, StoreError
 from meshnode.store.sqlite import row_hashes, shortening
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.formats import MIGRATIONS
@@ -89,7 +89,8 @@ def _check_not_newer(found: int) -> None:
     if found > FORMAT:
         raise StoreError(
             f"the database was written by a newer meshnode (format {found}, this program supports {FORMAT}): "
-            "upgrade meshnode on this device"
+            "upgrade meshnode on this device",
+            text=ErrorText.NEWER_DATA,
         )
 
 

@@ -108,7 +108,7 @@ async def test_an_unpaired_device_cannot_invite_but_rejoins_by_digits(desk, lap)
     await linked(desk.node, lap.node)
     await lap.node.leave()
     lap.pairing.invite()
-    assert "retired" in (await lap.shows("failed")).text
+    assert "was removed" in (await lap.shows("failed")).text
     await show_digits(desk, lap)
     desk.pairing.answer(True)
     lap.pairing.answer(True)
@@ -205,7 +205,7 @@ async def test_bad_input_and_a_closing_node_are_failures(desk):
     desk.pairing.join("not an invite")
     assert isinstance((await desk.shows("failed")).error, InviteError)
     desk.pairing.invite_nearby(role="owner")
-    assert "unknown role" in (await desk.shows("failed")).text
+    assert "unknown role" in str((await desk.shows("failed")).error)
     desk.pairing.invite()
     await desk.shows("waiting")
     await desk.node.close()
