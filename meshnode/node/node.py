@@ -34,7 +34,7 @@ from meshnode.features.pairing.invite_listener import InviteListener
 from meshnode.features.reconcile.coordinator import ComparisonCoordinator
 from meshnode.features.replication.network import Network
 from meshnode.features.retention.history_limit import limit_history
-from meshnode.features.retention.maintenance import follow_purges, follow_requests, run_maintenance
+from meshnode.features.retention.maintenance import finish_evictions, follow_purges, follow_requests, run_maintenance
 from meshnode.features.retention.upkeep import finish_upkeep
 from meshnode.features.settings.service import store_policy
 from meshnode.features.status import alerts
@@ -59,13 +59,14 @@ from meshnode.store.delivery.site_names import store_own_name
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.paths import database_path, path_of
+from meshnode.util.supervisor import Work, report_success
 from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 
 if TYPE_CHECKING:
     from meshnode.features.folder.service import FolderSync
     from meshnode.node.database.database import Database
 
-_UPKEEP_TASKS = ("meshnode-house", "meshnode-history")
+_CLEANUP, _COMPACTION = "cleaning up the database", "compacting old history"  # `finish_upkeep` takes these over
 
 
 class Node(LocalNode):
@@ -371,8 +372,8 @@ class Node(LocalNode):
         storage = await asyncio.to_thread(
             open_storage, self.home, key, lambda: self._runtime.peers.recovering, is_embedded=self._is_embedded
         )
-        if self._runtime.opened_storage is not None:  # subscribers still wait for the database that a rebuild closed
-            storage.changed = self._runtime.opened_storage.changed
+        if (closed := self._runtime.opened_storage) is not None:  # by a rebuild, which subscribers and servers outlast
+            storage.changed, storage.supervisor = closed.changed, closed.supervisor
         self._runtime.opened_storage = storage
         # Opening may have moved the store out of an adopted file, which changes the setting `database`.
         self._services.live_config.follow_store_move()
@@ -399,37 +400,43 @@ class Node(LocalNode):
             await self.storage.transact(lambda context, tx: context.record_notice(tx, "incarnation", None, text))
 
     def _start_tasks(self) -> None:
-        runtime, storage = self._runtime, self.storage
-        work = {
-            "meshnode-house": run_maintenance(storage, self._mesh),
-            "meshnode-purges": follow_purges(storage, lambda: runtime.peers.log_grew()),
-            "meshnode-requests": follow_requests(storage, lambda: runtime.peers.ask()),
-            "meshnode-history": limit_history(storage, self._mesh),
-            "meshnode-files": self._services.follow_files(),
-            "meshnode-whole-files": self._services.follow_whole_files(),
-            "meshnode-states": self._services.follow_states(),
-            "meshnode-definitions": self._services.definitions.follow(),
-            "meshnode-merges": self._services.write_backs.follow(),
-            "meshnode-alerts": alerts.follow(runtime),
-            "meshnode-settings": self.watch_settings(),
+        runtime, storage, services = self._runtime, self.storage, self._services
+        tasks: dict[str, Work] = {
+            _CLEANUP: partial(run_maintenance, storage, self._mesh),
+            "finishing an eviction": partial(finish_evictions, storage, self._mesh),
+            "requesting history after a purge": partial(follow_purges, storage, lambda: runtime.peers.log_grew()),
+            "requesting a table's history": partial(follow_requests, storage, lambda: runtime.peers.ask()),
+            _COMPACTION: partial(limit_history, storage, self._mesh),
+            "starting to sync the adopted files": services.follow_files,
+            "starting to sync the whole files": services.follow_whole_files,
+            "publishing database states": services.follow_states,
+            "exchanging table definitions": services.definitions.follow,
+            "merging concurrent edits": services.write_backs.follow,
+            "recording notices": partial(alerts.follow, runtime),
+            "reloading the settings": self.watch_settings,
         }
-        self._tasks = [asyncio.create_task(each, name=name) for name, each in work.items()]
+        self._tasks = [runtime.supervisor.start(work, run) for work, run in tasks.items()]
         self._start_folder()
 
     def _start_folder(self) -> None:
         """Start the exchange through the sync folder, now or as soon as one is set."""
 
-        async def start_later() -> None:
-            await self.storage.changed.until(lambda: bool(self._mesh.config.sync_folder))
-            self._start_folder()
-
-        if self._mesh.config.sync_folder:
+        def start() -> None:
             from meshnode.features.folder.service import FolderSync  # most nodes do not need it
 
             self._folder = FolderSync(self._runtime, self._mesh, self._services.bundles)
             self._tasks.append(self._folder.task)
+
+        async def start_later() -> None:
+            if not self._mesh.config.sync_folder:
+                report_success()
+                await self.storage.changed.until(lambda: bool(self._mesh.config.sync_folder))
+            start()
+
+        if self._mesh.config.sync_folder:
+            start()
         else:
-            self._tasks.append(asyncio.create_task(start_later(), name="meshnode-folder"))
+            self._tasks.append(self._runtime.supervisor.start("starting to use the sync folder", start_later))
 
     async def _shutdown(self) -> None:
         """Stop everything and release the home's lock, after any repair in progress. Idempotent."""
@@ -443,7 +450,7 @@ class Node(LocalNode):
                 if self._network and not self._runtime.closed:
                     await log_unsent(self._runtime, self._mesh)
                 if self._tasks and not self._runtime.closed:
-                    await cancel_and_wait(*(each for each in self._tasks if each.get_name() in _UPKEEP_TASKS))
+                    await cancel_and_wait(*(each for each in self._tasks if each.get_name() in (_CLEANUP, _COMPACTION)))
                     await finish_upkeep(self._runtime, self._mesh)
         finally:
             self._runtime.closing.set()

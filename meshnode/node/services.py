@@ -17,6 +17,7 @@ from meshnode.home.network_settings import SOFTWARE
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.delivery.site_names import changed_own_name
 from meshnode.store.tables import adopted_files, whole_files
+from meshnode.util.supervisor import report_success
 
 if TYPE_CHECKING:
     from meshnode.features.adoption.service import AdoptionService
@@ -97,7 +98,9 @@ class Services:
 
     async def follow_files(self) -> None:
         """Keep adopted files current until cancelled. There are none until the adoption service is built."""
-        await self._adoption_built.wait()
+        if not self._adoption_built.is_set():
+            report_success()
+            await self._adoption_built.wait()
         await self.adoption.follow()
 
     async def follow_whole_files(self) -> None:
@@ -111,14 +114,20 @@ class Services:
             seen = storage.engine.context.schema.version
             if self._is_built("whole_files") or await storage.read(lambda tx: bool(whole_files.version_tables(tx))):
                 break
+            report_success()
             await storage.changed.until(partial(has_changed, seen))
         await self.whole_files.follow()
 
     async def follow_states(self) -> None:
         """Publish the states of the databases until cancelled, once this device may have one or is renamed."""
         storage = self._runtime.storage
-        if not await storage.read(changed_own_name):
-            await storage.changed.until(lambda: self._is_built("adoption") or self._is_built("whole_files"))
+
+        def may_have_files() -> bool:
+            return self._is_built("adoption") or self._is_built("whole_files")
+
+        if not (await storage.read(changed_own_name) or may_have_files()):
+            report_success()
+            await storage.changed.until(may_have_files)
         await self.status.follow_states()
 
     def _is_built(self, service: str) -> bool:

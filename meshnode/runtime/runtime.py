@@ -18,6 +18,7 @@ from meshnode.runtime.files import Files, NoFiles
 from meshnode.runtime.peers import Offline, Peers
 from meshnode.runtime.storage import CLOSED_MESSAGE, Storage
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.supervisor import Supervisor
 from meshnode.util.tasks import shielded
 
 if TYPE_CHECKING:  # read-only commands do not load the engine
@@ -68,6 +69,11 @@ class Runtime:
                 "any thread may call"
             )
         return self.opened_storage
+
+    @property
+    def supervisor(self) -> Supervisor:
+        """Runs the background tasks, and notifies `storage.changed` when one fails or recovers."""
+        return self.storage.supervisor
 
     @property
     def closed(self) -> bool:

@@ -31,6 +31,7 @@ from meshnode.store.sqlite.migrations import check_readable
 from meshnode.store.sqlite.reader import Reader
 from meshnode.store.sqlite.writer import OWN, Job, Writer, writer_executor
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import Supervisor
 from meshnode.util.tasks import ChangeNotifier
 
 if TYPE_CHECKING:
@@ -76,6 +77,7 @@ class Storage:
         self.file = file
         self.meter = meter or Meter(time.monotonic)
         self.changed = ChangeNotifier()
+        self.supervisor = Supervisor(self.changed.notify)
         self.ahead = ReadAhead()
         self._closing = False
         self._full_since_ms = 0

@@ -109,8 +109,8 @@ def stamp_of(path: Path) -> tuple[int, int, int, bytes] | str:
         return str(error)
 
 
-async def watch_file(path: Path, settled: Callable[[], Awaitable[bool]], *, look_s: float = LOOK_S) -> None:
-    """Call `settled` at the start and after every save, until cancelled. Retry if it returns False.
+async def watch_file(path: Path, settled: Callable[[], Awaitable[None]], *, look_s: float = LOOK_S) -> None:
+    """Call `settled` at the start and after every save, until cancelled.
 
     The file is read in a thread, so a hung disk does not block the event loop.
     """
@@ -118,6 +118,7 @@ async def watch_file(path: Path, settled: Callable[[], Awaitable[bool]], *, look
     while True:
         stamp = await asyncio.to_thread(stamp_of, path)
         if stamp == previous and stamp != reported:  # each version once, after it has stopped changing
-            reported = stamp if await settled() else None
+            await settled()
+            reported = stamp
         previous = stamp
         await asyncio.sleep(look_s)

@@ -42,7 +42,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, Existing, Missing
 from meshnode.util.paths import absolute_as_written, path_of
-from meshnode.util.tasks import cancel_and_wait
+from meshnode.util.supervisor import BackgroundTasks, report_success
 
 T = TypeVar("T")
 
@@ -71,7 +71,7 @@ class AdoptionService:
         self._caught_up = caught_up
         self._paused = paused
         self._followers: dict[int, Follower] = {}
-        self._tasks: dict[int, asyncio.Task[None]] | None = None  # None while nothing runs in the background
+        self._tasks: dict[int, BackgroundTasks] | None = None  # None while nothing runs in the background
         self._adopting: dict[Path, LoopHost] = {}
         self._changing = asyncio.Lock()
         self.shared: defaultdict[int, SharedState] = defaultdict(SharedState)  # by file number
@@ -288,13 +288,14 @@ class AdoptionService:
 
     async def follow(self) -> None:
         """Keep every adopted file current until cancelled."""
-        self._tasks = tasks = dict[int, asyncio.Task[None]]()
+        self._tasks = tasks = dict[int, BackgroundTasks]()
         try:
             await self._refresh()
+            report_success()
             await asyncio.Event().wait()
         finally:
             self._tasks = None
-            await cancel_and_wait(*tasks.values())
+            await asyncio.gather(*(each.stop() for each in tasks.values()))
 
     def follower_of(self, file_no: int) -> Follower | None:
         """Return a file's follower, or None if the file is not being synced. Any thread may call this."""
@@ -431,7 +432,7 @@ class AdoptionService:
         for file in await self._runtime.storage.read(adopted_files.read_all):
             follower = self._follower(file)
             if self._tasks is not None and file.no not in self._tasks:
-                self._tasks[file.no] = asyncio.create_task(follower.follow(), name="meshnode-adopted")
+                self._tasks[file.no] = follower.start()
 
     def _follower(self, file: AdoptedFile) -> Follower:
         if file.no not in self._followers:
@@ -445,8 +446,8 @@ class AdoptionService:
 
     async def _stop_following(self, file_no: int) -> None:
         follower = self._followers.pop(file_no, None)
-        if self._tasks is not None:
-            await cancel_and_wait(self._tasks.pop(file_no, None))
+        if self._tasks is not None and file_no in self._tasks:
+            await self._tasks.pop(file_no).stop()
         if follower is not None:
             await follower.close()
 

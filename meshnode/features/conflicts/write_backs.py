@@ -28,14 +28,12 @@ from meshnode.errors import (
     CorruptStateError,
     EnvelopeError,
     MembershipError,
-    MeshError,
     NoRoomError,
     NotFoundError,
     UsageError,
 )
 from meshnode.features.conflicts.conflict_queries import open_row
 from meshnode.features.definitions.mesh_schema import MeshSchema
-from meshnode.features.retention.maintenance import log_deferred
 from meshnode.limits import MERGE_CHARACTERS, MIB
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import CellHistory
@@ -57,6 +55,7 @@ from meshnode.store.tables import merge_queue, queries
 from meshnode.store.tables.merge_queue import QueuedRow
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.whole_rows import WholeRows
+from meshnode.util.supervisor import report_success
 
 EDITORS_FIRST_MS: Final = 3_000  # other devices wait, so that a large mesh does not write each merge many times
 RETRY_MS: Final = 1_000
@@ -88,13 +87,10 @@ class WriteBacks:
         while True:
             # Read the count of queue changes on the writer thread, so that all the counted ones are committed.
             seen = await storage.write(lambda engine: engine.context.pending.merges)
-            try:
-                await self.finish()
-                is_empty = not await storage.read(merge_queue.count)
-            except MeshError as error:
-                log_deferred("merging concurrent edits", error)
-                is_empty = False
-            # Rows that were postponed or failed stay queued, and need a timer to be tried again.
+            await self.finish()
+            is_empty = not await storage.read(merge_queue.count)
+            report_success()
+            # Rows that were postponed stay queued, and need a timer to be tried again.
             timeout_s = None if is_empty else RETRY_MS / 1000
             await storage.changed.until_or_timeout(partial(self._has_queued_since, seen), timeout_s)
 

@@ -6,11 +6,8 @@ definition, a table, the policy or the membership changes.
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -28,10 +25,7 @@ from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import catalog, origins
 from meshnode.store.tables.origins import Origin
-from meshnode.util.log_events import LogEvent, log_event
-
-LOG = logging.getLogger("meshnode.node")
-RETRY_S: Final = 5.0
+from meshnode.util.supervisor import log_failure, report_success
 
 
 class DefinitionService:
@@ -56,23 +50,27 @@ class DefinitionService:
 
     async def update(self) -> None:
         """Finish the exchange unless it is current. A failure is logged, and `follow` retries it."""
+        try:
+            await self._update()
+        except MeshError as error:
+            log_failure("exchanging table definitions", error)
+
+    async def follow(self) -> None:
+        while True:
+            seen = self._known_inputs()
+            await self._update()
+            report_success()
+            await self._runtime.storage.changed.until(partial(self._is_outdated, seen))
+
+    async def _update(self) -> None:
         storage = self._runtime.storage
         try:
             while self._handled_inputs != self._inputs(await storage.read(catalog.version_now)):
                 self._handled_inputs = await storage.transact(self._step)
                 self._runtime.peers.log_grew()
-        except MeshError as error:
+        except Exception:
             self._handled_inputs = None
-            log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="exchanging table definitions", reason=str(error))
-
-    async def follow(self) -> None:
-        while True:
-            seen = self._known_inputs()
-            await self.update()
-            if self._handled_inputs is None:
-                await asyncio.sleep(RETRY_S)
-            else:
-                await self._runtime.storage.changed.until(partial(self._is_outdated, seen))
+            raise
 
     def _is_outdated(self, seen: tuple[object, ...]) -> bool:
         return self._handled_inputs is None or self._known_inputs() != seen

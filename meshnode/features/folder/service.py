@@ -25,11 +25,13 @@ from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import log_failure, report_success
 from meshnode.util.tasks import cancel_and_wait
 from meshnode.util.tasks import run_in_thread_shielded as in_thread
 
 POLL_S: Final = 1.0
 RETRY_S: Final = 60.0  # between attempts at a file that failed; also the longest pause after an error
+_WORK: Final = "using the sync folder"
 
 logger = logging.getLogger("meshnode.folder")
 
@@ -46,18 +48,22 @@ class FolderSync:
         self._device: int | None = None  # of the file system on which the folder was last seen
         self._exchanges: dict[bytes, PeerExchange] = {}
         self._errors: list[str] = []
+        self._fault: Exception | None = None  # the round's unexpected exception
         self._lock = mesh.folder_lock
         self._linked: frozenset[bytes] = frozenset()
         self._stored: asyncio.Event | None = None  # set once the database has changed since the last round
         self._is_ending = False
-        self.task = asyncio.create_task(self._follow(), name="meshnode-folder")
+        self.task = runtime.supervisor.start(_WORK, self._follow)
 
     async def stop(self) -> None:
         """Finish the round in progress, so that a short run receives too, and leave the last changes in the folder."""
         self._is_ending = True
         async with self._lock:
             await cancel_and_wait(self.task)
-        await self.sync(stopping=True)
+        try:
+            await self.sync(stopping=True)
+        except Exception as error:  # the node must still close
+            log_failure(_WORK, error)
 
     async def sync(self, *, stopping: bool = False, backing_off: bool = False) -> None:
         """Read and write the files that are due.
@@ -74,11 +80,12 @@ class FolderSync:
                 return
             running = asyncio.create_task(self._round(self._folder, stopping=stopping, backing_off=backing_off))
             try:
-                await self._supervise(running)
+                await self._wait_for(running)
             finally:
                 if running.cancel():  # it is still running, so this task was cancelled
                     self._is_ending = True
-                    await self._supervise(running)
+                    await self._wait_for(running)
+            running.result()
 
     @property
     def _configured(self) -> Path | None:
@@ -91,6 +98,7 @@ class FolderSync:
         while True:
             backing_off = clock() < attempt_at
             await self.sync(backing_off=backing_off)
+            report_success()
             if not self._mesh.folder_problem:
                 pause_s, attempt_at = POLL_S, 0.0
             elif not backing_off:
@@ -103,7 +111,7 @@ class FolderSync:
                 for exchange in self._exchanges.values():
                     exchange.retry()
 
-    async def _supervise(self, running: asyncio.Task[None]) -> None:
+    async def _wait_for(self, running: asyncio.Task[None]) -> None:
         """Wait for a round, and report a drive that hangs. Give that up if the node is stopping or has a new folder."""
         while not running.done():
             await asyncio.wait({running}, timeout=POLL_S)
@@ -126,6 +134,9 @@ class FolderSync:
                         await self._runtime.sync_whole_files(FLUSH_S)
                     await self._runtime.publish_states()
                 await self._send(stopping=stopping)
+        if fault := self._fault:
+            self._fault = self._device = None  # the next round begins afresh, as with another drive
+            raise fault
         self._mesh.folder_read_at = began
         self._report(self._errors[0] if self._errors else "")
 
@@ -212,7 +223,4 @@ class FolderSync:
         except MeshError as error:
             self._errors.append(str(error))
         except Exception as error:
-            # Log the traceback once, not on every poll while the problem lasts.
-            if not self._mesh.folder_problem:
-                log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="sync folder")
-            self._errors.append(f"internal error ({type(error).__name__})")
+            self._fault = error

@@ -7,7 +7,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from meshnode.errors import MeshError
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.retention import maintenance, space_queries
 from meshnode.model.hlc import ZERO
@@ -18,9 +17,9 @@ from meshnode.store.blobs.references import EXPIRED_ATTACHMENT
 from meshnode.store.log import event_counts, event_log
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.supervisor import report_success
 
 POLL_S: Final = 2.0
-RETRY_S: Final = 60.0
 PASSES_PER_PERIOD: Final = 8  # a pass reads the whole log, so history outlives the setting by up to an eighth
 MIN_GROWTH: Final = 1024  # new events that justify an early pass
 MIN_GAIN: Final = 1 / 3  # of the file. A steady load reuses less than this, and a rewrite blocks writers
@@ -41,11 +40,8 @@ async def limit_history(storage: Storage, mesh: Mesh) -> None:
     """Compact the history that is older than `history_days` whenever that is due. Runs until cancelled."""
     while True:
         await asyncio.sleep(POLL_S)
-        try:
-            await compact_if_due(storage, mesh, wall_ms())
-        except MeshError as error:
-            maintenance.log_deferred("compacting old history", error)
-            await asyncio.sleep(RETRY_S)
+        await compact_if_due(storage, mesh, wall_ms())
+        report_success()
 
 
 async def compact_if_due(storage: Storage, mesh: Mesh, now_ms: int) -> bool:

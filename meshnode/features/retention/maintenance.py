@@ -34,9 +34,9 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.store.tables import deleted_values
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import report_success
 
 LOG = logging.getLogger("meshnode.node")
-RETRY_S = 5.0
 SHRINK_STEPS = 64  # transactions per pass, so that a long backlog does not hold up the other work
 COLLECT_S = 60.0  # time between searches for blobs that a purge or an abandoned attachment left
 MIN_GAIN: Final = 0.05  # of the database; less does not justify blocking writers for a rewrite
@@ -44,48 +44,41 @@ READER_WAIT_MS: Final = 2000
 
 
 async def run_maintenance(storage: Storage, mesh: Mesh) -> None:
-    """Finish interrupted erasures and evictions, then erase, shrink and collect what is due until cancelled.
+    """Finish an interrupted erasure, then erase, shrink and collect what is due until cancelled.
 
     The periodic read also lets an idle node notice the application's schema changes.
     """
     loop = asyncio.get_running_loop()
     await finish_erasure(storage)
-    await finish_evictions(storage, mesh)
     retry_at = collect_at = loop.time()
     collected_ms = 0
     while True:
         await asyncio.sleep(SCHEMA_POLL_S)
-        try:
-            due = await storage.read(erasure_due)
-            if loop.time() >= collect_at:
-                collect_at = loop.time() + COLLECT_S
-                # Judge expiry by the time of the previous pass. After days asleep, an adopted file must be read before
-                # the attachments that only its new rows refer to are removed.
-                await collect_garbage(storage, mesh, collected_ms)
-                collected_ms = wall_ms()
-        except MeshError as error:
-            log_deferred("reading the database", error)
-            continue
+        due = await storage.read(erasure_due)
+        if loop.time() >= collect_at:
+            collect_at = loop.time() + COLLECT_S
+            # Judge expiry by the time of the previous pass. After days asleep, an adopted file must be read before
+            # the attachments that only its new rows refer to are removed.
+            await collect_garbage(storage, mesh, collected_ms)
+            collected_ms = wall_ms()
         # Emptying the WAL is cheap enough to retry on every pass. A rewrite of the file is not.
         if due is not None and (due == EMPTY_WAL or loop.time() >= retry_at):
             await finish_erasure(storage)
             retry_at = loop.time() + ERASURE_RETRY_S
         await shrink_old_versions(storage)
+        report_success()
 
 
 async def shrink_old_versions(storage: Storage) -> None:
     """Store as deltas the old versions that waited for an acknowledgement, or that an earlier release wrote."""
-    try:
-        if await storage.read(lambda tx: old_versions.ready(tx, storage.engine.context.membership, 1)):
-            for _ in range(SHRINK_STEPS):
-                if not await storage.transact(old_versions.shrink):
-                    return
-    except MeshError as error:
-        log_deferred("shrinking old versions", error)
+    if await storage.read(lambda tx: old_versions.ready(tx, storage.engine.context.membership, 1)):
+        for _ in range(SHRINK_STEPS):
+            if not await storage.transact(old_versions.shrink):
+                return
 
 
 async def finish_erasure(storage: Storage) -> None:
-    """Finish an erasure that a crash or a reader interrupted."""
+    """Finish an erasure that a crash or a reader interrupted. If that fails, its notice stays."""
     try:
         if await storage.read(erasure_due) is not None:
             await storage.write(lambda engine: resume_erasure(engine.context, ERASURE_WAIT_MS))
@@ -101,14 +94,11 @@ async def follow_requests(storage: Storage, send_requests: Callable[[], Awaitabl
         return storage.engine.context.pending.table_requests != sent  # it counts the requests stored so far
 
     while True:
-        await storage.changed.until(is_due)
-        stored = storage.engine.context.pending.table_requests
-        try:
+        if is_due():
+            sent = storage.engine.context.pending.table_requests
             await send_requests()
-            sent = stored
-        except MeshError as error:
-            log_deferred("requesting a table's history", error)
-            await asyncio.sleep(RETRY_S)
+        report_success()
+        await storage.changed.until(is_due)
 
 
 async def follow_purges(storage: Storage, send_events: Callable[[], None]) -> None:
@@ -123,16 +113,14 @@ async def follow_purges(storage: Storage, send_events: Callable[[], None]) -> No
         return context.snapshot is not handled_snapshot and not context.pending.purge
 
     while True:
-        await storage.changed.until(is_due)
-        snapshot = storage.engine.context.snapshot
-        try:
+        if is_due():
+            snapshot = storage.engine.context.snapshot
             # False means that a purge is running after all, so this is tried again when it ends.
             if await storage.write(lambda engine: purge.rehydrate_partial_tables(engine.context)):
                 send_events()  # a purge may have queued events to resend
                 handled_snapshot = snapshot
-        except MeshError as error:
-            log_deferred("requesting history after a purge", error)
-            await asyncio.sleep(RETRY_S)
+        report_success()
+        await storage.changed.until(is_due)
 
 
 async def evict(storage: Storage, mesh: Mesh, table: str, before_ms: int, *, everything: bool) -> RetentionReport:
@@ -175,12 +163,9 @@ async def finish_evictions(storage: Storage, mesh: Mesh) -> None:
     def unconfirmed(tx: Tx, entry: TableEntry) -> Hlc | None:
         return risks.first_unconfirmed(mesh.snapshot(tx, {}), entry)
 
-    try:
-        for entry, sweep in await storage.write(lambda engine: eviction.pending(engine.context, unconfirmed)):
-            await _run_eviction(storage, entry.schema, entry.name, sweep)
-            await _shrink(storage, mesh, [(entry.schema, entry.name)], [sweep])
-    except MeshError as error:
-        log_deferred("eviction (resumes at the next start)", error)
+    for entry, sweep in await storage.write(lambda engine: eviction.pending(engine.context, unconfirmed)):
+        await _run_eviction(storage, entry.schema, entry.name, sweep)
+        await _shrink(storage, mesh, [(entry.schema, entry.name)], [sweep])
 
 
 async def compact(storage: Storage, mesh: Mesh, table: str | None, *, before_ms: int = NEVER) -> RetentionReport:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -21,6 +22,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import notices
 from meshnode.util.file_watch import watch_file
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import report_success
 
 LOG = logging.getLogger("meshnode.config")
 REFUSED = "config-refused"  # the notice that is active while the file is invalid
@@ -34,7 +36,6 @@ class LiveConfig:
         self._mesh = mesh
         self._effective: EffectiveConfig | None = None
         self._notice_reason: str | None = None  # the reason in the active notice; None until the database is checked
-        self._last_error = ""  # the last logged failure to apply a valid file
 
     @property
     def site(self) -> str:
@@ -116,22 +117,13 @@ class LiveConfig:
             raise ConfigError(f"{path} is missing: restore it, or the next start will use the default settings")
         return parse_config_text(text, str(path))
 
-    async def _on_saved(self) -> bool:
-        """Reload the saved file. Return False to be called again, if it is valid but could not be applied."""
+    async def _on_saved(self) -> None:
         before = self._effective
-        try:
+        with suppress(ConfigError):  # the notice says why
             result = await self.reload()
-        except ConfigError:
-            return True  # the notice says why
-        except MeshError as error:
-            if self._last_error != str(error):
-                log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=f"not applied yet: {error}")
-            self._last_error = str(error)
-            return False
-        self._last_error = ""
-        if self._effective != before:
-            log_reload(result)
-        return True
+            if self._effective != before:
+                log_reload(result)
+        report_success()
 
     async def _record_notice(self, why: str) -> None:
         """Record why the file was refused, unless the current notice already gives that reason."""

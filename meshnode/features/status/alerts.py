@@ -13,10 +13,8 @@ from typing import Final
 
 from meshnode.api import states
 from meshnode.engine.core.context import Context
-from meshnode.errors import MeshError
 from meshnode.features.adoption import status as by_rows
 from meshnode.features.conflicts.conflict_queries import count_open
-from meshnode.features.retention.maintenance import log_deferred
 from meshnode.features.status.summary import file_problem
 from meshnode.features.whole_files import conflicts as whole_conflicts
 from meshnode.features.whole_files import status as whole
@@ -24,6 +22,7 @@ from meshnode.model.notice_kinds import ALERTS, CONFLICT, NEWER_VERSION, PAUSED
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.supervisor import report_success
 
 # Trouble counts only once two readings in a row agree, so that a burst makes one notice.
 _REST_S: Final = (1.0, 10.0)  # the shortest and longest pause between them
@@ -41,19 +40,17 @@ async def follow(runtime: Runtime) -> None:
     previous: dict[str, Trouble] = {}
     while True:
         changed, began = storage.changed.listen(), time.monotonic()
-        try:
-            now = await storage.read(partial(_read, runtime))
-            told = told or await storage.read(partial(_told_before_start, now))
-            for kind, trouble in now.items():
-                if trouble == previous.get(kind) and trouble != told[kind]:
-                    await storage.transact(partial(_update, kind, told[kind], trouble))
-                    told[kind] = trouble
-            previous, is_settled = now, now == told
-        except MeshError as error:
-            log_deferred("recording notices", error)
-            is_settled = True  # until the store can be written again
+        now = await storage.read(partial(_read, runtime))
+        told = told or await storage.read(partial(_told_before_start, now))
+        for kind, trouble in now.items():
+            if trouble == previous.get(kind) and trouble != told[kind]:
+                await storage.transact(partial(_update, kind, told[kind], trouble))
+                told[kind] = trouble
+        if previous or now == told:  # a first reading records nothing
+            report_success()
+        previous = now
         await asyncio.sleep(min(max(_REST_S[0], _REST_FACTOR * (time.monotonic() - began)), _REST_S[1]))
-        if is_settled:
+        if now == told:
             await changed.wait()
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
@@ -28,32 +27,36 @@ from meshnode.store.log import schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, whole_files
-from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import log_failure, report_success
 
-LOG = logging.getLogger("meshnode.node")
 _REST_S: Final = 0.5  # most states that a change causes are over by then
 
 
 async def follow(runtime: Runtime) -> None:
     """Publish until cancelled. An idle node neither reads nor writes."""
-    await publish(runtime, even_if_unchanged=True)  # after a restore, the members have a later record than this store
+    await _publish(runtime, even_if_unchanged=True)  # after a restore, the members have a later record than this store
     while True:
         changed = runtime.storage.changed.listen()
-        await publish(runtime)
+        await _publish(runtime)
+        report_success()
         await changed.wait()
         await asyncio.sleep(_REST_S)
 
 
-async def publish(runtime: Runtime, *, even_if_unchanged: bool = False) -> None:
+async def publish(runtime: Runtime) -> None:
     """Sign the states if they have changed. A failure is logged, and the next call tries again."""
     try:
-        (before, now), name = await runtime.storage.read(lambda tx: (_read(runtime, tx), changed_own_name(tx)))
-        if (now or name) and (now != before or even_if_unchanged):
-            record = HistoryCut(*STATES_TABLE, databases=now, software=SOFTWARE, name=name or UNSET)
-            await runtime.storage.transact(lambda context, tx: sign_and_store(context, tx, record, ""))
-            runtime.peers.log_grew()
+        await _publish(runtime)
     except MeshError as error:
-        log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="publishing database states", reason=str(error))
+        log_failure("publishing database states", error)
+
+
+async def _publish(runtime: Runtime, *, even_if_unchanged: bool = False) -> None:
+    (before, now), name = await runtime.storage.read(lambda tx: (_read(runtime, tx), changed_own_name(tx)))
+    if (now or name) and (now != before or even_if_unchanged):
+        record = HistoryCut(*STATES_TABLE, databases=now, software=SOFTWARE, name=name or UNSET)
+        await runtime.storage.transact(lambda context, tx: sign_and_store(context, tx, record, ""))
+        runtime.peers.log_grew()
 
 
 def _read(runtime: Runtime, tx: Tx) -> tuple[tuple[PublishedState, ...], tuple[PublishedState, ...]]:

@@ -47,6 +47,7 @@ from meshnode.store.tables.whole_files import WholeFile
 from meshnode.util.file_use import holder_of
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.paths import file_size
+from meshnode.util.supervisor import describe, log_failure, report_success
 from meshnode.util.tasks import ChangeNotifier, run_in_thread_shielded
 
 LOG = logging.getLogger("meshnode.node")
@@ -60,6 +61,7 @@ _OPEN_INTERVAL_S: Final = 3600.0  # the longest delay for that reason
 _HOLDER_S: Final = 10.0  # between two searches for the program that keeps a file open, which visit every process
 _REST_S: Final = 0.1  # between rounds, while the store keeps changing
 _RETRY_S: Final = (5.0, 600.0)  # the first and the longest pause after an error
+_WORK: Final = "syncing a file"
 _PASSES: Final = 4  # a file is read again after reading has checkpointed its WAL, and after some installations
 
 
@@ -74,13 +76,20 @@ class Follower:
         self.published = 0  # the number of versions added so far
         self._runtime = runtime
         self._caught_up = caught_up
+        self._forget()
+
+    def _forget(self) -> None:
+        """Continue as after a restart. Each round loads the rest from the store."""
         self._last_own: Version | None = None  # the end of this follower's branch
         self._requested: set[Blob] = set()
         self._next_reading_at = 0.0  # of an open file, unless a caller asks
         self._next_search_at = 0.0  # for the program that has the file open
         self._pinned_for: object = None  # the versions for which the pins were last chosen
 
-    async def follow(self) -> None:
+    def start(self) -> asyncio.Task[None]:
+        return self._runtime.supervisor.start(_WORK, self._follow, database=str(self.path))
+
+    async def _follow(self) -> None:
         """Keep the file current until cancelled. While nothing happens, this only looks at the file's stamp."""
         unit = self.unit
         stamp, changed = None, asyncio.Event()
@@ -99,7 +108,8 @@ class Follower:
             changed = self._runtime.storage.changed.listen()
             if now < retry_at or (found != unit.state.stamps and now - quiet_since < QUIET_S):
                 continue
-            await self.sync(only_if_closed=now < max(quiet_since + OPEN_QUIET_S, self._next_reading_at))
+            await self._run_round(only_if_closed=now < max(quiet_since + OPEN_QUIET_S, self._next_reading_at))
+            report_success()
             has_failed = bool(unit.state.error) and not unit.state.wait
             retry_s = min(max(2 * retry_s, _RETRY_S[0]), _RETRY_S[1]) if has_failed else 0.0
             is_unfinished = unit.state.error or unit.state.stamps is None
@@ -108,7 +118,15 @@ class Follower:
             retry_at = time.monotonic() + retry_s if is_unfinished else math.inf
 
     async def sync(self, *, only_if_closed: bool = False) -> None:
-        """Run a round. An error is stored for `status`, and not raised."""
+        """Run a round for a caller. An error is stored for `status`, and not raised."""
+        try:
+            await self._run_round(only_if_closed=only_if_closed)
+        except Exception as error:
+            log_failure(_WORK, error, database=str(self.path))
+            self._runtime.storage.changed.notify()  # so that the background task tries again
+
+    async def _run_round(self, *, only_if_closed: bool) -> None:
+        """Run a round, and store its error for `status`. Only an unexpected one is also raised."""
         unit = self.unit
         async with self.lock:
             error, wait = "", Wait.NONE
@@ -123,6 +141,11 @@ class Follower:
                 error, wait = str(failure), Wait.CLOSE if isinstance(failure, access.InUseError) else Wait.LOCK
             except (MeshError, OSError) as failure:
                 error = reason_of(failure)
+            except Exception as failure:
+                self._forget()
+                unit.state = await self._runtime.storage.read(partial(state.load, file=self.file))
+                await unit.save(replace(unit.state, error=describe(failure), wait=Wait.NONE))
+                raise
             finally:
                 unit.phase = ""
             if error and not wait and error != unit.state.error:

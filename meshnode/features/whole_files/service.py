@@ -42,6 +42,7 @@ from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.whole_files import TABLE, WholeFile
 from meshnode.util.file_guard import SUFFIXES
 from meshnode.util.paths import file_size
+from meshnode.util.supervisor import report_success
 from meshnode.util.tasks import cancel_and_wait
 
 FREE_S = 2.0  # the least time between two looks for content to free
@@ -151,7 +152,10 @@ class WholeFileService:
                 self._rounds.values(), timeout=None if seconds == math.inf else max(seconds, _LEAST_WAIT_S)
             )
         if not self._runtime.running:
-            await self._free({})
+            try:
+                await self._free({})
+            except MeshError as error:
+                log_deferred("freeing old versions", error)
         reasons = {
             str(each.path): "its new version is being sent" for each in published if each.published > published[each]
         }
@@ -160,33 +164,35 @@ class WholeFileService:
     async def follow(self) -> None:
         """Keep the files current, and free the content of deleted versions, until cancelled."""
         self._tasks = tasks = dict[WholeFile, asyncio.Task[None]]()
-        freed, clock = dict[str, int](), asyncio.get_running_loop().time
+        freeing = self._runtime.supervisor.start("freeing old versions", self._keep_freeing)
         try:
             await self._refresh()
-            forget_at = clock() + _FREE_AGAIN_S
-            while True:
-                changed = self._runtime.storage.changed.listen()
-                if clock() > forget_at:
-                    freed, forget_at = {}, clock() + _FREE_AGAIN_S
-                freed = await self._free(freed)
-                await changed.wait()
-                await asyncio.sleep(FREE_S)
+            report_success()
+            await asyncio.Event().wait()
         finally:
             self._tasks = None
-            await cancel_and_wait(*tasks.values(), *self._rounds.values())
+            await cancel_and_wait(freeing, *tasks.values(), *self._rounds.values())
+
+    async def _keep_freeing(self) -> None:
+        freed, clock = dict[str, int](), asyncio.get_running_loop().time
+        forget_at = clock() + _FREE_AGAIN_S
+        while True:
+            changed = self._runtime.storage.changed.listen()
+            if clock() > forget_at:
+                freed, forget_at = {}, clock() + _FREE_AGAIN_S
+            freed = await self._free(freed)
+            report_success()
+            await changed.wait()
+            await asyncio.sleep(FREE_S)
 
     async def _free(self, left: dict[str, int]) -> dict[str, int]:
         """Free the content of deleted versions, unless only what was `left` the last time remains. Return the rest."""
         storage = self._runtime.storage
-        try:
-            deleted = await storage.read(writing.count_deleted)
-            due = [schema for schema, count in deleted.items() if count != left.get(schema)]
-            for schema in due:
-                await writing.free_deleted(storage, schema)
-            return await storage.read(writing.count_deleted) if due else deleted
-        except MeshError as error:
-            log_deferred("freeing old versions", error)
-            return left
+        deleted = await storage.read(writing.count_deleted)
+        due = [schema for schema, count in deleted.items() if count != left.get(schema)]
+        for schema in due:
+            await writing.free_deleted(storage, schema)
+        return await storage.read(writing.count_deleted) if due else deleted
 
     async def _refresh(self) -> None:
         """Give each file a follower, and a task if the node runs in the background. End those of released files."""
@@ -196,7 +202,7 @@ class WholeFileService:
         }
         for file, follower in self._followers.items():
             if self._tasks is not None and file not in self._tasks:
-                self._tasks[file] = asyncio.create_task(follower.follow(), name="meshnode-whole")
+                self._tasks[file] = follower.start()
         running = (self._tasks or {}, self._rounds)
         await cancel_and_wait(*(tasks.pop(file) for tasks in running for file in tasks.keys() - files))
 

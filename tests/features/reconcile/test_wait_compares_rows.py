@@ -244,7 +244,7 @@ async def files(tmp_path):
 
 async def test_both_files_have_both_writes_when_one_wait_succeeds(files, tmp_path):
     a, b = files
-    await cancel_and_wait(*(task for task in b._tasks if task.get_name() == "meshnode-files"))
+    await cancel_and_wait(*(task for task in b._tasks if task.get_name() == "starting to sync the adopted files"))
     for name in "ab":
         execute(tmp_path / name, f"INSERT INTO t(v) VALUES('{name}')")
     assert (await wait(a)).complete

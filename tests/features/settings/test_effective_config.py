@@ -54,8 +54,8 @@ def test_digest_depends_on_values_not_formatting() -> None:
     assert len(config_digest(Config())) == 64
 
 
-def reported_polls(looks, refused=()) -> list[int]:
-    """Return the polls at which `watch_file` reports a file that has these stamps. The `refused` reports fail."""
+def reported_polls(looks) -> list[int]:
+    """Return the polls at which `watch_file` reports a file that has these stamps."""
     polls, reported = [], []
 
     def stamp_of(_path):
@@ -64,7 +64,6 @@ def reported_polls(looks, refused=()) -> list[int]:
 
     async def settled():
         reported.append(len(polls) - 1)
-        return reported[-1] not in refused
 
     with patch.object(file_watch, "stamp_of", stamp_of), pytest.raises(IndexError):
         asyncio.run(file_watch.watch_file(Path(), settled, look_s=0))
@@ -73,7 +72,6 @@ def reported_polls(looks, refused=()) -> list[int]:
 
 def test_file_is_read_once_it_stops_changing() -> None:
     assert reported_polls("aaabcccaaaa") == [1, 5, 8]
-    assert reported_polls("aaabcccaaaa", refused=[8]) == [1, 5, 8, 9]
 
 
 @given(st.lists(st.sampled_from("abc"), max_size=30))

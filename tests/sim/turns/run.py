@@ -189,7 +189,7 @@ async def run(scenario, folder, first=1, stride=1):
     """Try every `stride`-th step, and count the outcomes. Raises AssertionError at the first finding."""
     lease = file_use.lease
     with ExitStack() as stack:
-        stack.enter_context(patch.object(follower.Follower, "follow", lambda _self: asyncio.Event().wait()))
+        stack.enter_context(patch.object(follower.Follower, "_follow", lambda _self: asyncio.Event().wait()))
         stack.enter_context(patch.object(snapshots, "_COMMIT_S", 0.02))
         if not scenario.has_leases:  # the node can only ask whether a file is open now
             stack.enter_context(patch.object(file_use, "lease", lambda path, _seconds: lease(path, 0)))
