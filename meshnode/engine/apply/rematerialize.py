@@ -191,7 +191,7 @@ class Rematerializer:
                 value = shown[name][0]
                 unreadable = isinstance(value, UnreadableText)  # not valid UTF-8
                 values[name] = bytes(value) if unreadable else value
-                if above_horizon and (unreadable or self._is_suspect(shown, name)):
+                if above_horizon and (unreadable or not is_filled(shown, name)):
                     from_log[name] = rank
         values.update(lookup_values(self._tx, self._context.sites, from_log))
         return self._as_full_write(update, values)
@@ -234,17 +234,12 @@ class Rematerializer:
                     return False
             elif rank != ranks_before.get(name):
                 return False
-            elif self._is_suspect(shown, name) and hlc_of_rank(rank) >= self._entry.horizon:
+            elif not is_filled(shown, name) and hlc_of_rank(rank) >= self._entry.horizon:
                 suspects[name] = rank
         if not suspects:
             return True
         logged = lookup_values(self._tx, self._context.sites, suspects)
-        return all(_stores_as(self._table.columns[name], value, shown[name][0]) for name, value in logged.items())
-
-    def _is_suspect(self, shown: Shown, name: str) -> bool:
-        """Return whether dropping and re-adding the column would have produced its current value."""
-        value, is_default = shown[name]
-        return value is None or is_default
+        return all(stores_as(self._table.columns[name], value, shown[name][0]) for name, value in logged.items())
 
     # --- Change feed
 
@@ -300,7 +295,7 @@ class Rematerializer:
         values = {
             name: value
             for name, value in write.merge.values.items()
-            if name in known and not (name in shown and _stores_as(known[name], value, shown[name][0]))
+            if name in known and not (name in shown and stores_as(known[name], value, shown[name][0]))
         }
         were_cleared, were_unmaterialized = set(before.cleared(known)), set(before.unmaterialized(known))
         cleared = [name for name in update.after.cleared(known) if name not in were_cleared]
@@ -313,6 +308,12 @@ class Rematerializer:
             unmaterialized=unmaterialized,
             old={name: value for name, value in change.old.items() if name in {*values, *cleared, *unmaterialized}},
         )
+
+
+def is_filled(shown: Shown, name: str) -> bool:
+    """Return whether a cell has a value that dropping and adding its column would not have produced."""
+    value, is_default = shown[name]
+    return value is not None and not is_default
 
 
 def _previous_values(update: RowUpdate, shown: Shown, table: ReplicatedTable) -> dict[str, Any]:
@@ -343,7 +344,7 @@ def _default_sql(text: str) -> str:
     return "'" + word.replace("'", "''") + "'"
 
 
-def _stores_as(column: Column, value: Cell, shown: Any) -> bool:
+def stores_as(column: Column, value: Cell, shown: Any) -> bool:
     """Return whether storing `value` could yield `shown`. Affinity changes the type, but rarely the text."""
     if isinstance(value, LargeValue):  # the event has only a hash of the content
         return value.stands_for(shown)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -29,7 +29,7 @@ from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import event_log, held, watermarks
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry, mark_removed, removed_class
-from meshnode.store.tables import row_states, write_guards
+from meshnode.store.tables import row_states, unsigned_columns, write_guards
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import inspect, table_exists
 
@@ -196,10 +196,13 @@ def _shape(columns: Iterable[tuple[str, str]]) -> set[tuple[str, str]]:
 
 
 def adopt_rows(context: Context, schema: str, name: str) -> None:
-    """Sign every row that has no events, one batch per transaction.
+    """Sign every row that has no events, and the values of unsigned columns, one batch per transaction.
 
     Safe to call again after an interruption. Does nothing if this device may not write.
     """
+    # Which values are unsigned is known only once the log has filled the new columns.
+    while context.transact(lambda tx: bool(unsigned_columns.read_all(tx)) and schema_changes.step(context, tx)):
+        pass
     after: tuple[Any, ...] | None = None  # the key of the last row read
     while after := context.transact(partial(_adopt_batch, context, schema=schema, name=name, after=after)):
         pass
@@ -218,15 +221,23 @@ def _adopt_batch(
     states = row_states.load(tx, destination.no, [cbor.encode(dict(key)) for key, _ in keyed])
     # An empty view says that the values are not edits. A `sum` rule would otherwise add up two devices' equal copies.
     view = CURRENT if destination.merge_rules else None
+    unsigned = unsigned_columns.read(tx, destination.no)
     changes: list[LocalChange] = []
     for key, row in keyed:
         key_bytes = cbor.encode(dict(key))
-        if key_bytes in states or (entry.forgotten and held.is_forgotten(tx, destination.no, key_bytes)):
-            continue  # it has events, or the user has erased it with `forget`
-        changes += [LocalChange(schema, name, key, columns, view=view) for columns in _payloads(destination, row)]
+        if entry.forgotten and held.is_forgotten(tx, destination.no, key_bytes):
+            continue  # the user has erased it with `forget`
+        payloads: Iterable[dict[str, Any]] = ()
+        if key_bytes not in states:
+            payloads = _payloads(destination, row, destination.columns)
+        elif unsigned and (state := states[key_bytes][0]).exists:
+            payloads = filter(None, _payloads(destination, row, unsigned - state.columns.keys()))
+        changes += [LocalChange(schema, name, key, columns, view=view) for columns in payloads]
     if changes:
         write_changes(context, tx, changes, checks_triggers=False)
     is_last_page = len(page) < BATCH_EVENTS
+    if is_last_page and unsigned:
+        unsigned_columns.write(tx, destination.no, ())
     return None if is_last_page else tuple(page[-1][: len(destination.key)])
 
 
@@ -249,13 +260,14 @@ def _key(destination: ReplicatedTable, row: Sequence[Any]) -> Mapping[str, Any] 
     return key if all(type(value) in (int, str, bytes) for value in key.values()) else None
 
 
-def _payloads(destination: ReplicatedTable, row: Sequence[Any]) -> Iterator[dict[str, Any]]:
-    """Split a row's values into payloads, omitting NULLs and values that an event cannot carry."""
+def _payloads(destination: ReplicatedTable, row: Sequence[Any], columns: Container[str]) -> Iterator[dict[str, Any]]:
+    """Split a row's values in some columns into payloads, omitting NULLs and values that an event cannot carry."""
     values = row[len(destination.key) :]
     carried = {
         name: value
         for name, value in zip(destination.columns, values, strict=True)
-        if not (
+        if name in columns
+        and not (
             value is None or isinstance(value, UnreadableText) or (type(value) is float and not math.isfinite(value))
         )
     }

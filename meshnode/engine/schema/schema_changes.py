@@ -7,7 +7,8 @@ most rows are written once, and resends events whose keys only now resolve.
 
 Both passes can be interrupted: new events merge into the same states, and merging is idempotent.
 
-A renamed column keeps its values and clocks, whether it was renamed on this device or on another.
+A renamed column keeps its values and clocks, whether it was renamed on this device or on another. Any other new column
+that SQL has filled is recorded as *unsigned*, until `table add` signs its values.
 """
 
 from __future__ import annotations
@@ -18,10 +19,11 @@ from typing import Final
 from meshnode.codec import cbor
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.apply.rebuild import BYTES_PER_STEP, POSITIONS_PER_STEP, Rebuild, frozen_state, key_values
-from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
+from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate, is_filled
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import resend_table
+from meshnode.engine.schema import sql_renames
 from meshnode.errors import CorruptStateError
 from meshnode.limits import BATCH_EVENTS, RENAMES_PER_TABLE
 from meshnode.merge.rows import RowState
@@ -30,7 +32,7 @@ from meshnode.model.hlc import ZERO, hlc_of_rank
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import catalog, renames, row_states, shapes, write_guards
+from meshnode.store.tables import catalog, renames, row_states, shapes, unsigned_columns, write_guards
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.renames import Rename
 from meshnode.store.tables.shapes import RebuildProgress
@@ -52,8 +54,8 @@ def detect_schema_changes(context: Context, tx: Tx) -> None:
     if untouched is not None:
         untouched -= unguarded  # a table loses its guards when it is dropped
     for entry in registered:
-        if one_statement:
-            follow_sql_rename(context, tx, entry)
+        if untouched is not None and entry.text not in untouched:
+            _follow_sql_renames(context, tx, entry, one_statement=one_statement)
         destination = context.destination(tx, entry)
         if destination is not None:
             changed = untouched is not None and (entry.text not in untouched or _is_emptied(tx, destination))
@@ -152,6 +154,7 @@ def _schedule_update(
         to_refill = None if progress.names is None else sorted({*to_refill, *progress.names} & shape.columns.keys())
     if stored != shape:
         shapes.write_shape(tx, destination.no, shape)
+        unsigned_columns.write(tx, destination.no, unsigned_columns.read(tx, destination.no) & shape.columns.keys())
     shapes.write_progress(tx, destination.no, RebuildProgress(to_refill, b"", context.next_position, whole, replay))
 
 
@@ -179,14 +182,18 @@ def _step_rows(
     assert progress.after is not None
     page = row_states.page(tx, destination.no, progress.after, BATCH_EVENTS)
     rematerializer = Rematerializer(context, tx, entry, destination)
-    updates, obsolete = [], []
+    new_columns = [name for name in progress.names or () if name in destination.columns]
+    updates, obsolete, unsigned = [], [], set[str]()
     for key_bytes, state, withheld_reason in page:
         key = key_values(destination, key_bytes)
         if key is None:
             obsolete.append(key_bytes)  # the row belongs to a former primary key
             continue
-        # The row should be in the SQL table, and is not. A withheld row is absent on purpose.
-        is_missing = withheld_reason is None and state.exists and rematerializer.shown(key) is None
+        should_show = withheld_reason is None and state.exists  # a withheld row is absent on purpose
+        shown = rematerializer.shown(key) if should_show else None
+        is_missing = should_show and shown is None
+        if shown is not None:
+            unsigned.update(name for name in new_columns if name not in state.columns and is_filled(shown, name))
         after = _surviving_state(context, entry, destination, state, progress.names, lost=is_missing)
         partial = is_missing and after != state and entry.horizon > ZERO
         if partial:
@@ -196,6 +203,8 @@ def _step_rows(
         if withheld_reason is None or after != state:  # withheld rows were retried when the change was detected
             updates.append(RowUpdate(key_bytes, key, state, withheld_reason, after, partial=partial))
     rematerializer.write(updates)
+    if unsigned and destination.no not in tx.adopted:
+        unsigned_columns.write(tx, destination.no, unsigned | unsigned_columns.read(tx, destination.no))
     row_states.remove(tx, destination.no, obsolete)  # states under a former primary key (protocol §5)
     if len(page) == BATCH_EVENTS:
         return progress._replace(after=page[-1][0])
@@ -293,15 +302,21 @@ def add_renames(context: Context, tx: Tx, table_no: int, found: list[Rename]) ->
         context.schema.definitions.pop(table_no, None)  # the cached definition lacks the new aliases
 
 
-def follow_sql_rename(context: Context, tx: Tx, entry: TableEntry) -> None:
-    """Detect a rename made with plain SQL: the table differs from its last known shape only in one column's name."""
+def _follow_sql_renames(context: Context, tx: Tx, entry: TableEntry, *, one_statement: bool) -> None:
+    """Record the renames that were made with plain SQL since the table's last known shape."""
     destination = context.destination(tx, entry)
     if destination is None or destination.no in context.adopted:
         return
     stored = shapes.read(tx, destination.no)[0]
-    pair = None if stored is None else shapes.renamed_column(stored, shapes.shape_of(destination))
-    if pair is not None and len(renames.read(tx, destination.no)) < RENAMES_PER_TABLE:
-        record_rename(context, tx, entry, Rename(*pair))
+    if stored is None:
+        return
+    if one_statement and (pair := shapes.renamed_column(stored, shapes.shape_of(destination))):
+        found = [Rename(*pair)]
+    else:
+        found = sql_renames.by_values(context, tx, entry, destination, stored)
+    for rename in found:
+        if len(renames.read(tx, destination.no)) < RENAMES_PER_TABLE:
+            record_rename(context, tx, entry, rename)
 
 
 def record_rename(context: Context, tx: Tx, entry: TableEntry, rename: Rename) -> None:
@@ -312,6 +327,7 @@ def record_rename(context: Context, tx: Tx, entry: TableEntry, rename: Rename) -
     renames.write(tx, table_no, [rename, *(each for each in renames.read(tx, table_no) if each != rename)])
     row_states.rename_column(tx, table_no, old, new)
     conflict_store.rename_column(tx, entry, old, new)
+    unsigned_columns.write(tx, table_no, {new if name == old else name for name in unsigned_columns.read(tx, table_no)})
     # The table's last known shape, and any unfinished update of its rows for a schema change.
     shape, progress = shapes.read(tx, table_no)
     if shape is not None:

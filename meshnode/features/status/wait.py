@@ -29,6 +29,7 @@ from meshnode.features.status.verdicts import Effect, on_other_devices
 from meshnode.home.config import DISABLED
 from meshnode.limits import HANDSHAKE_S
 from meshnode.model.ancestry import Periods
+from meshnode.model.formatting import quoted
 from meshnode.model.scope import Scope
 from meshnode.model.site import site_text
 from meshnode.model.transports import TRANSPORT_QUIC
@@ -38,7 +39,8 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.store.delivery import peers
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import merge_queue
+from meshnode.store.sqlite.id_maps import TableNumbers
+from meshnode.store.tables import merge_queue, shapes, unsigned_columns
 from meshnode.util.tasks import ChangeNotifier
 
 _RECONNECT_MS = 600_000  # a member that has been away for longer may sync only by bundle or folder
@@ -121,13 +123,17 @@ class WaitService:
         result = wait_result(peer_views(mesh), live_only=live_only)
         if not result.complete:
             return replace(result, reason=self._runtime.not_running_reason())
-        return _with_files(_with_reasons(result, unfinished_reason(mesh.tx)), stale_files())
+        return _with_files(_with_reasons(result, _unfinished_reason(mesh.tx)), stale_files())
 
     async def _finish(self, result: WaitResult) -> WaitResult:
-        return result if self._runtime.closed else await self._mesh.read(partial(self._with_reader_changes, result))
+        """Add the changes that are not waited for, because waiting would not send them."""
+        if self._runtime.closed:
+            return result
+        result = await self._mesh.read(partial(self._with_reader_changes, result))
+        return _with_reasons(result, *await self._runtime.storage.read(_unsigned_column_reasons))
 
     def _with_reader_changes(self, result: WaitResult, mesh: MeshSnapshot) -> WaitResult:
-        """Make the result incomplete if a reader has edits. They are not waited for, since they are never sent."""
+        """Make the result incomplete if a reader has edits, which are never sent."""
         home, member = self._runtime.home.path, mesh.membership.by_site.get(mesh.own)
         for is_edit, text in reader_changes(mesh.tx, home) if member and member.role == "reader" else ():
             result = _with_reasons(result, text) if is_edit else replace(result, warnings=[*result.warnings, text])
@@ -224,7 +230,7 @@ class WaitService:
         """Check once whether events and blobs are delivered both ways. Also return the members that were checked."""
         before = self._mesh.peer_states
         views, blobs = await self._mesh.read(
-            lambda mesh: (later.without_them(mesh, peer_views(mesh)), unfinished_reason(mesh.tx))
+            lambda mesh: (later.without_them(mesh, peer_views(mesh)), _unfinished_reason(mesh.tx))
         )
         views = [view for view in views if only is None or view.site == site_text(only)]
         unsure = set()  # members that count as not in sync, whatever their acks say
@@ -312,6 +318,25 @@ def _scopes_of_recent_peers(tx: Tx, sites: set[bytes]) -> list[Scope]:
     # Such a release is recognized by its announcement that it can read the ancestry of events.
     upgraded = Periods(schema_records.announcements(tx)).latest
     return [peers.scope_of(tx, site) for site in sites & seen if site in upgraded]
+
+
+def _unfinished_reason(tx: Tx) -> str:
+    """Return why this node's rows are not complete, or an empty string."""
+    rebuilding = shapes.unfinished(tx)
+    for entry in TableNumbers().registered(tx) if rebuilding else ():
+        if entry.no in rebuilding and (progress := shapes.read(tx, entry.no)[1]) and progress.names:
+            return f"the new columns of table {quoted(entry.text)} are being filled"
+    return unfinished_reason(tx)
+
+
+def _unsigned_column_reasons(tx: Tx) -> list[str]:
+    unsigned = unsigned_columns.read_all(tx)
+    return [
+        f"SQL has put values that do not sync in column {quoted(name)} of table {quoted(entry.text)}: "
+        "run `meshnode table add` for that table to send them"
+        for entry in TableNumbers().registered(tx)
+        for name in sorted(unsigned.get(entry.no or 0, ()))
+    ]
 
 
 def _with_files(result: WaitResult, stale_files: dict[str, str]) -> WaitResult:

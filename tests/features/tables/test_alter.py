@@ -198,6 +198,54 @@ async def test_dropping_the_last_column_and_adding_another_is_no_rename(tmp_path
         await shows(a, {"1": {}})
 
 
+async def migrate(node: Node, script: str) -> None:
+    with closing(sqlite3.connect((await node.status()).database, timeout=60)) as db:
+        db.executescript(f"BEGIN IMMEDIATE; {script}; COMMIT")
+
+
+def rebuild(columns: str, values: str) -> str:
+    create = f"CREATE TABLE new (id TEXT PRIMARY KEY, {columns}); INSERT INTO new SELECT id, {values} FROM notes"
+    return f"{create}; DROP TABLE notes; ALTER TABLE new RENAME TO notes"
+
+
+@pytest.mark.parametrize(
+    ("script", "done"),
+    [
+        ("ALTER TABLE notes RENAME title TO heading; ALTER TABLE notes ADD size INTEGER", "done"),
+        ("ALTER TABLE notes RENAME title TO heading; CREATE INDEX by_done ON notes (done)", "done"),
+        ("ALTER TABLE notes RENAME title TO heading; ALTER TABLE notes RENAME done TO finished", "finished"),
+        (rebuild("finished INTEGER, heading TEXT", "done, title"), "finished"),
+    ],
+    ids=["add", "index", "two", "rebuild"],
+)
+async def test_rename_in_sql_is_recognized_beside_other_changes(tmp_path: Path, script: str, done: str) -> None:
+    async with devices(tmp_path) as mesh:
+        a, b = await mesh.start("a"), await mesh.start("b")
+        await add_notes(a)
+        await a.put(TABLE, KEY, {"title": "Rent", "done": 1})
+        await mesh.sync()
+        await migrate(a, script)
+        assert (await a.wait(timeout_s=30)).complete
+        for node in (a, b):
+            await shows(node, {"1": {"heading": "Rent", done: 1}})
+            await is_consistent(node)
+
+
+async def test_values_that_sql_puts_in_a_new_column_fail_wait_until_they_are_signed(tmp_path: Path) -> None:
+    async with devices(tmp_path) as mesh:
+        a, b = await mesh.start("a"), await mesh.start("b")
+        await add_notes(a)
+        await a.put(TABLE, KEY, {"title": "Rent", "done": 1})
+        await mesh.sync()
+        await migrate(a, rebuild("title TEXT, done INTEGER, slug TEXT", "title, done, lower(title)"))
+        result = await a.wait(timeout_s=0.5)
+        assert (result.complete, "'slug'" in result.reason, "table add" in result.reason) == (False, True, True)
+        await a.add_table(TABLE, {}, {})
+        assert (await a.wait(timeout_s=30)).complete
+        await shows(b, {"1": {"title": "Rent", "done": 1, "slug": "rent"}})
+        await is_consistent(a)
+
+
 REFUSED: dict[str, tuple[dict[str, Any], type[Exception], str]] = {
     "nothing": ({}, UsageError, "nothing to change"),
     "key": ({"rename_columns": {"id": "key"}}, RegistrationError, "part of the key"),
