@@ -92,12 +92,12 @@ class ConflictCounts(View, frozen=True, kw_only=True):
 
     certain: int = 0
     possible: int = 0  # acknowledgements do not show whether the writes were concurrent
-    cards: int = 0  # those that share a card count as one, among the latest 1,000
+    cards: int = 0  # those that share a card count as one
 
     @property
     def to_decide(self) -> int:
-        """The number to show to a person: `cards`, or the total if a node of an earlier release reports none."""
-        return self.cards or self.certain + self.possible
+        """The number to show to a person."""
+        return self.cards
 
     @property
     def caveat(self) -> str:

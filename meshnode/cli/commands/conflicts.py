@@ -66,9 +66,11 @@ async def run_conflicts(options: argparse.Namespace) -> None:
         conflicts = await operations.conflicts(
             options.table, everything=options.all, limit=options.limit, content_id=options.content_id
         )
-    if options.as_json:
-        print_many(conflicts, options.output)
-        return
+        if options.as_json:
+            print_many(conflicts, options.output)
+            return
+        is_cut = 0 < len(conflicts) == options.limit
+        total = (await operations.status()).conflicts.cards if is_cut else 0
     for first, *rest in _by_cause(conflicts):
         when = local_iso(max(first.ours.hlc, first.theirs.hlc)[0])
         print(printable(f"{first.id[:_SHORT]}  {first.table} {first.row_name or key_text(first.key)}  {when}"))
@@ -76,6 +78,8 @@ async def run_conflicts(options: argparse.Namespace) -> None:
         for each in (first, *rest):
             subject = f"{each.id[:_SHORT]} {each.row_name}: " if len(cells) > 1 else ""
             print(printable(f"  {subject}{each.summary or each.detail or each.column or each.kind}{_state(each)}"))
+    if total:
+        print(f"\n{pluralize(total, 'open conflict')} in all. Only the latest {options.limit:,} lines are listed.")
     if conflicts:
         print(message("\nTo compare the versions and see the choices: `meshnode conflicts show ID`"))
     elif options.limit:  # with --limit 0, an empty list proves nothing
@@ -174,7 +178,7 @@ def _by_cause(conflicts: Sequence[ConflictView]) -> list[list[ConflictView]]:
     """Group conflicts by cause. Rows that are hidden only for lack of a parent come last, after the cause itself."""
     groups = defaultdict(list)
     for each in conflicts:
-        groups[each.group or each.id].append(each)  # a node of an earlier release sends no group
+        groups[each.group].append(each)
     return [sorted(group, key=lambda each: each.kind == "orphan") for group in groups.values()]
 
 

@@ -44,6 +44,14 @@ _COLUMNS: Final = (
 _LISTED: Final = "status <> 'agreed' AND (joined IS NULL OR status = 'resolved')"  # subscribers must see a repeat end
 _OPEN: Final = "status = 'open' AND joined IS NULL"
 _TRIMMED: Final = "derived = 0 AND detail IS NULL"
+# Of a rank: the millisecond, the changeset and the site, and whether it has an event ID
+_SIDE: Final = "hex(substr({0}, 1, 13)), hex(substr({0}, 17, 16)), substr({0}, 33) = zeroblob(32)"
+# A `Detail` starts with its kind. If it is about a cell, SQL cannot compare its values, so it shares no pattern.
+_PATTERN: Final = f"""printf(
+    '%Q %s %d %d %d %s %s %d %s %s %d %s %s', column_name, status, watched, active, joined IS NULL,
+    {_SIDE.format("ours")}, {_SIDE.format("theirs")},
+    iif(our_value = their_value, hex(substr(our_value, 1, 1)), NULL),
+    iif(detail IS NULL, NULL, iif(column_name IS NULL, hex(substr(detail, 1, 14)), no)))"""
 _RESOLVED_KEPT: Final = 10_000  # changes after which a resolved conflict with a `Detail` is deleted
 encode_detail: Final = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 
@@ -240,6 +248,31 @@ def count_open(tx: Queryable) -> tuple[int, int]:
     sql = f"SELECT coalesce(sum(certain), 0), count(*) FROM meshnode_conflicts WHERE {_OPEN}"  # noqa: S608
     certain, every = tx.execute(sql).fetchone()
     return int(certain), int(every - certain)
+
+
+def row_patterns(tx: Queryable, change: int) -> Iterator[tuple[RowId, str | None]]:
+    """Yield each row with a conflict that changed after a sequence number, and the pattern of its conflicts.
+
+    The rows of a bulk write share a pattern: their conflicts differ in nothing but the key, the values and the place
+    of each side in its transaction. It is None if the row has no listed, open conflict.
+    """
+    sql = f"""
+        SELECT table_no, key, iif(max({_OPEN}), table_no || group_concat({_PATTERN}), NULL) FROM meshnode_conflicts
+        WHERE (key, table_no) IN (SELECT key, table_no FROM meshnode_conflicts WHERE change > ?)
+        GROUP BY key, table_no"""  # noqa: S608
+    for table_no, key, pattern in tx.execute(sql, (change,)):
+        yield RowId(table_no, key), pattern
+
+
+def rows_changed_after(tx: Queryable, change: int) -> list[tuple[int, bytes]]:
+    """Return the table number and key of each conflict that changed after a sequence number."""
+    return list(tx.execute("SELECT table_no, key FROM meshnode_conflicts WHERE change > ?", (change,)))
+
+
+def open_per_row(tx: Queryable) -> dict[RowId, int]:
+    """Return the number of listed, open conflicts of each row that has any."""
+    sql = f"SELECT table_no, key, count(*) FROM meshnode_conflicts WHERE {_OPEN} GROUP BY key, table_no"  # noqa: S608
+    return {RowId(table_no, key): count for table_no, key, count in tx.execute(sql)}
 
 
 def of_sites(tx: Queryable, sites: Iterable[bytes]) -> list[Conflict]:

@@ -6,7 +6,7 @@ This module does not load the engine.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Hashable, Iterable, Sequence
 from functools import cache, cached_property
 from itertools import chain
 from typing import Any, Final, NamedTuple
@@ -36,7 +36,7 @@ from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.log import event_log, key_marks, schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
-from meshnode.store.tables import declared_rules, queries, row_states
+from meshnode.store.tables import declared_rules, pending_rows, queries, row_states
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
@@ -103,6 +103,7 @@ class Causes:
         self.name = cache(self._name)
         self._membership = membership
         self._tables = TableNumbers()
+        self._needed_parents = cache(self._find_needed_parents)
         self._missing_parent = cache(self._find_missing_parent)
         self._rows_behind: dict[object, set[RowId]] = {}
 
@@ -110,15 +111,31 @@ class Causes:
 
     def group_id(self, entry: Conflict) -> str:
         """Return a text that is equal for conflicts with one cause."""
-        cause: object = entry.id  # a decided conflict or a cycle is a group of its own
+        return text_id(self.cause(entry))
+
+    def cause(self, entry: Conflict) -> Hashable:
+        cause: Hashable = entry.id  # a decided conflict or a cycle is a group of its own
         if entry.is_undecided and entry.kind is not Kind.CYCLE:
-            root = self._root(entry)
-            # An orphan joins the conflict that hides its ancestor, or else that ancestor's delete.
-            hiding = self._hiding_conflict(root) if entry.kind is Kind.ORPHAN else None
-            kind = (hiding or entry).kind
+            kind = (self.hiding_cause(entry) or entry).kind
             # The id is a hash of this text, so a plain tuple keeps it the same in every release.
-            cause = (tuple(root), entry.column, Kind.DELETE if kind is Kind.ORPHAN else kind)
-        return text_id(cause)
+            cause = (tuple(self.root(entry)), entry.column, Kind.DELETE if kind is Kind.ORPHAN else kind)
+        return cause
+
+    def hiding_cause(self, entry: Conflict) -> Conflict | None:
+        """Return the conflict that hides an orphan's ancestor. Without one, the cause is that ancestor's delete."""
+        return self._hiding_conflict(self.root(entry)) if entry.kind is Kind.ORPHAN and entry.is_undecided else None
+
+    def deciding_rows(self, entry: Conflict) -> set[RowId]:
+        """Return the rows whose values, deletion or hiding decide a conflict's cause."""
+        found: set[RowId] = set()
+        row: RowId | None = entry.row
+        followed = set()
+        while entry.kind in (Kind.DELETE, Kind.ORPHAN) and row is not None and row not in followed:
+            followed.add(row)
+            if parents := self._needed_parents(row):
+                found.update(parents, [row])
+            row = self._missing_parent(row)
+        return found
 
     def groups(self, named: Sequence[Conflict]) -> list[Group]:
         """Return the groups of some conflicts, in their order, each with all the open conflicts of its cause."""
@@ -170,6 +187,10 @@ class Causes:
         return self._rows_behind[key]
 
     @cached_property
+    def adopted_tables(self) -> Container[int]:
+        return pending_rows.adopted_tables(self.tx)
+
+    @cached_property
     def hidden_rows(self) -> set[RowId]:
         """The rows that a file hides, or shows in another version than the store's."""
         return {each.row for each in conflict_store.select(self.tx, "active")}
@@ -205,13 +226,13 @@ class Causes:
     def _group(self, members: dict[bytes, Conflict]) -> Group:
         """Order the conflicts of one cause, starting with those about its root row."""
         first = next(iter(members.values()))
-        root = self._root(first)
-        if first.kind is Kind.ORPHAN and first.is_undecided and (hiding := self._hiding_conflict(root)):
+        root = self.root(first)
+        if hiding := self.hiding_cause(first):
             members[hiding.id] = hiding  # it may be closed, and still hides the children
         entries = sorted(members.values(), key=lambda each: (each.row != root, each.row, each.write.rank))
         return Group(root, entries)
 
-    def _root(self, entry: Conflict) -> RowId:
+    def root(self, entry: Conflict) -> RowId:
         """Return the topmost of the missing ancestors that explain a conflict, or else its own row."""
         path = [entry.row]
         if entry.kind not in (Kind.DELETE, Kind.ORPHAN) or not entry.is_undecided:
@@ -226,11 +247,17 @@ class Causes:
             path.append(parent)
         return path[-1]
 
+    def _find_needed_parents(self, row: RowId) -> list[RowId]:
+        """Return the other rows that a row cannot do without."""
+        try:
+            return [each for key, each in self.family.parents(row) if key.on_delete != "SET NULL" and each != row]
+        except _UNREADABLE:
+            return []
+
     def _find_missing_parent(self, row: RowId) -> RowId | None:
         """Return the first deleted or hidden parent that a row cannot do without, or None."""
         try:
-            needed = (parent for reference, parent in self.family.parents(row) if reference.on_delete != "SET NULL")
-            return next((each for each in needed if each != row and self.is_missing(each)), None)  # it may be its own
+            return next(filter(self.is_missing, self._needed_parents(row)), None)
         except _UNREADABLE:
             # Damaged data must not keep the conflict from being listed.
             return None

@@ -144,7 +144,7 @@ class ConflictQueries:
 def count_open(tx: Tx) -> tuple[int, int]:
     """Return the numbers of certain and of possible open conflicts, of every kind."""
     certain, possible = conflict_store.count_open(tx)
-    return certain + versions.count_open(tx) + whole_conflicts.count_open(tx), possible
+    return certain + sum(versions.open_per_content(tx)) + whole_conflicts.count_open(tx), possible
 
 
 def stored_conflicts(

@@ -54,14 +54,16 @@ def run_key(site: bytes, hlc: Hlc, table_no: int) -> object:
     return (site, hlc.physical, table_no) if mark is None else mark.changeset
 
 
-def continues_to(tx: Tx, site: bytes, run: object, start: Hlc, end: Hlc) -> bool:
-    """Return whether the transaction of an event at `start` includes the later event of the same run at `end`."""
-    following = takewhile(lambda each: each.run == run, _walk(tx, site, start, backward=False))
-    while end.physical - start.physical > _PAUSE_MS:
+def continues_to(tx: Tx, site: bytes, run: object, start_ms: int, end_ms: int) -> bool:
+    """Return whether the transaction of a run's events at `start_ms` includes its later ones at `end_ms`."""
+    if end_ms - start_ms <= _PAUSE_MS:
+        return True
+    following = takewhile(lambda each: each.run == run, _walk(tx, site, Hlc(start_ms + 1, 0), backward=False))
+    while end_ms - start_ms > _PAUSE_MS:
         entry = next(following, None)
-        if entry is None or entry.hlc.physical - start.physical > _PAUSE_MS:
+        if entry is None or entry.hlc.physical - start_ms > _PAUSE_MS:
             return False
-        start = entry.hlc
+        start_ms = entry.hlc.physical
     return True
 
 

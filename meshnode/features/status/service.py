@@ -6,23 +6,17 @@ import asyncio
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.views.common import PeerView, Status
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.reconcile import VerifyReport
 from meshnode.api.views.replication import SyncStatus
-from meshnode.engine.conflicts import conflict_store
-from meshnode.errors import CorruptStateError
-from meshnode.features.conflicts import grouping
-from meshnode.features.conflicts.causes import Causes
-from meshnode.features.conflicts.conflict_queries import stored_conflicts
+from meshnode.features.conflicts.card_count import CardCounter
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status import database_states
 from meshnode.features.status.advice import with_advice
@@ -34,7 +28,6 @@ from meshnode.home.lock import unreachable_node
 from meshnode.model.transports import TRANSPORT_HYPERSWARM
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
-from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:
     from meshnode.features.settings.effective_config import EffectiveConfig
@@ -50,7 +43,7 @@ class StatusService:
         self._runtime = runtime
         self._mesh = mesh
         self._config = config
-        self._sharing = (-1, 0)  # the last change to any conflict, and how many then shared the card of another
+        self.count_conflicts = CardCounter(runtime).count
         self.publish_states = partial(database_states.publish, runtime)
         self.follow_states = partial(database_states.follow, runtime)
 
@@ -78,21 +71,9 @@ class StatusService:
             await runtime.storage.changed.wait(changed, runtime.poll_s or _IDLE_S)
 
     async def _counting_cards(self, status: Status) -> Status:
-        """Count the conflicts that share a card as one. Grouping is slow, so it is repeated only after a change."""
-        total = status.conflicts.certain + status.conflicts.possible  # it also has kinds that share no card
-
-        def count(tx: Tx) -> int:
-            if (change := conflict_store.last_change(tx)) != self._sharing[0]:
-                found = stored_conflicts(tx, None, None, everything=False, limit=CONFLICTS_PER_PAGE)
-                ids = grouping.card_ids(Causes(tx, self._runtime.membership(tx)), found)
-                self._sharing = (change, len(ids) - len(set(ids)))
-            return max(1, total - self._sharing[1])
-
-        cards = total
-        with suppress(CorruptStateError):  # a damaged conflict must not hide the status
-            cards = await self._runtime.storage.read(count) if total > 1 else total
-        counts = msgspec.structs.replace(status.conflicts, cards=cards)
-        return msgspec.structs.replace(status, conflicts=counts)
+        if not status.conflicts.certain + status.conflicts.possible:
+            return status
+        return msgspec.structs.replace(status, conflicts=await self.count_conflicts())
 
     async def _read_status(self) -> Status:
         """Read the status from the store, and add the live fields if the node runs. `network` is None while offline."""

@@ -140,6 +140,12 @@ def read_after(tx: Tx, seq: int, limit: int) -> Iterator[tuple[int, str, str, Ro
             yield number, schema, name, change, len(data) + len(event or b"")
 
 
+def rows_after(tx: Tx, seq: int) -> list[tuple[int, bytes]]:
+    """Return the table number and key of each entry after `seq`."""
+    found = tx.execute("SELECT table_no, change FROM meshnode_changes WHERE seq > ?", (seq,))
+    return [(table_no, unpack(data).key_bytes) for table_no, data in found]
+
+
 def inline(tx: Tx, positions: Iterable[int]) -> None:
     """Copy the values of the events at these positions into the entries that refer to them, before they are removed."""
     update = "UPDATE meshnode_changes SET change = ?, position = NULL WHERE seq = ?"

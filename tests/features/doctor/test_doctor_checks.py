@@ -431,7 +431,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
     "a hole": (run(rows.check_held), replace(TABLES, lagging=(LAGGING,)), "warn", "notes from nas (later changes"),
     "conflicts": (
         run(rows.check_conflicts),
-        Scene(conflicts=ConflictCounts(certain=2, possible=1)),
+        Scene(conflicts=ConflictCounts(certain=2, possible=1, cards=3)),
         "warn",
         "3 unresolved conflicts (1 possible)",
     ),

@@ -84,7 +84,7 @@ def test_only_a_version_that_is_known_to_be_older_asks_for_an_update(is_older, t
 
 
 def test_the_summary_is_the_most_urgent_problem():
-    conflicts = ConflictCounts(certain=2)
+    conflicts = ConflictCounts(certain=2, cards=2)
     assert status_of({"behind": 1}, conflicts=conflicts).summary.startswith("2 conflicts")
     assert status_of({}, conflicts=conflicts, running=False).summary.startswith("The node is not running")
 

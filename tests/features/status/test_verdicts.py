@@ -62,7 +62,7 @@ SITUATIONS = [
     ({"waiting": {"t": 1}}, BAD, "names it", "names it", "held"),
     ({"lagging": [REJECTED]}, BAD, "names it", "names it", "held"),
     ({"blobs": BlobsView(missing=1, problem="no room")}, BAD, "fails", "passes", "held"),
-    ({"conflicts": ConflictCounts(certain=1)}, BAD, "names it", "names it", "conflicts"),
+    ({"conflicts": ConflictCounts(certain=1, cards=1)}, BAD, "names it", "names it", "conflicts"),
     (peer(stuck=True), BAD, "fails", "passes", "streams"),
     (peer(behind=1), BUSY, "fails", "passes", ""),
     (peer(linked=False), GOOD, "names it", "passes", ""),
