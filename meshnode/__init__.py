@@ -36,6 +36,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.api.views.common import ConflictCounts as ConflictCounts
     from meshnode.api.views.common import DeviceStateView as DeviceStateView
     from meshnode.api.views.common import DifferenceView as DifferenceView
+    from meshnode.api.views.common import FailureView as FailureView
     from meshnode.api.views.common import ForgetReport as ForgetReport
     from meshnode.api.views.common import GroupView as GroupView
     from meshnode.api.views.common import HistoryRequest as HistoryRequest
@@ -193,10 +194,10 @@ _MODULES = {
     "api.views.clock": "ClockRepair ClockStatus",
     "api.views.common": (
         "AcknowledgedView AdoptedFileView AvailableDatabaseView BehindView BlobsView CatchUpView CellView ChangeView "
-        "CheckReport ClockView ColumnView ConflictCounts DeviceStateView DifferenceView ForgetReport GroupView "
-        "HistoryRequest IdentityView ImportReport LaggingView NoticeView PeerView PolicyView Receipt RetentionReport "
-        "RetirementPreview RowChange RowExplanation RowView Status SuspectView TableDetails TableDigest TableView "
-        "TransferView WaitResult"
+        "CheckReport ClockView ColumnView ConflictCounts DeviceStateView DifferenceView FailureView ForgetReport "
+        "GroupView HistoryRequest IdentityView ImportReport LaggingView NoticeView PeerView PolicyView Receipt "
+        "RetentionReport RetirementPreview RowChange RowExplanation RowView Status SuspectView TableDetails "
+        "TableDigest TableView TransferView WaitResult"
     ),
     "api.views.conflicts": (
         "CardChoice CardField CardSide ConflictCard ConflictReceipt ConflictView SettleReceipt SideView TextPart "

@@ -1,19 +1,16 @@
-"""The sync state of a peer and of an adopted file. `status`, `peers`, `wait`, `doctor` and the dashboard all use it.
-
-A peer's state rests on its acknowledgements. Its watermarks (`groups_behind`, `unconfirmed`) trail those by many
-seconds in a healthy mesh, so they count only together with a known cause.
-"""
+"""The words for the states of devices, files and the node. `features/status/state.py` decides which applies."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from meshnode.api.views.common import AdoptedFileView, LaggingView, PeerView, TransferView, WaitResult
+from meshnode.api.views.common import LaggingView, PeerView, TransferView, WaitResult
 from meshnode.model.formatting import pluralize, size_text, span
-from meshnode.model.problems import LACKS_ROWS
 
 UP_TO_DATE: Final = "up to date"
 SYNCING: Final = "syncing"
+INCOMPLETE: Final = "incomplete"
+CONFLICT: Final = "conflict"  # only of a whole file, and of a peer that syncs it
 
 # Of a peer
 OFFLINE: Final = "offline"
@@ -22,12 +19,14 @@ STALLED: Final = "stalled"
 RETIRED: Final = "retired"
 LEFT_IN_FOLDER: Final = "left in the folder"  # a detail of `OFFLINE`
 
-# Of a file
+# Of a file or table
+WAITING: Final = "waiting"
+NOT_SYNCING: Final = "not syncing"
+FAILED: Final = "failed"
+CANNOT_SYNC: Final = "cannot sync"
 IN_USE: Final = "in use"
 VERSIONS_DIFFER: Final = "versions differ"
 PAUSED: Final = "paused"
-INCOMPLETE: Final = "incomplete"
-CONFLICT: Final = "conflict"  # only of a whole file, and of a peer that syncs it
 
 # Of the node
 NEEDS_ATTENTION: Final = "needs attention"
@@ -38,30 +37,7 @@ WAITS_FOR_DATA: Final = ("peer", "changeset", "content")
 _UNFINISHED: Final = "has not confirmed that it sent everything"
 
 
-def is_delivered(peer: PeerView) -> bool:
-    """Return whether this node and a peer have everything that they are known to owe each other."""
-    return not (peer.behind or peer.ahead or peer.blobs_behind or peer.awaits_backlog or peer.stuck)
-
-
-def peer_state(peer: PeerView, table_problem: str, *, has_connection: bool) -> tuple[str, str]:
-    """Return a peer's state and detail. `table_problem` says how its tables differ from this node's, if they do.
-
-    A disconnected peer can be up to date according to a progress report that another member relayed. That counts only
-    if this node is still connected to some member (`has_connection`).
-    """
-    if peer.retired:
-        return RETIRED, ""
-    if peer.stuck:
-        return STALLED, peer.note
-    if not peer.linked:
-        syncs_through_relay = bool(peer.via) and has_connection
-        return UP_TO_DATE if syncs_through_relay and is_delivered(peer) else OFFLINE, _remaining_work(peer)
-    if table_problem:
-        return TABLES_DIFFER, table_problem
-    return UP_TO_DATE if is_delivered(peer) and not peer.incoming else SYNCING, _remaining_work(peer)
-
-
-def _remaining_work(peer: PeerView) -> str:
+def remaining_work(peer: PeerView) -> str:
     """Describe what has yet to be sent to a peer or received from it."""
     parts, outgoing = [], LEFT_IN_FOLDER if peer.in_folder else "to send"
     if peer.behind:
@@ -69,16 +45,17 @@ def _remaining_work(peer: PeerView) -> str:
     if peer.blobs_behind:
         blobs = "large value or attachment" if peer.blobs_behind == 1 else "large values or attachments"
         parts.append(f"{peer.blobs_behind:,} {blobs} {outgoing}")
+    if peer.unconfirmed:
+        parts.append(f"{pluralize(peer.unconfirmed, 'change')} from other devices not confirmed")
     if peer.incoming or peer.ahead:  # their number is known only in a large transfer
         parts.append(f"{pluralize(peer.incoming, 'change') if peer.incoming else 'changes'} to receive")
     return ", ".join(parts) or (_UNFINISHED if peer.awaits_backlog else "")
 
 
 def wait_reason(peer: PeerView) -> str:
-    """Say why `wait` still waits for a peer. Unlike its state, this includes the changes that it gets from others."""
-    relayed = f"{pluralize(peer.unconfirmed, 'change')} from other devices not confirmed" if peer.unconfirmed else ""
+    """Say why not everything is delivered between this node and a peer."""
     route = f"last reported through {peer.via}" if peer.via else ""
-    reasons = [*filter(None, ["" if peer.linked else "not connected", route, _remaining_work(peer), relayed])]
+    reasons = [*filter(None, ["" if peer.linked else "not connected", route, remaining_work(peer)])]
     if reasons in ([], [_UNFINISHED]) and not peer.stuck:  # no lag is known; a stall is in `note`
         reasons = [f"{_UNFINISHED}; run `meshnode status` on that device"]
     return ", ".join(filter(None, [*reasons, peer.note]))
@@ -106,16 +83,3 @@ def lag_reason(lag: LaggingView) -> str:
         "missing": f"{lag.told_by or 'another device'} reported later changes",
     }
     return reasons.get(lag.reason, lag.reason)
-
-
-def file_state(file: AdoptedFileView) -> str:
-    """Return an adopted file's state. Only `PAUSED`, `INCOMPLETE` and `VERSIONS_DIFFER` can need the user."""
-    if file.problem and file.waits_for in WAITS_FOR_APPLICATION:  # the application has the file open or locked
-        return IN_USE
-    if file.cause and file.cause.code == LACKS_ROWS:
-        return INCOMPLETE
-    if file.problem:  # a wait for data from other devices ends by itself
-        return SYNCING if file.waits_for in WAITS_FOR_DATA else PAUSED
-    if file.versions:
-        return VERSIONS_DIFFER
-    return SYNCING if file.unsigned or file.pending else UP_TO_DATE

@@ -251,11 +251,24 @@ class DatabaseState(StrEnum):
         return cls.UNKNOWN  # a later release may add states
 
 
+class LeftBehind(StrEnum):
+    """What a file has and cannot send, although nobody chose to leave it out (protocol §21.9)."""
+
+    NOTHING = ""
+    TABLES = "tables"
+    ROWS = "rows"  # or values, of tables that sync; perhaps tables too
+
+    @classmethod
+    def _missing_(cls, value: object) -> LeftBehind:
+        return cls.ROWS  # a later release may add kinds
+
+
 class PublishedState(msgspec.Struct, frozen=True, omit_defaults=True):
     schema: bytes  # a `name_tag`, because every member gets the record, whatever its scope
     state: str
     file: int | None = None  # as in `FileTable`; None for a whole file
     version: Hlc = ZERO  # the clock of the version that a whole file has
+    left: str = ""  # a `LeftBehind`
 
 
 class HistoryCut(msgspec.Struct, frozen=True):

@@ -21,6 +21,9 @@ class Files(Protocol):
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         """Bring the store and the files up to date with each other. Return why a file is not, by path."""
 
+    async def unfinished(self) -> dict[str, str]:
+        """Return what `flush` would, from the work of the files' own tasks."""
+
     async def note_blob_writes(self) -> None:
         """Let the next `flush` include the blobs that were written in place. It reads all blobs of a changed file."""
 
@@ -48,6 +51,9 @@ class NoFiles:
         return Counter()
 
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
+        return {}
+
+    async def unfinished(self) -> dict[str, str]:
         return {}
 
     def dropped_columns(self, table_no: int, names: set[str]) -> set[str]:

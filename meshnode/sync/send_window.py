@@ -120,7 +120,7 @@ class OfferDelay:
 
     Each event therefore waits between 0.5 and 1.5 delays, which gives its author time to deliver it directly.
 
-    A delay that status shows as "Syncing" also ends when the log pauses.
+    Status says "Syncing" until the offers are answered, so a delay also ends when the log pauses.
     """
 
     def __init__(self, *, first: bool) -> None:
@@ -141,16 +141,16 @@ class OfferDelay:
         self._hurry = True
         self.due_to = EVERYTHING
 
-    def log_scanned(self, scanned_to: int, now_ms: int, *, waiting: bool, shown: bool, more: bool) -> None:
+    def log_scanned(self, scanned_to: int, now_ms: int, *, waiting: bool, more: bool) -> None:
         """Update the delay after the log was scanned up to position `scanned_to`.
 
-        `waiting` says that the scan found events to offer later, and `shown` that status counts them as unsent.
+        `waiting` says that the scan found events to offer later.
         `more` says that it ran out of room for frames, so a `hurry` is not finished yet.
         """
         if self._hurry and not more:  # a caller asked to skip the delay
             self._hurry = False
             self.due_to = scanned_to
-        if not shown:
+        if not waiting:
             self._pause_at = None
         elif self._pause_at is None or scanned_to > self._scanned_to:
             self._pause_at = now_ms + self._wait_ms // _PAUSES_PER_DELAY

@@ -344,9 +344,7 @@ class Sender:
                 self._watermarks_at = now_ms
         # `seen_to` is set if the job scanned the log for offers. Events left `waiting` start the delay.
         if self._offer_delay is not None and result.seen_to is not None:
-            self._offer_delay.log_scanned(
-                result.seen_to, now_ms, waiting=result.waiting, shown=result.shown, more=result.more
-            )
+            self._offer_delay.log_scanned(result.seen_to, now_ms, waiting=result.waiting, more=result.more)
         new_frames = self._track_staged(result.frames)
         if self._opening is not None or self._resend_from is not None or self._paused:
             return []  # they go out with the resend, or are discarded

@@ -93,7 +93,6 @@ class AdvanceResult(msgspec.Struct, frozen=True):
     live_after: int = 0  # events up to this log position were sent live or left to the backlog
     seen_to: int | None = None  # the end of the log, if it was scanned for offers
     waiting: bool = False  # whether relayed events are waiting to be offered
-    shown: bool = False  # whether status says "Syncing" until those offers are answered
 
 
 class StoredAck(msgspec.Struct, frozen=True):

@@ -80,7 +80,7 @@ class MeshInMemory(MemoryNode):
             "discovery": "on",
             "started_ms": wall_ms() - 9**7,
         }
-        return with_states(Status(**{**fields, "peers": list(self.peers_now), **self.said}))
+        return with_states(Status(**{**fields, "peers": list(self.peers_now), **self.said}), wall_ms())
 
     async def adopted_files(self) -> list[AdoptedFileView]:
         return (await self.status()).files

@@ -13,7 +13,7 @@ from meshnode.limits import IDLE_WATERMARKS_MS, LINKED_SITES, LINKS_MS, OFFER_WA
 from meshnode.model.hlc import Hlc
 from meshnode.sync.effects import Advance, Close, Effect, PeerHello, RolledBack, SendControl
 from meshnode.sync.handshake import HelloInfo
-from meshnode.sync.send_window import EVERYTHING
+from meshnode.sync.send_window import EVERYTHING, OfferDelay
 from meshnode.sync.session import SyncSession
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import (
@@ -151,23 +151,31 @@ def test_offer_frames_require_the_negotiated_feature() -> None:
 # --- Timing of delayed offers.
 
 
+def offer_rounds(*, first, writing_s, watched_s):
+    """Let the log grow by one event a second, and then pause. Return what becomes due, by the second."""
+    delay, due = OfferDelay(first=first), {}
+    for second in range(watched_s + 1):
+        if delay.end_if_due(NOW + 1000 * second):
+            due[second] = delay.due_to
+        position = min(second, writing_s) + 1
+        delay.log_scanned(position, NOW + 1000 * second, waiting=delay.due_to < position, more=False)
+    return due
+
+
 def test_late_events_wait_for_the_next_offer_round() -> None:
-    session = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True))
-    half, due = NOW + OFFER_WAIT_MS // 2, NOW + OFFER_WAIT_MS
-    for at, seen_to in ((half, 7), (half + 1, 9)):
-        assert advance(session.log_grew(at)).offer_to == 0
-        session.advanced(AdvanceResult(0, (), False, (), seen_to=seen_to, waiting=True), at)
-    assert advance(session.timer(due)).offer_to == 7
-    session.advanced(AdvanceResult(0, (), False, (), seen_to=9, waiting=True), due)
-    assert advance(session.timer(due + OFFER_WAIT_MS)).offer_to == 9
+    assert offer_rounds(first=True, writing_s=60, watched_s=60) == {30: 16, 60: 46}
 
 
 def test_one_side_offers_first_and_the_other_waits_longer() -> None:
-    second = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True), site=b"z" * 16)
-    for times in (1, 2, 3):  # cycles
-        assert advance(second.timer(NOW + times * OFFER_WAIT_MS)).offer_to == 0
-        second.advanced(AdvanceResult(0, (), False, (), seen_to=5, waiting=True), NOW + times * OFFER_WAIT_MS)
-    assert advance(second.timer(NOW + 4 * OFFER_WAIT_MS)).offer_to == 5
+    assert offer_rounds(first=False, writing_s=120, watched_s=120) == {120: 61}
+    for site, pause_ms in (b"a" * 16, 2_000), (b"z" * 16, 8_000):
+        session = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True), site=site)
+        assert session.timer(NOW + pause_ms - 1) == []
+        assert advance(session.timer(NOW + pause_ms)).offer_to == 5
+
+
+def test_a_pause_in_the_log_ends_the_delay() -> None:
+    assert offer_rounds(first=True, writing_s=3, watched_s=60) == {5: 4}
 
 
 def test_the_offer_timer_stops_when_no_events_wait() -> None:

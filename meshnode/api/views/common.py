@@ -151,9 +151,19 @@ class PeerView(View, frozen=True, kw_only=True):
     via: str = ""  # name of the member that relayed that report
     blobs_behind: int = 0  # large values and attachments whose content the peer has not confirmed
     awaits_backlog: bool = False  # it is connected, and has not said yet that it has sent everything
-    state: str = ""  # "up to date", "syncing", "offline", "tables differ", "conflict", "stalled" or "retired"
+    state: str = ""  # such as "up to date", "syncing" or "offline"; the page on sync status lists them
     detail: str = ""  # what remains to be synced, or what prevents it
     in_folder: bool = False  # the sync folder has everything that `behind` and `blobs_behind` count
+    confirmed_ms: int | None = None  # when it last said what it has, directly or in a report
+    relay: str = ""  # if it is not connected: the name of a connected member that is connected to it now
+    differences: list[str] = []  # how its rows differed at the last `wait`, although they were sent again
+
+    @property
+    def is_delivered(self) -> bool:
+        """Whether this node and the peer have each confirmed everything that the other is known to have."""
+        is_lacking_there = self.behind or self.unconfirmed or self.blobs_behind
+        is_lacking_here = self.ahead or self.incoming or self.awaits_backlog
+        return not (is_lacking_there or is_lacking_here or self.stuck)
 
 
 class SuspectView(View, frozen=True, kw_only=True):
@@ -178,6 +188,7 @@ class DeviceStateView(View, frozen=True):
     reported_ms: int | None = None  # when that device published it, by its own clock
     is_open: bool = False  # a program has it open there, which can be why it is "behind"
     via: str = ""  # if it is not connected: the name of a connected member that is connected to it now
+    left_behind: str = ""  # what its file has and cannot send: "rows", "tables" or ""
 
 
 class AdoptedFileView(View, frozen=True, kw_only=True):
@@ -199,7 +210,11 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     suspects: list[SuspectView] = []  # the columns that "references" is about
     waits_for: str = ""  # what ends `problem`: "close", "lock", "peer", "members", "changeset", "content", "migration"
     profile: str = ""  # the name of the application profile in effect
-    state: str = ""  # "up to date", "syncing", "in use", "versions differ", "conflict", "incomplete" or "paused"
+    state: str = ""  # across all devices, such as "up to date" or "waiting"; the page on sync status lists them
+    own_state: str = ""  # only how the file stood to this node when it was last read
+    unfinished: str = ""  # why the node is not known to have all of the file's writes, or the file all of the node's
+    left_behind: str = ""  # what it has and cannot send: "rows", "tables" or ""
+    stranded: list[str] = []  # the tables in `local` that have rows, although nobody chose to leave them out
     versions_elsewhere: list[str] = []  # those of `versions` in which the other device is behind
     awaits_upgrade: list[str] = []  # the devices whose changes wait here until the application is upgraded there
     needs_upgrade: bool = False  # one of `versions` is known to be newer than this file's
@@ -230,6 +245,7 @@ class AvailableDatabaseView(View, frozen=True, kw_only=True):
     whole: bool = False  # it syncs as a unit, so its tables are unknown
     file_name: str = ""  # of a whole file, on the device that wrote its newest version
     companions: list[str] = []  # the names of the files that sync with it
+    states: list[DeviceStateView] = []  # its state on each other device
 
     @property
     def description(self) -> str:
@@ -280,6 +296,14 @@ class CatchUpView(View, frozen=True, kw_only=True):
     def percent(self) -> int:
         """The completed part of the phase, from 0 to 100."""
         return min(100 * self.done // max(self.total, 1), 100)
+
+
+class FailureView(View, frozen=True, kw_only=True):
+    """A background task that has failed, and has not worked since. The node keeps trying it."""
+
+    work: str
+    database: str = ""  # the adopted file that it is for, if any
+    error: str
 
 
 class Status(View, frozen=True, kw_only=True):
@@ -335,7 +359,8 @@ class Status(View, frozen=True, kw_only=True):
     clock_warning: str = ""  # the entry of `warnings` that is about the clock
     available: list[AvailableDatabaseView] = []
     state: str = ""  # "up to date", "syncing" or "needs attention"
-    summary: str = ""  # the state as a sentence, with the most urgent problem
+    summary: str = ""  # the state in plain words, with the most urgent problem and what follows from it
+    detail: str = ""  # that problem's technical cause, and the command that ends it
     sync_folder: str = ""  # the setting, if the node is running
     folder_problem: str = ""  # why that folder cannot be used
     folder_unread: list[str] = []  # sites whose latest file in the sync folder is incomplete or not imported yet
@@ -344,6 +369,11 @@ class Status(View, frozen=True, kw_only=True):
     disk_full: bool = False  # a write to the store has failed, and there is still no room
     transfers: list[TransferView] = []
     network_problem: str = ""  # why the network failed to start, which leaves an embedded node offline
+    folder_is_read: bool = False  # the sync folder has been read since the node started
+    failures: list[FailureView] = []
+    unfinished: str = ""  # what the node has yet to do to its own rows
+    withheld: dict[str, int] = {}  # by table, the rows that its constraints reject
+    unsigned_columns: dict[str, list[str]] = {}  # by table, those that SQL has filled with values that do not sync
 
     @property
     def shown_rows(self) -> int:
@@ -560,6 +590,7 @@ class WaitResult(View, frozen=True, kw_only=True):
     unreached: list[str] = []  # names of the members that are not connected, and so may have newer changes
     notes: list[str] = []  # states of databases on other devices that do not affect `complete`, such as "not added"
     problems: list[Problem] = []  # those of this device that do not affect `complete`, such as conflicts of rows
+    text: str = ""  # why it is incomplete, in plain words
 
 
 class TableDigest(View, frozen=True, kw_only=True):

@@ -86,7 +86,7 @@ class SyncStatus(Struct, frozen=True, kw_only=True):
     """The state of sync in brief, for an application's window. `status` has the details."""
 
     state: str  # "up to date", "syncing" or "needs attention"
-    text: str  # a short line in English, which names no command
+    text: str  # what is so and what follows from it, in plain English
     connected: list[str] = []  # the names of the other devices that are connected
     offline: list[str] = []  # and of those that are not
     conflicts: int = 0  # unresolved; those that share a card count as one

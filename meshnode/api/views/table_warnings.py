@@ -7,6 +7,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from meshnode.model.unsynced import Cause
+
+_OF_ROWS: Final = frozenset(Cause)
 _UNSYNCED: Final = {
     "no-key": "does not sync, because it has no primary key: add one, or list it in `local`",
     "name-taken": "does not sync, because another file has a table with that name: give each file its own `name`",
@@ -57,6 +60,11 @@ class TableWarning(Struct, frozen=True, kw_only=True):
     def is_unsynced(self) -> bool:
         """Whether data stays on this device, although the program has not declared it local."""
         return self.code in _UNSYNCED
+
+    @property
+    def is_about_rows(self) -> bool:
+        """Whether rows or values stay on this device, although their table syncs."""
+        return self.code in _OF_ROWS
 
     @property
     def text(self) -> str:

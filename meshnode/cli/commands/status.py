@@ -8,9 +8,9 @@ import shlex
 import time
 from collections.abc import Iterable, Iterator
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
-from meshnode.api.states import UP_TO_DATE, file_state, is_delivered
+from meshnode.api.states import UP_TO_DATE
 from meshnode.api.views.common import (
     IDENTITY_CHOICE_HINT,
     AdoptedFileView,
@@ -22,7 +22,7 @@ from meshnode.api.views.common import (
 from meshnode.api.views.schema import MismatchView
 from meshnode.cli import connect
 from meshnode.cli.output import cell, print_message, print_one, print_table, printable
-from meshnode.features.status.summary import progress_lines, with_states
+from meshnode.features.status.summary import progress_lines
 from meshnode.features.status.verdicts import age_text
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize, span, transport_text
@@ -40,8 +40,6 @@ def run_status(options: argparse.Namespace) -> None:
     if options.as_json:
         print_one(status, options.output)
         return
-    if not status.state:  # a node of an earlier release is still running
-        status = with_states(replace(status, files=[replace(file, state=file_state(file)) for file in status.files]))
     _print(status)
 
 
@@ -66,12 +64,11 @@ def _print_table_problems(status: Status) -> None:
         print_message(line)
 
 
-def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
+def _print_file(file: AdoptedFileView) -> None:
     """Print an adopted file's state, with the rows that wait to be signed as events or written to the file."""
-    state = file.state if is_running else ""  # a stopped node has not seen the latest writes
     counts = [f"{n} to {verb}" for n, verb in ((file.unsigned, "sign"), (file.pending, "write")) if n]
     what = "whole file" if file.whole else pluralize(len(file.tables), "table")
-    facts = [what, file.profile and f"profile {file.profile}", state, *counts]
+    facts = [what, file.profile and f"profile {file.profile}", file.state, *counts]
     print(printable(f"adopted {file.database}: {', '.join(filter(None, facts))}"))
     for table, why in file.local.items():
         print_message(f"  table {cell(table)} stays local: {why}")
@@ -79,10 +76,11 @@ def _print_file(file: AdoptedFileView, *, is_running: bool) -> None:
         print_message(f"  {line}")
     if file.companions:
         print(f"  together with {printable(', '.join(file.companions))}")
-    if file.problem:
-        print_message(f"  not current: {file.problem}")
+    if reason := file.problem or file.unfinished:
+        print_message(f"  not current: {reason}")
     for device in file.devices:
-        print(printable(f"  on {device.name}: {device.state}{age_text(device, int(time.time() * 1000))}"))
+        left = f", with {device.left_behind} that it cannot send" if device.left_behind else ""
+        print(printable(f"  on {device.name}: {device.state}{left}{age_text(device, int(time.time() * 1000))}"))
     if file.advice:
         print(f"  {printable(file.advice)}")
     if file.backup and os.path.exists(file.backup):
@@ -140,9 +138,9 @@ def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
     for peer in peers:
         name = peer.name or peer.short
         age = "" if peer.linked or peer.told_ms is None else f" (as of {_ago(peer.told_ms)})"
-        if peer.via and peer.reported_ms is not None:
-            reported = UP_TO_DATE if is_delivered(peer) else "not in sync"
-            yield f"{name}: {reported}, reported through {peer.via} {_ago(peer.reported_ms)}"
+        if peer.via and peer.confirmed_ms is not None:
+            reported = "had everything" if peer.is_delivered else "was not in sync"
+            yield f"{name}: {reported} {_ago(peer.confirmed_ms)}, as reported through {peer.via}"
         # Watermarks trail acknowledgements even in a healthy mesh, so a gap alone is not reported.
         if peer.behind and (gap := _largest_gap(peer, "behind")):
             yield f"{name}: {gap}{age}"
@@ -188,6 +186,8 @@ def _print_notices(status: Status) -> None:
 
 def _print(status: Status) -> None:
     print_message(status.summary)
+    if status.detail:
+        print_message(f"  {status.detail}")
     for database in status.available:
         _print_available(database)
     print()
@@ -199,7 +199,7 @@ def _print(status: Status) -> None:
     print(f"{pluralize(status.tables, 'table')}, {shown}, {events}, {status.held} waiting")
     _print_table_problems(status)
     for file in status.files:
-        _print_file(file, is_running=status.running)
+        _print_file(file)
     _print_blobs(status.blobs)
     if conflicts := status.conflicts.to_decide:
         counted = pluralize(conflicts, "unresolved conflict") + status.conflicts.caveat

@@ -19,7 +19,6 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.writer_state import Cache
 from meshnode.engine.delivery.peer_filter import TableFilter
 from meshnode.limits import KNOWN_IDS, KNOWN_RANGES, OFFER_EVENTS
-from meshnode.store.blobs import references
 from meshnode.store.delivery import offers
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import relay_positions
@@ -162,16 +161,6 @@ class OfferPlanner:
     def delayed_authors(self) -> frozenset[bytes]:
         """The authors of events that wait to be offered."""
         return frozenset(self._context.sites.site_of(self._tx, number) for number in self._cache.delayed_authors)
-
-    @property
-    def is_delay_shown(self) -> bool:
-        """Whether status says "Syncing" until the delayed offers are answered.
-
-        It does if the peer is not connected to an author, or must confirm a blob, which it can only after the offer.
-        """
-        if self._linked is None or not self._cache.delayed_authors:
-            return False
-        return not self.delayed_authors <= self._linked or references.exist(self._tx, after=self.cursor)
 
     @property
     def has_due_events(self) -> bool:

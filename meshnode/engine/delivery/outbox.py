@@ -112,8 +112,7 @@ def advance(
         delayed = stager.delayed_authors
         claims = claimable(context, tx, offered, delayed) if watermarks and stager.may_report else None
         all_frames = (*frames, *stager.frames)
-        waiting, shown = bool(delayed), stager.is_delay_shown
-        return AdvanceResult(outbound.settled_no, all_frames, more, claims, live.after, stager.seen_to, waiting, shown)
+        return AdvanceResult(outbound.settled_no, all_frames, more, claims, live.after, stager.seen_to, bool(delayed))
 
     has_run = False
     try:

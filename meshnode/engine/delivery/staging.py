@@ -247,10 +247,6 @@ class FrameStager:
         return frozenset() if self._planner is None else self._planner.delayed_authors
 
     @property
-    def is_delay_shown(self) -> bool:
-        return self._planner is not None and self._planner.is_delay_shown
-
-    @property
     def passed_known_event(self) -> bool:
         """Whether the offer cursor passed an event that the peer may already have."""
         return self._planner is not None and self._planner.passed_known_event

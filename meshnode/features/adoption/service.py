@@ -14,7 +14,6 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from meshnode.api.states import SYNCING
 from meshnode.api.views.adoption import AdoptedView, ReleasedView
 from meshnode.api.views.common import AdoptedFileView, parse_class, parse_table, table_text
 from meshnode.engine.core.context import Context
@@ -26,6 +25,7 @@ from meshnode.features.adoption.adopting.lifecycle import Request
 from meshnode.features.adoption.profiles import catalog
 from meshnode.features.adoption.rounds import blob_writes
 from meshnode.features.adoption.rounds.follower import Follower, LoopHost, SharedState
+from meshnode.features.adoption.rounds.working_copy import Step
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.row_checks import RowChecks
@@ -175,14 +175,12 @@ class AdoptionService:
                 await self._refresh()
             return ReleasedView(database=str(path), tables=tables)
 
-    async def adopted_files(self) -> list[AdoptedFileView]:
-        """Describe the adopted files, with the progress of any adoption that is still running."""
-        views = await self._runtime.storage.read(lambda tx: status.file_views(tx, self._runtime.home.path))
-        by_path = {Path(view.database): view for view in views}
-        for path, host in self._adopting.items():
-            view = by_path.get(path) or AdoptedFileView(database=str(path))
-            by_path[path] = replace(view, state=SYNCING, phase=host.phase, done=host.done, total=host.total)
-        return list(by_path.values())
+    def adoptions(self) -> list[AdoptedFileView]:
+        """Return the progress of the adoptions that are running."""
+        return [
+            AdoptedFileView(database=str(path), phase=host.phase, done=host.done, total=host.total)
+            for path, host in self._adopting.items()
+        ]
 
     async def adopt(self, *tables: str, own_numbers: bool = False, table_class: str | None = None) -> list[str]:
         """Adopt tables of the file that the application knows as the node's database."""
@@ -261,13 +259,24 @@ class AdoptionService:
         deadline, reasons = time.monotonic() + seconds, {}
         for follower in list(self._followers.values()):
             step = await follower.settle(deadline)
-            if step.more or step.problem:
-                reasons[str(follower.path)] = step.problem or "changes are still being signed or written to it"
-            elif step.expects_watermark and self._runtime.peers.linked:  # only a connected peer can end this wait
-                reasons[str(follower.path)] = "restoring a deleted parent waits for the deleter's earlier changes"
-            elif step.expects_rows:
-                reasons[str(follower.path)] = "some rows wait for changes that have not arrived"
+            if reason := self._reason(step):
+                reasons[str(follower.path)] = reason
         return reasons
+
+    async def unfinished(self) -> dict[str, str]:
+        """Return why a file is not known to be current, by path. This runs no round, but may wait for one."""
+        followers = list(self._followers.values())
+        steps = await asyncio.gather(*(each.latest_step() for each in followers))
+        reasons = {str(each.path): self._reason(step) for each, step in zip(followers, steps, strict=True)}
+        return {path: reason for path, reason in reasons.items() if reason}
+
+    def _reason(self, step: Step) -> str:
+        """Return why a round has not left its file current, or ""."""
+        if step.more or step.problem:
+            return step.problem or "changes are still being signed or written to it"
+        if step.expects_watermark and self._runtime.peers.linked:  # only a connected peer can end this wait
+            return "restoring a deleted parent waits for the deleter's earlier changes"
+        return "some rows wait for changes that have not arrived" if step.expects_rows else ""
 
     async def note_blob_writes(self) -> None:
         for follower in list(self._followers.values()):

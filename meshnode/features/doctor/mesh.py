@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from meshnode.api.states import UP_TO_DATE, is_delivered
+from meshnode.api.states import UP_TO_DATE
 from meshnode.api.views.common import PeerView, Status
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.doctor import FindingView
@@ -92,13 +92,13 @@ def _link_findings(status: Status, discovery: DiscoverView) -> list[FindingView]
     by_folder = {
         peer.short: f"{names[peer.short]}: {peer.detail or 'received everything'}"
         for peer in peers
-        if status.sync_folder and not peer.linked and (peer.in_folder or is_delivered(peer))
+        if status.sync_folder and not peer.linked and (peer.in_folder or peer.is_delivered)
     }
-    # Nor does one that is up to date through another, as long as this node has any connection.
+    # Nor does one that is up to date through another.
     relayed = {
-        peer.short: f"{names[peer.short]} through {peer.via}"
+        peer.short: f"{names[peer.short]} through {peer.relay}"
         for peer in peers
-        if peer.via and peer.state == UP_TO_DATE and any(each.linked for each in members.values())
+        if peer.relay and peer.state == UP_TO_DATE
     }
     served = {*by_folder, *relayed}
     unreachable = [(names[short], each.dial) for short, each in members.items() if not (each.linked or short in served)]

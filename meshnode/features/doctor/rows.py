@@ -14,7 +14,7 @@ from meshnode.engine.members.membership import stored_membership
 from meshnode.features.adoption.status import schema_gaps
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, or_passed, passed, warned
 from meshnode.features.status import files
-from meshnode.features.status.summary import unexpected_mismatches
+from meshnode.features.status.node_problems import unexpected_mismatches
 from meshnode.limits import SKEW_MS
 from meshnode.model.formatting import date_text, first_names, pluralize
 from meshnode.model.problems import Remedy

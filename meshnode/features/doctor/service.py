@@ -15,8 +15,8 @@ from meshnode.errors import DamagedError, MeshError, UsageError
 from meshnode.features.doctor import database, home, mesh, network, ports, rows, software
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext, failed, warned
 from meshnode.features.settings.service import ConfigSource
-from meshnode.features.status.summary import verdicts
-from meshnode.features.status.verdicts import Effect, Verdict
+from meshnode.features.status.rules import Effect
+from meshnode.features.status.verdicts import Verdict, verdicts
 from meshnode.home.network_settings import SOFTWARE
 from meshnode.model.formatting import did_you_mean, quoted
 from meshnode.runtime.runtime import Runtime

@@ -88,7 +88,12 @@ class ComparisonCoordinator:
                 return RowComparison(pending="the values of deleted rows in conflicts are being fetched")
         except MeshError as error:
             return RowComparison(pending=f"rows cannot be compared: {error}")
-        return await self._checksums.compare(driver)
+        comparison = await self._checksums.compare(driver)
+        is_decided = comparison.unequal or not comparison.pending
+        if is_decided and comparison.differences != driver.differences:
+            driver.differences = comparison.differences
+            self._storage.changed.notify()
+        return comparison
 
     async def unasked_rows(self) -> list[DeletedRow]:
         return await self._storage.read(lambda tx: DeletedRows(tx).unasked())

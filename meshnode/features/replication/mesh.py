@@ -63,17 +63,6 @@ class Mesh:
         self._runtime.peers = Offline()
         return network
 
-    def unread_files_reason(self, names: Mapping[str, str]) -> str:
-        """Return why the sync folder may have unread changes from some members, or "". `names` are theirs, by site."""
-        if not (names and self.config.sync_folder):
-            return ""
-        if self.folder_problem:
-            return f"cannot use the sync folder {self.folder_problem}"
-        if self.folder_inbox is None:
-            return "the sync folder has not been read yet"
-        authors = ", ".join(name for site, name in names.items() if site in self.folder_inbox.unread)
-        return f"a file from {authors} in the sync folder is incomplete or has not been imported" if authors else ""
-
     def require_network(self) -> Network:
         if self.network is None:
             require_enabled(self.config)  # raises a more specific error if a setting is the cause

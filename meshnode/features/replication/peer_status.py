@@ -58,6 +58,7 @@ class PeerState(msgspec.Struct, frozen=True):
     has_failed: bool = False  # an error on this device, such as a full disk, ended the last connection
     incoming: int = 0  # events that it said it has yet to send
     report_current: bool = False  # connected peers have no newer progress report of it
+    differences: tuple[str, ...] = ()  # how its rows differed in the last comparison, although they were sent again
 
     def disconnected(self) -> PeerState:
         """Return the state without the parts that hold only while a connection is open."""
@@ -110,6 +111,21 @@ class MeshSnapshot:
         """Return the name of the member that relayed a site's progress report, or an empty string."""
         stored = self.report_of(site)
         return self.name_of(stored.via) if stored is not None and stored.via is not None else ""
+
+    def live_relay_to(self, site: bytes) -> str:
+        """Return the name of a connected member that is connected to a site now, unless this node is, or else ""."""
+        if self.state_of(site).linked:
+            return ""
+        relays = (each for each in self.active_others() if site in self.state_of(each).links)
+        return next(map(self.name_of, relays), "")
+
+    def confirmed_ms(self, site: bytes) -> int | None:
+        """Return when a member last said what it has. A report counts from its signing, however late it arrived."""
+        if self.state_of(site).linked:
+            return self.now_ms
+        row, report = self.rows.get(site), self.report_of(site)
+        latest_ms = max(row.last_seen_ms if row else 0, report.signed.version.sequence if report else 0)
+        return min(latest_ms, self.now_ms) or None
 
     def name_of(self, site: bytes) -> str:
         """Return a site's current name. That of this device is in its settings before it is in the database."""
@@ -239,6 +255,9 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         stuck=stuck,
         note=note,
         told_ms=groups.told_ms,
+        confirmed_ms=mesh.confirmed_ms(member.site),
+        relay=mesh.live_relay_to(member.site),
+        differences=list(state.differences),
     )
     return _with_groups(view, groups)
 

@@ -119,6 +119,7 @@ class SessionDriver:
         self.link = link
         self.session = session
         self.offered = PeerFilter()  # the tables and features that the peer wants; set by its hello
+        self.differences: tuple[str, ...] = ()  # the lasting ones that the last comparison of rows found
         self._bye_reason = ""
         self._local_error = ""  # a local error, shown to the user but never sent to the peer
         self._storage = storage
@@ -491,4 +492,5 @@ def updated_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
         links=driver.session.peer_links or frozenset(),
         stopped=before.stopped if driver.session.stopped is None else driver.session.stopped,  # outlasts a connection
         incoming=driver.session.incoming,
+        differences=driver.differences,
     )

@@ -1,13 +1,15 @@
 """Whether this device is up to date, and reports of its metrics, log and surroundings.
 
-There is one answer, built in three steps. `overview.py` reads the facts from one snapshot: the lag of each peer
-(`features.replication.peer_status`) and the adopted files (`files.py`). `api.states` turns a peer's lag into its state.
-`summary.py` turns those into the state of the node, its *problems* (what needs the user) and its unfinished work.
+There is one answer, built in four steps, of which only the first does any I/O:
 
-Each device publishes the states of its databases and reads the others' (`database_states.py`). The table in
-`verdicts.py` says what those states, the problems and the work mean for every indicator. `advice.py` says whether a
-whole file may be opened. `sending.py` handles the last changes before a device stops.
+1. `overview.py` and `service.py` read the facts: the lag of each peer (`features.replication.peer_status`), the adopted
+   files (`files.py`), the states that the other devices have published (`database_states.py`), and the failed tasks.
+2. `evidence.py` sorts them by database and device, and `state.py` finds the *conditions* of each such copy.
+3. `verdicts.py` adds the problems of the whole node (`node_problems.py`), and puts all into words. The table in
+   `rules.py` says what each means for every indicator.
+4. `summary.py` sums the verdicts up for `status`, `peers`, `doctor`, the dashboard and `metrics.py`, and
+   `wait_result.py` does for `wait.py`.
 
-`service.py` returns the result to `status`, `peers`, `doctor` and the dashboard. `wait.py` and `metrics.py` use the
-same lag. `log_queries.py` lists events and notices, and `discovery_report.py` lists the devices on the network.
+`advice.py` says whether a whole file may be opened. `sending.py` handles the last changes before a device stops.
+`log_queries.py` lists events and notices, and `discovery_report.py` lists the devices on the network.
 """

@@ -39,7 +39,7 @@ def with_advice(file: AdoptedFileView, status: Status, now_ms: int) -> AdoptedFi
     ]
     obstacle = next(filter(None, (_obstacle(peer, device, now_ms) for peer, device in devices)), "")
     may_open = False
-    if not file.may_open and file.state == states.IN_USE:
+    if not file.may_open and file.own_state == states.IN_USE:
         advice = "Close it here without changing it, so that it can get the newer version."
     elif not file.may_open or status.disk_full:  # the status gives the reason
         advice = "Do not open it here yet."

@@ -15,7 +15,7 @@ from meshnode.api import states
 from meshnode.engine.core.context import Context
 from meshnode.features.adoption import status as by_rows
 from meshnode.features.conflicts.conflict_queries import count_open
-from meshnode.features.status.summary import file_problem
+from meshnode.features.status.verdicts import file_problem
 from meshnode.features.whole_files import conflicts as whole_conflicts
 from meshnode.features.whole_files import status as whole
 from meshnode.model.notice_kinds import ALERTS, CONFLICT, NEWER_VERSION, PAUSED
@@ -63,7 +63,7 @@ def _read(runtime: Runtime, tx: Tx) -> dict[str, Trouble]:
         found[CONFLICT]["Some rows have a conflict to decide."] = of_rows
     for file in (*by_rows.file_views(tx, home), *whole.file_views(tx, home, membership)):
         is_behind = file.pending or (file.cause and file.cause.code == NEWER_VERSION)
-        if file.state in (states.PAUSED, states.INCOMPLETE):
+        if file.own_state in (states.PAUSED, states.INCOMPLETE):
             found[PAUSED][f"{file_problem(file).text}."] = 1
         elif file.waits_for == "close" and is_behind:
             holder = f" It is open in {file.held_by}." if file.held_by else ""

@@ -4,22 +4,23 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Sequence
 from typing import Final
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshnode.api import states
-from meshnode.api.views.common import AdoptedFileView, DeviceStateView
+from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, DeviceStateView, table_text
 from meshnode.engine.core.schema_signing import sign_and_store
 from meshnode.errors import CorruptStateError, MeshError
+from meshnode.features.adoption.status import left_behind
 from meshnode.features.replication.peer_status import MeshSnapshot
 from meshnode.features.whole_files import status as whole
 from meshnode.features.whole_files import version_table
 from meshnode.home.network_settings import SOFTWARE
 from meshnode.model.progress_report import name_tag
-from meshnode.model.schema_records import STATES_TABLE, DatabaseState, HistoryCut, PublishedState
+from meshnode.model.record import READER
+from meshnode.model.schema_records import STATES_TABLE, DatabaseState, HistoryCut, LeftBehind, PublishedState
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.delivery.site_names import changed_own_name
@@ -63,15 +64,20 @@ def _read(runtime: Runtime, tx: Tx) -> tuple[tuple[PublishedState, ...], tuple[P
     """Return the states as they were last published, and as they are now."""
     context, home = runtime.storage.engine.context, runtime.home.path
     mesh_id, files = context.mesh_id, adopted_files.read_all(tx)
-    now = [PublishedState(name_tag(mesh_id, each.options.schema), _state_by_rows(each), each.no) for each in files]
+    now = [_published_by_rows(mesh_id, each) for each in files]
     for each in whole_files.read_all(tx):
         state, version = whole.own_state(tx, home, context.membership, each)
         now.append(PublishedState(name_tag(mesh_id, each.schema), state, version=version))
     record = schema_records.cut_by(tx, context.site, *STATES_TABLE)
     before = record.databases if record and record.databases else ()
     in_use = {each.schema for each in now}
-    released = [replace(each, state=DatabaseState.RELEASED) for each in before if each.schema not in in_use]
+    released = [replace(each, state=DatabaseState.RELEASED, left="") for each in before if each.schema not in in_use]
     return before, (*now, *released)
+
+
+def _published_by_rows(mesh_id: bytes, file: adopted_files.AdoptedFile) -> PublishedState:
+    tag = name_tag(mesh_id, file.options.schema)
+    return PublishedState(tag, _state_by_rows(file), file.no, left=left_behind(file.state).value)
 
 
 def _state_by_rows(file: adopted_files.AdoptedFile) -> DatabaseState:
@@ -83,17 +89,19 @@ def _state_by_rows(file: adopted_files.AdoptedFile) -> DatabaseState:
     return DatabaseState.BEHIND if file.state.wait in states.WAITS_FOR_DATA else DatabaseState.PAUSED
 
 
-def with_devices(mesh: MeshSnapshot, files: Sequence[AdoptedFileView]) -> list[AdoptedFileView]:
+def device_states(mesh: MeshSnapshot, database: AdoptedFileView | AvailableDatabaseView) -> list[DeviceStateView]:
+    """Return the state of a database on each other member."""
     try:
-        return [replace(file, devices=[*map(_Database(mesh, file).on_device, mesh.active_others())]) for file in files]
+        return [*map(_Database(mesh, database).on_device, mesh.active_others())]
     except CorruptStateError:  # `check` and `doctor` report the damage, and status must still answer
-        return [*files]
+        sites = mesh.active_others()
+        return [DeviceStateView(site_text(each), mesh.name_of(each), False, DatabaseState.UNKNOWN) for each in sites]
 
 
 class _Database:
-    """Recognizes one of this device's files in the members' records."""
+    """Recognizes a database in the members' records."""
 
-    def __init__(self, mesh: MeshSnapshot, file: AdoptedFileView) -> None:
+    def __init__(self, mesh: MeshSnapshot, file: AdoptedFileView | AvailableDatabaseView) -> None:
         self._mesh = mesh
         self._file = file
         self._tag = name_tag(meta.read_bytes(mesh.tx, meta.MESH_ID), file.schema)
@@ -101,23 +109,31 @@ class _Database:
         tables = defaultdict[tuple[bytes, int], set[str]](set)  # by site and file number
         for site, each in schema_records.definitions(mesh.tx):
             if each.schema == file.schema and each.file and not each.removed:
-                tables[site, each.file.file] |= {each.table, each.file.name}
+                tables[site, each.file.file] |= {each.table, each.file.name, table_text(each.schema, each.table)}
         # Several files that sync by rows can share a schema name, so their tables tell them apart.
         self._unrelated = {key for key, names in tables.items() if file.tables and names.isdisjoint(file.tables)}
         self._added_on = {site for site, _ in tables.keys() - self._unrelated}
 
     def on_device(self, site: bytes) -> DeviceStateView:
-        mesh, record, is_open = self._mesh, self._record_of(site), False
+        mesh, record = self._mesh, self._record_of(site)
         has_added = site in self._versions.devices.values() or (record is None and site in self._added_on)
         state = DatabaseState.UNKNOWN if has_added else DatabaseState.NOT_ADDED
+        is_open, left = False, LeftBehind.NOTHING
         for each in record.databases if record and record.databases else ():
             if each.schema == self._tag and (site, each.file) not in self._unrelated:
-                state, is_open = self._interpret(each), each.state == DatabaseState.OPEN
-        at_ms = min(record.issued.physical, mesh.now_ms) if record else None
-        linked = mesh.state_of(site).linked
-        relays = (each for each in mesh.active_others() if not linked and site in mesh.state_of(each).links)
-        via = next(map(mesh.name_of, relays), "")
-        return DeviceStateView(site_text(site), mesh.name_of(site), linked, state.value, at_ms, is_open, via)
+                state, is_open, left = self._interpret(each), each.state == DatabaseState.OPEN, LeftBehind(each.left)
+        if mesh.membership.by_site[site].role == READER:  # what it writes is not meant to arrive
+            left = LeftBehind.NOTHING
+        return DeviceStateView(
+            site=site_text(site),
+            name=mesh.name_of(site),
+            linked=mesh.state_of(site).linked,
+            state=state.value,
+            reported_ms=min(record.issued.physical, mesh.now_ms) if record else None,
+            is_open=is_open,
+            via=mesh.live_relay_to(site),
+            left_behind=left.value,
+        )
 
     def _record_of(self, site: bytes) -> HistoryCut | None:
         """Return a member's record, unless the member now runs another release, which may never replace it."""

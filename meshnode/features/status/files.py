@@ -19,7 +19,7 @@ def file_views(tx: Tx, home: Path, membership: Membership) -> list[AdoptedFileVi
     views = by_rows.file_views(tx, home)
     for index, view in enumerate(views):
         if view.problem and (cause := causes.get(view.database)):
-            views[index] = replace(view, state=states.PAUSED, problem=cause, cause=None, question="", waits_for="")
+            views[index] = replace(view, own_state=states.PAUSED, problem=cause, cause=None, question="", waits_for="")
     return [*views, *whole.file_views(tx, home, membership)]
 
 

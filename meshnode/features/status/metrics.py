@@ -9,13 +9,15 @@ from __future__ import annotations
 import mmap
 import os
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from meshnode.api.views.common import PeerView
+from meshnode.api import states
+from meshnode.api.views.common import PeerView, Status
 from meshnode.api.views.metrics import COUNTER, GAUGE, MetricView, histogram, labelled, single
 from meshnode.engine.delivery.peer_filter import TableFilter
 from meshnode.errors import CorruptStateError
@@ -49,6 +51,17 @@ def stored_metrics(mesh: MeshSnapshot, database: Path, *, running: bool) -> list
         single("meshnode_up", GAUGE, "1 while the node runs.", running),
         *_store_metrics(mesh, database),
         *_peer_metrics(mesh),
+    ]
+
+
+def state_metrics(status: Status) -> list[MetricView]:
+    """Return the states of the status. Files are only counted, since their names are private."""
+    every_state = (states.UP_TO_DATE, states.SYNCING, states.NEEDS_ATTENTION)
+    of_node: Numbers = {(each.replace(" ", "-"),): each == status.state for each in every_state}
+    of_files: Numbers = dict(Counter((file.state.replace(" ", "-"),) for file in status.files))
+    return [
+        labelled("meshnode_state", GAUGE, "1 for the state that the status shows.", ["state"], of_node),
+        labelled("meshnode_files", GAUGE, "Adopted files in each state.", ["state"], of_files),
     ]
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from meshnode.api.views.common import ConflictCounts, PeerView, Status, TableView
-from meshnode.features.blobs.wanted import blobs_view
+from meshnode.features.blobs.wanted import blobs_view, unfinished_reason
 from meshnode.features.clock.service import clock_warning
 from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.members.queries import membership_warnings
@@ -19,28 +21,37 @@ from meshnode.features.replication.peer_status import (
     peer_views,
 )
 from meshnode.features.status.available import available_databases
-from meshnode.features.status.database_states import with_devices
+from meshnode.features.status.database_states import device_states
 from meshnode.features.status.files import file_views
-from meshnode.features.status.summary import peers_with_states
+from meshnode.features.status.summary import with_states
 from meshnode.features.whole_files import status as whole_status
 from meshnode.home.directory import Home
 from meshnode.home.move_marker import moved_text, read_move_marker
 from meshnode.home.network_settings import SOFTWARE
+from meshnode.model.formatting import quoted
 from meshnode.model.site import mesh_tag, short_text, site_text
 from meshnode.runtime import row_queries
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.sqlite.meta import may_publish
+from meshnode.store.tables import merge_queue, shapes, unsigned_columns
+
+MERGING: Final = "concurrent edits are being merged"
 
 
 def read_peers(mesh: MeshSnapshot, home: Home) -> list[PeerView]:
-    return peers_with_states(_read_sync_facts(mesh, home, row_queries.table_views(mesh.tx, count_rows=False)))
+    facts = _read_sync_facts(mesh, home, row_queries.table_views(mesh.tx, count_rows=False))
+    return with_states(facts, mesh.now_ms).peers
 
 
 def _read_sync_facts(mesh: MeshSnapshot, home: Home, tables: list[TableView]) -> Status:
     """Read only what decides the states of the peers."""
     tx, site, member = mesh.tx, mesh.own, mesh.membership.by_site.get(mesh.own)
     mismatches = find_mismatches(mesh)
+    files = file_views(tx, home.path, mesh.membership)
+    available = [*available_databases(mesh), *whole_status.available_files(tx, mesh.membership)]
     return Status(
         running=False,
         enabled=home.config.enabled,
@@ -57,7 +68,8 @@ def _read_sync_facts(mesh: MeshSnapshot, home: Home, tables: list[TableView]) ->
         unusable={view.table: view.unusable for view in tables if view.unusable},
         mismatches=mismatches[:MISMATCHES_SHOWN],
         mismatches_more=max(len(mismatches) - MISMATCHES_SHOWN, 0),
-        files=with_devices(mesh, file_views(tx, home.path, mesh.membership)),
+        files=[replace(each, devices=device_states(mesh, each)) for each in files],
+        available=[replace(each, states=device_states(mesh, each)) for each in available],
     )
 
 
@@ -92,8 +104,25 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
             *whole_status.warnings(tx),
         ],
         clock_warning=clock,
-        available=[*available_databases(mesh), *whole_status.available_files(tx, mesh.membership)],
+        unfinished=unfinished_rows(tx),
+        withheld={view.table: view.withheld for view in tables if view.withheld},
+        unsigned_columns=_unsigned_columns(tx),
         catching_up=catch_up_views(mesh),
         lagging=lagging[:GROUPS_SHOWN],
         lagging_more=max(len(lagging) - GROUPS_SHOWN, 0),
     )
+
+
+def unfinished_rows(tx: Tx) -> str:
+    """Return what the node has yet to do to its own rows, or an empty string."""
+    rebuilding = shapes.unfinished(tx)
+    for entry in TableNumbers().registered(tx) if rebuilding else ():
+        if entry.no in rebuilding and (progress := shapes.read(tx, entry.no)[1]) and progress.names:
+            return f"the new columns of table {quoted(entry.text)} are being filled"
+    return MERGING if merge_queue.count(tx) else unfinished_reason(tx)
+
+
+def _unsigned_columns(tx: Tx) -> dict[str, list[str]]:
+    unsigned = unsigned_columns.read_all(tx)
+    tables = TableNumbers().registered(tx) if unsigned else ()
+    return {entry.text: sorted(names) for entry in tables if (names := unsigned.get(entry.no or 0))}

@@ -5,25 +5,27 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from meshnode.api.views.common import PeerView, Status
+from meshnode.api.views.common import FailureView, PeerView, Status
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.reconcile import VerifyReport
 from meshnode.api.views.replication import SyncStatus
+from meshnode.features.adoption import status as by_rows
 from meshnode.features.conflicts.card_count import CardCounter
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status import database_states
 from meshnode.features.status.advice import with_advice
-from meshnode.features.status.metrics import live_metrics, stored_metrics
+from meshnode.features.status.metrics import live_metrics, state_metrics, stored_metrics
 from meshnode.features.status.overview import read_peers, read_status
-from meshnode.features.status.summary import in_brief, verdicts, with_states
-from meshnode.features.status.verdicts import Effect
+from meshnode.features.status.rules import Effect
+from meshnode.features.status.summary import in_brief, with_states
+from meshnode.features.status.verdicts import verdicts
 from meshnode.home.lock import unreachable_node
 from meshnode.model.transports import TRANSPORT_HYPERSWARM
 from meshnode.runtime.runtime import Runtime
@@ -48,9 +50,22 @@ class StatusService:
         self.follow_states = partial(database_states.follow, runtime)
 
     async def status(self) -> Status:
-        status = with_states(await self._counting_cards(await self._read_status()))
+        return await self.status_with(await self._unfinished_files())
+
+    async def status_with(self, unfinished: Mapping[str, str]) -> Status:
+        """Return the status, given why each file is not known to be current, by path."""
+        facts = await self._counting_cards(await self._read_status())
+        files = [msgspec.structs.replace(each, unfinished=unfinished.get(each.database, "")) for each in facts.files]
+        status = with_states(msgspec.structs.replace(facts, files=files), wall_ms())
         files = [with_advice(file, status, wall_ms()) if file.whole else file for file in status.files]
         return msgspec.structs.replace(status, files=files)
+
+    async def _unfinished_files(self) -> dict[str, str]:
+        """Ask the files' tasks, or else look into the files. A whole file's stamp is enough, and is read later."""
+        runtime = self._runtime
+        if runtime.running:
+            return await runtime.files.unfinished()
+        return await runtime.storage.read(lambda tx: by_rows.unfinished_work(tx, runtime.home.path))
 
     async def peers(self) -> list[PeerView]:
         return await self._mesh.read(partial(read_peers, home=self._runtime.home))
@@ -120,6 +135,8 @@ class StatusService:
             network_problem=self._mesh.network_problem,
             folder_problem=self._mesh.folder_problem,
             folder_unread=sorted(self._mesh.folder_inbox.unread) if self._mesh.folder_inbox else [],
+            folder_is_read=self._mesh.folder_inbox is not None,
+            failures=[FailureView(**msgspec.structs.asdict(each)) for each in runtime.supervisor.failures()],
         )
 
     async def discover(self, *, seconds: float) -> DiscoverView:
@@ -132,20 +149,21 @@ class StatusService:
 
     async def metrics(self) -> list[MetricView]:
         storage, path = self._runtime.storage, self._runtime.home.database_path
+        of_status = state_metrics(await self.status())
         if not self._runtime.running:
-            return await self._mesh.read(lambda mesh: stored_metrics(mesh, path, running=False))
+            return [*await self._mesh.read(lambda mesh: stored_metrics(mesh, path, running=False)), *of_status]
         states = self._mesh.peer_states
         # A separate connection keeps a scraper from delaying other readers.
         stored = await storage.read_isolated(
             lambda tx: stored_metrics(self._mesh.snapshot(tx, states), path, running=True)
         )
-        return [*stored, *live_metrics(storage, self._mesh.network)]
+        return [*stored, *of_status, *live_metrics(storage, self._mesh.network)]
 
 
 def with_verdicts(report: VerifyReport, status: Status) -> VerifyReport:
     def texts(effect: Effect) -> list[str]:
         found = verdicts(status, effect)
-        return [str(each.problem) for each in found if each.device is None or each.device.site == report.site]
+        return [str(each.problem) for each in found if each.peer is None or each.peer.site == report.site]
 
     differing, notes = texts(Effect.UNEQUAL), texts(Effect.NOTE | Effect.CAVEAT)
     return msgspec.structs.replace(report, equal=report.equal and not differing, files=differing, notes=notes)

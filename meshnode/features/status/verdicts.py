@@ -1,118 +1,154 @@
-"""What each condition of this device, and each state of a database on another, means for every indicator. No I/O.
-
-The *indicators* are `status`, the dashboard, `SyncStatus`, `wait`, `verify` and `doctor`.
-"""
+"""Everything that keeps a status from being plainly up to date, each with its rule and its words. No I/O."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from enum import Flag, auto
+from collections.abc import Iterable, Iterator
 from pathlib import PurePath
 from typing import Final, NamedTuple
 
-from meshnode.api.views.common import AdoptedFileView, DeviceStateView
-from meshnode.model.formatting import span
-from meshnode.model.problems import Problem
-from meshnode.model.schema_records import DatabaseState
+from msgspec.structs import replace
 
+from meshnode.api import states
+from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, DeviceStateView, PeerView, Status
+from meshnode.features.status.evidence import Copy, copies, table_problem
+from meshnode.features.status.node_problems import node_problems
+from meshnode.features.status.rules import RULES, Effect, Rule
+from meshnode.features.status.state import Condition, conditions
+from meshnode.model.formatting import first_names, span
+from meshnode.model.problems import Problem, as_problem
 
-class Effect(Flag):
-    NONE = 0
-    NOTE = auto()  # `wait` and `verify` name it
-    CAVEAT = auto()  # it qualifies "Up to date"
-    SYNCING = auto()  # the node's state is "syncing"
-    ATTENTION = auto()  # the node's state is "needs attention"
-    INCOMPLETE = auto()  # `wait` keeps waiting, even if every change is delivered
-    UNEQUAL = auto()  # `verify` does not say "equal", even if the stores are
-
-
-class Rule(NamedTuple):
-    effect: Effect
-    check: str = ""  # the check of `doctor` that does not pass
-    advice: str = ""  # for `doctor`; empty if that check examines the cause itself
-
-
-_NAMED: Final = Effect.ATTENTION | Effect.NOTE
-_STOPPED: Final = Effect.ATTENTION | Effect.INCOMPLETE
-_DIFFERS: Final = Effect.SYNCING | Effect.INCOMPLETE | Effect.UNEQUAL
-
-RULES: Final = {  # by the code of a condition of this device
-    "retired": Rule(_STOPPED, "membership"),
-    "not-a-member": Rule(_STOPPED, "membership"),
-    "disk-full": Rule(_STOPPED, "disk"),
-    "sending-paused": Rule(_NAMED, "identity"),
-    "disabled": Rule(_NAMED, "links", "enable it"),
-    "not-running": Rule(Effect.ATTENTION, "node"),
-    "network-failed": Rule(_NAMED, "links", "remove the cause, then restart the application"),
-    "offline": Rule(_NAMED, "links", "call `set_online(True)` or restart the node"),
-    "stalled": Rule(_STOPPED, "streams"),
-    "join-request": Rule(Effect.ATTENTION, "membership", "approve or deny it"),
-    "clock-problem": Rule(_NAMED, "clock"),
-    "folder-problem": Rule(_NAMED, "links", "check that it is mounted, writable and not full; sync then resumes"),
-    "database-paused": Rule(_STOPPED | Effect.UNEQUAL, "adopted"),
-    "database-incomplete": Rule(_STOPPED | Effect.UNEQUAL, "adopted"),
-    "versions-differ": Rule(Effect.ATTENTION | Effect.UNEQUAL, "schema", "upgrade the application where it is behind"),
-    "table-cannot-sync": Rule(_NAMED, "schema", "change the table as described"),
-    "table-missing": Rule(_NAMED, "held", "create the table"),
-    "tables-differ": Rule(Effect.ATTENTION, "schema"),
-    "changes-rejected": Rule(_NAMED, "held"),
-    "download-stalled": Rule(_STOPPED, "held", "connect a device that has them, or make room for them"),
-    "conflict": Rule(_NAMED, "conflicts"),
-    "some-data-does-not-sync": Rule(_NAMED, "adopted", "correct that, or tell the application's maker"),
-    "some-data-may-differ": Rule(Effect.CAVEAT | Effect.NOTE),
-    "restart-needed": Rule(Effect.ATTENTION, "config", "restart the node"),
-    "database-behind": Rule(_DIFFERS),
-    "upgrade-elsewhere": Rule(Effect.SYNCING | Effect.UNEQUAL, "schema", "check that device"),
-    # `wait` follows the delivery itself, since a busy mesh always has something in transit.
-    "in-transit": Rule(Effect.SYNCING),
-}
-
-
-class _StateRule(NamedTuple):
-    text: str
-    connected: Effect
-    disconnected: Effect
-
-
-_STATES: Final = {
-    DatabaseState.CURRENT: _StateRule("is current", Effect.NONE, Effect.NONE),
-    DatabaseState.NOT_ADDED: _StateRule("is not added", Effect.NOTE, Effect.NOTE),
-    DatabaseState.RELEASED: _StateRule("was released", Effect.CAVEAT, Effect.CAVEAT),
-    DatabaseState.UNKNOWN: _StateRule("has an unknown state", Effect.NOTE, Effect.NOTE),
-    DatabaseState.OPEN: _StateRule("is open", Effect.CAVEAT, Effect.CAVEAT),
-    # A device that has received the changes needs no connection to put them into its file.
-    DatabaseState.BEHIND: _StateRule("is behind", _DIFFERS, Effect.CAVEAT),
-    DatabaseState.UNSENT: _StateRule("has unsent changes", _DIFFERS, _DIFFERS),
-    DatabaseState.CONFLICT: _StateRule("has a conflict", _DIFFERS, _DIFFERS),
-    DatabaseState.PAUSED: _StateRule("is paused", _DIFFERS, _DIFFERS),
-    DatabaseState.OTHER_MODE: _StateRule("syncs in another mode", _DIFFERS, _DIFFERS),
-}
-# A file that syncs by rows is reported as open only while that keeps its node from reading and writing it.
-_STATES_BY_ROWS: Final = _STATES | {DatabaseState.OPEN: _StateRule("is open", _DIFFERS, Effect.CAVEAT)}
+_URGENCY: Final = {code: place for place, code in enumerate(RULES)}
+_DELIVERIES: Final = (Condition.EXCHANGING, Condition.AWAY, Condition.UNCONFIRMED, Condition.IN_FOLDER)
+_SEVERE: Final = (Condition.FAILED, Condition.STALLED)
+_DOES_NOT_CONCERN_RELAYS: Final = (Condition.NOT_ADDED_THERE, Condition.RELEASED_THERE, Condition.UNKNOWN_THERE)
 
 
 class Verdict(NamedTuple):
+    code: str  # a `Condition`, or the code of one of the `node_problems`
     problem: Problem
-    rule: Rule
-    device: DeviceStateView | None = None  # set for the state of a database on another device
+    copy: Copy | None = None  # None for one of the latter
+
+    @property
+    def rule(self) -> Rule:
+        return RULES[self.code]
+
+    @property
+    def peer(self) -> PeerView | None:
+        """The other device that it is about, if any."""
+        return self.copy.peer if self.copy else None
 
     def dated(self, now_ms: int) -> str:
-        return self.problem.description + (age_text(self.device, now_ms) if self.device else "")
+        report = self.copy.report if self.copy else None
+        return self.problem.description + (age_text(report, now_ms) if report else "")
+
+    def reason(self, now_ms: int) -> str:
+        """Say why `wait` waits for the other device, whose name comes before this."""
+        return self.problem.detail if self.code in _DELIVERIES else self.dated(now_ms)
 
 
-def on_other_devices(files: Iterable[AdoptedFileView], wanted: Effect) -> list[Verdict]:
-    """Judge each state on another device that has any of the wanted effects."""
-    found = []
-    for file in files:
-        for device in file.devices:
-            state = (_STATES if file.whole else _STATES_BY_ROWS)[DatabaseState(device.state)]
-            if device.is_open and device.state == DatabaseState.BEHIND:
-                state = _StateRule("must be closed to get its newer version", _DIFFERS, Effect.CAVEAT)
-            effect = state.connected if device.linked else state.disconnected
-            if effect & wanted:
-                problem = Problem("other-device", f"{PurePath(file.database).name} {state.text} on {device.name}")
-                found.append(Verdict(problem, Rule(effect, "adopted", "check the status of that device"), device))
-    return found
+def judge(status: Status) -> list[Verdict]:
+    """Return the verdicts on the node and on each database on each device, most urgent first."""
+    found = [Verdict(each.code, each) for each in node_problems(status)]
+    for copy in copies(status):
+        for condition in conditions(copy.evidence):
+            if not (isinstance(copy.database, AvailableDatabaseView) and condition in _DOES_NOT_CONCERN_RELAYS):
+                found += (Verdict(condition, each, copy) for each in _problems(condition, copy, status))
+    return sorted(found, key=lambda each: _URGENCY[each.code])
+
+
+def with_effect(found: Iterable[Verdict], wanted: Effect) -> list[Verdict]:
+    """Return the verdicts that have any of the effects, each problem once."""
+    unique: dict[tuple[str, str], Verdict] = {}
+    for each in found:
+        if each.rule.effect & wanted:
+            unique.setdefault((each.peer.site if each.peer else "", str(each.problem)), each)
+    return [*unique.values()]
+
+
+def verdicts(status: Status, wanted: Effect) -> list[Verdict]:
+    return with_effect(judge(status), wanted)
+
+
+def _problems(condition: Condition, copy: Copy, status: Status) -> Iterator[Problem]:
+    """Put a condition into words, once for each of its causes."""
+    rule, database, peer = RULES[condition], copy.database, copy.peer
+    file = database if isinstance(database, AdoptedFileView) else None
+    device = peer.name or peer.short if peer else ""
+    data: dict[str, str | int] = {"device": device, "site": peer.site} if peer else {}
+    if file and not peer:
+        data["database"] = file.database
+    text = rule.text.format(database=_name_of(database), device=device)
+    problem = Problem(rule.code or condition.replace("_", "-"), text, data=data, is_severe=condition in _SEVERE)
+    if condition is Condition.FAILED:
+        failures = (each for each in status.failures if each.database == data.get("database", ""))
+        yield from (replace(problem, detail=f"{each.work}: {each.error}") for each in failures)
+    elif peer:
+        yield replace(problem, detail=_exchange_detail(condition, peer, status))
+    elif file:
+        yield from _file_problems(condition, file, problem)
+    else:
+        yield replace(problem, detail=status.unfinished)
+
+
+def _name_of(database: AdoptedFileView | AvailableDatabaseView | None) -> str:
+    if database is None:
+        return "your data"
+    if isinstance(database, AdoptedFileView):
+        return PurePath(database.database).name
+    return database.file_name or f"The database of {first_names(database.tables, 2)}"
+
+
+def _exchange_detail(condition: Condition, peer: PeerView, status: Status) -> str:
+    match condition:
+        case Condition.STALLED:
+            return peer.note
+        case Condition.ROWS_DIFFER:
+            return "; ".join(peer.differences)
+        case Condition.TABLES_DIFFER:
+            return table_problem(peer, status)
+        case Condition.FOLDER_UNREAD:
+            return f"cannot use it: {status.folder_problem}" if status.folder_problem else "it has not been read yet"
+        case Condition.ARRIVING:
+            return "a file there is incomplete or has not been imported"
+    return states.wait_reason(peer) if condition in _DELIVERIES else ""
+
+
+def _file_problems(condition: Condition, file: AdoptedFileView, problem: Problem) -> Iterator[Problem]:
+    match condition:
+        case Condition.PAUSED | Condition.LACKS_TABLE:
+            yield file_problem(file)
+        case Condition.OUTDATED | Condition.VERSIONS_DIFFER:
+            yield from (replace(problem, detail=line) for line in file.versions_here)
+        case Condition.AWAITS_UPGRADE:
+            text = awaited_upgrade(file) or problem.text
+            yield replace(problem, text=text, detail="; ".join(file.versions_elsewhere))
+        case Condition.ROWS_LEFT:
+            causes = [each for each in file.warnings if each.is_about_rows]
+            yield from (
+                replace(problem, data=problem.data | {"table": each.table}, detail=each.text) for each in causes
+            )
+        case Condition.TABLES_LEFT if file.stranded:  # a program's own file has a warning for each table instead
+            tables = f"table{'s' if file.stranded[1:] else ''} {first_names([*map(repr, file.stranded)], 3)}"
+            yield replace(problem, text=f"the {tables} of {_name_of(file)} cannot sync")
+        case Condition.TABLES_LEFT:
+            return
+        case _:
+            reason = file.problem or file.unfinished or "changes are being signed or written"
+            yield replace(problem, detail=f"{file.database} is not current: {reason}")
+
+
+def file_problem(file: AdoptedFileView) -> Problem:
+    """Return why a file is paused or incomplete, as a problem of the node."""
+    cause = file.cause or as_problem(file.problem)
+    text = f"{_name_of(file)} is {file.own_state}" + (f": {cause.text}" if cause.text else "")
+    data = cause.data | {"database": file.database, "cause": cause.code}
+    return replace(cause, code=f"database-{file.own_state}", text=text, data=data)
+
+
+def awaited_upgrade(file: AdoptedFileView) -> str:
+    """Say whose changes the file lacks until that device is upgraded, or return ""."""
+    devices = " and ".join(file.awaits_upgrade)
+    return devices and f"{_name_of(file)} gets the changes from {devices} once the application is upgraded there"
 
 
 def age_text(device: DeviceStateView, now_ms: int) -> str:

@@ -4,34 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter
-from collections.abc import Awaitable, Callable, Container, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
-from meshnode.api.states import is_delivered, wait_reason, wait_text
-from meshnode.api.views.common import BehindView, PeerView, Status, WaitResult
+from meshnode.api.states import wait_text
+from meshnode.api.views.common import PeerView, Status, WaitResult
 from meshnode.errors import BehindError
-from meshnode.features.adoption.status import reader_changes
-from meshnode.features.blobs.wanted import unfinished_reason
-from meshnode.features.replication.handlers import CONNECTION_CLOSED, RowComparison
 from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views
-from meshnode.features.status import files
 from meshnode.features.status.later_writes import LaterWrites
+from meshnode.features.status.overview import MERGING
+from meshnode.features.status.row_check import RowCheck
 from meshnode.features.status.sending import sent_result
 from meshnode.features.status.service import StatusService
-from meshnode.features.status.summary import unreached, verdicts
-from meshnode.features.status.verdicts import Effect, on_other_devices
+from meshnode.features.status.wait_result import is_lasting, wait_result, with_reasons, with_rows, with_unsent
 from meshnode.home.config import DISABLED
 from meshnode.limits import HANDSHAKE_S
 from meshnode.model.ancestry import Periods
-from meshnode.model.formatting import quoted
 from meshnode.model.scope import Scope
-from meshnode.model.site import site_text
 from meshnode.model.transports import TRANSPORT_QUIC
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
@@ -39,8 +33,7 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.store.delivery import peers
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import merge_queue, shapes, unsigned_columns
+from meshnode.store.tables import merge_queue
 from meshnode.util.tasks import ChangeNotifier
 
 _RECONNECT_MS = 600_000  # a member that has been away for longer may sync only by bundle or folder
@@ -50,10 +43,6 @@ _MAX_PAUSE_S = 0.1
 
 DIAL_S = 3.0  # how long a member on the local network gets to answer a dial
 _REDIAL_S: Final = 15.0  # waits that follow each other share a round of dialing
-ANSWER_S: Final = 2.0  # the least time that a member gets to answer, so that a short wait can succeed
-CHANGING_ROUNDS: Final = 20  # a member that never stops writing must not keep a wait from ending
-
-_SeenChecksums: TypeAlias = tuple[set[Hashable], set[Hashable]]  # those of a table here, and on a member
 
 
 class WaitService:
@@ -62,32 +51,29 @@ class WaitService:
     ) -> None:
         self._runtime = runtime
         self._mesh = mesh
-        self._status = status.status
+        self._status = status
         self._update_definitions = update_definitions
         self._dialed_at = -_REDIAL_S
 
     async def wait(self, *, timeout_s: float, live_only: bool = False, sent: bool = False) -> WaitResult:
         await self._runtime.files.note_blob_writes()
         deadline = time.monotonic() + timeout_s
-        if not self._runtime.running:
-            result = await self._mesh.read(partial(self._stored_result, live_only=live_only, sent=sent))
-            if not sent:
-                status = await self._status()
-                result = with_verdicts(result, status, status.peers)
-        elif sent:
-            result = await self._until_sent(deadline)
-        else:
-            if timeout_s > 0 and not live_only:
-                await self._make_contact(deadline - timeout_s / 2)  # a short wait must have time left to sync
-            result = await self._until_complete(deadline - time.monotonic(), live_only=live_only)
-        return await self._finish(result)
+        if sent:
+            return await self._until_sent(deadline)
+        if not self._runtime.running:  # a stopped node has nothing to wait for
+            status = await self._status.status()
+            result = wait_result(status, status.peers, wall_ms(), live_only=live_only)
+            return replace(result, reason=self._runtime.not_running_reason()) if result.behind or live_only else result
+        if timeout_s > 0 and not live_only:
+            await self._make_contact(deadline - timeout_s / 2)  # a short wait must have time left to sync
+        return await self._until_complete(deadline - time.monotonic(), live_only=live_only)
 
     async def wait_synced(self, peer: str | None, timeout_s: float) -> WaitResult:
         only = None if peer is None else await self._mesh.read(lambda mesh: self._mesh.others(mesh.tx, peer)[0].site)
         await self._runtime.files.note_blob_writes()
-        result = await self._finish(await self._until_complete(timeout_s, only=only, require_contact=True))
+        result = await self._until_complete(timeout_s, only=only, require_contact=True)
         if not result.complete:
-            raise BehindError(f"sync is incomplete after {timeout_s:g} s: {wait_text(result)}")
+            raise BehindError(f"sync is incomplete: {wait_text(result)}", text=result.text or None)
         return result
 
     async def _make_contact(self, deadline: float) -> None:
@@ -109,35 +95,16 @@ class WaitService:
     async def _until_sent(self, deadline: float) -> WaitResult:
         """Wait until the files' changes are in the store, and the store's have left this device."""
         while True:
-            stale_files = await self._sync_files(min(deadline - time.monotonic(), FLUSH_S))
-            result = _with_files(await self._mesh.read(partial(sent_result, config=self._mesh.config)), stale_files)
-            if result.complete or time.monotonic() >= deadline:
+            if self._runtime.running:
+                status = await self._status.status_with(await self._sync_files(deadline - time.monotonic()))
+            else:
+                status = await self._status.status()
+            delivery = await self._mesh.read(partial(sent_result, config=self._mesh.config))
+            result = with_unsent(delivery, status)
+            is_final = delivery.complete and is_lasting(status, [])
+            if result.complete or is_final or not self._runtime.running or time.monotonic() >= deadline:
                 return result
             await asyncio.sleep(_MAX_PAUSE_S)
-
-    def _stored_result(self, mesh: MeshSnapshot, *, live_only: bool, sent: bool) -> WaitResult:
-        """Answer from the database alone, because a stopped node has nothing to wait for."""
-        stale_files = partial(files.unfinished_work, mesh.tx, self._runtime.home.path, mesh.membership)
-        if sent:
-            return _with_files(sent_result(mesh, self._mesh.config), stale_files())
-        result = wait_result(peer_views(mesh), live_only=live_only)
-        if not result.complete:
-            return replace(result, reason=self._runtime.not_running_reason())
-        return _with_files(_with_reasons(result, _unfinished_reason(mesh.tx)), stale_files())
-
-    async def _finish(self, result: WaitResult) -> WaitResult:
-        """Add the changes that are not waited for, because waiting would not send them."""
-        if self._runtime.closed:
-            return result
-        result = await self._mesh.read(partial(self._with_reader_changes, result))
-        return _with_reasons(result, *await self._runtime.storage.read(_unsigned_column_reasons))
-
-    def _with_reader_changes(self, result: WaitResult, mesh: MeshSnapshot) -> WaitResult:
-        """Make the result incomplete if a reader has edits, which are never sent."""
-        home, member = self._runtime.home.path, mesh.membership.by_site.get(mesh.own)
-        for is_edit, text in reader_changes(mesh.tx, home) if member and member.role == "reader" else ():
-            result = _with_reasons(result, text) if is_edit else replace(result, warnings=[*result.warnings, text])
-        return result
 
     async def _deleted_rows_reason(self, views: Sequence[PeerView]) -> str:
         """Return a reason to keep waiting if a conflict needs a deleted row's values, or "".
@@ -173,9 +140,9 @@ class WaitService:
         loop = asyncio.get_running_loop()
         deadline, hurry_at = loop.time() + timeout_s, 0.0
         later = LaterWrites(self._runtime)
-        row_check, is_repeated = RowCheck(self._mesh, deadline, later), False
+        row_check = RowCheck(self._runtime.storage, self._mesh, deadline, later)
         while True:
-            stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
+            stale_files = await self._sync_files(deadline - loop.time())
             if not stale_files:
                 later.files_are_signed()
             with suppress(TimeoutError):
@@ -184,132 +151,68 @@ class WaitService:
             changed = self._runtime.storage.changed.listen()
             check_started = loop.time()
             merges_before = await self._merge_count()
-            result, views = await self._check_delivery(
-                later, only, live_only=live_only, require_contact=require_contact
-            )
-            if result.complete and not stale_files:  # for the events that arrived during the check
-                stale_files = await self._sync_files(min(deadline - loop.time(), FLUSH_S))
-            delivered, last_change = _with_files(result, stale_files), self._runtime.storage.last_change()
-            result = await row_check.add_to(delivered, views)
-            # A comparison makes a member send its last save, which those that were compared first may lack.
-            if result.complete and not is_repeated and last_change != self._runtime.storage.last_change():
-                result, is_repeated = await row_check.add_to(delivered, views), True
-            is_last = (row_check.is_final and not result.complete) or loop.time() >= deadline
-            if result.complete or is_last:  # at the end, the verdicts explain why rows were not compared
-                awaited = [view for view in views if view.linked or not live_only]
-                status = await self._status()
-                result = _with_newly_connected(with_verdicts(result, status, awaited), status, views)
-            if result.complete and (merges_before is None or merges_before != await self._merge_count()):
-                result = _with_reasons(result, "concurrent edits are being merged")
-            if result.complete and not live_only and (reason := await self._deleted_rows_reason(views)):
-                result = _with_reasons(result, reason)
-            if result.complete and not (is_last or later.may_end()):
-                continue
-            remaining_s = deadline - loop.time()
-            if result.complete or is_last or self._runtime.closed:
-                return result if result.complete or self._mesh.config.enabled else replace(result, reason=DISABLED)
+            views = await self._deliveries(later, only, require_contact=require_contact)
+            awaited = [view for view in views if not view.retired and (view.linked or not live_only)]
+            # The whole status is slow to read, and cannot be good before this is so.
+            is_delivered = all(view.is_delivered for view in awaited) and not stale_files
+            if is_delivered:
+                stale_files = await self._sync_files(deadline - loop.time())  # for the events that have just arrived
+            rows = await row_check.compare(awaited) if is_delivered and not stale_files else None
+            is_last = loop.time() >= deadline or self._runtime.closed
+            if is_last or (rows and not rows.pending):
+                status = await self._status.status_with(stale_files)
+                status = _as_checked(status, views, is_changing=bool(later.tables or (rows and rows.is_changing)))
+                result = with_rows(wait_result(status, views, wall_ms(), live_only=live_only), rows)
+                if result.complete and (merges_before is None or merges_before != await self._merge_count()):
+                    result = with_reasons(result, MERGING)
+                if result.complete and not live_only:
+                    result = with_reasons(result, await self._deleted_rows_reason(views))
+                if result.complete and not (is_last or later.may_end()):
+                    continue
+                if result.complete or is_last or is_lasting(status, awaited):
+                    return result if result.complete or self._mesh.config.enabled else replace(result, reason=DISABLED)
             if loop.time() >= hurry_at:
                 hurry_at = loop.time() + _POLL_S  # rate-limited, because hurrying wakes this loop
                 self._runtime.peers.hurry()
             # Every ack wakes this loop, and checking all peers each time would cost more than the delivery.
-            await asyncio.sleep(min((loop.time() - check_started) * _PAUSE_FACTOR, _MAX_PAUSE_S, remaining_s))
+            pause_s = (loop.time() - check_started) * _PAUSE_FACTOR
+            await asyncio.sleep(min(pause_s, _MAX_PAUSE_S, deadline - loop.time()))
             await ChangeNotifier.wait(changed, min(deadline - loop.time(), _POLL_S))
 
     async def _sync_files(self, seconds: float) -> dict[str, str]:
         """Sync the adopted files of both modes with the store. Return why a file is not current, by path."""
-        runtime = self._runtime
-        reasons = await runtime.files.flush(seconds) | await runtime.sync_whole_files(seconds)
-        if not reasons:
-            return {}
-        home = runtime.home.path
-        return await runtime.storage.read(lambda tx: files.with_causes(tx, home, runtime.membership(tx), reasons))
+        seconds = min(seconds, FLUSH_S)
+        return await self._runtime.files.flush(seconds) | await self._runtime.sync_whole_files(seconds)
 
-    async def _check_delivery(
-        self, later: LaterWrites, only: bytes | None, *, live_only: bool, require_contact: bool
-    ) -> tuple[WaitResult, list[PeerView]]:
-        """Check once whether events and blobs are delivered both ways. Also return the members that were checked."""
+    async def _deliveries(self, later: LaterWrites, only: bytes | None, *, require_contact: bool) -> list[PeerView]:
+        """Return how far the changes that the wait covers are delivered, between this node and each member."""
         before = self._mesh.peer_states
-        views, blobs = await self._mesh.read(
-            lambda mesh: (later.without_them(mesh, peer_views(mesh)), _unfinished_reason(mesh.tx))
-        )
-        views = [view for view in views if only is None or view.site == site_text(only)]
-        unsure = set()  # members that count as not in sync, whatever their acks say
+        views = await self._mesh.read(lambda mesh: later.without_them(mesh, peer_views(mesh)))
+        now, found = self._mesh.peer_states, []
         for view in views:
             site = bytes.fromhex(view.site)
-            state, state_now = before.get(site, PeerState()), self._mesh.peer_states.get(site, PeerState())
+            state, state_now = before.get(site, PeerState()), now.get(site, PeerState())
             has_contact = state.offered is not None or (view.via and state.report_current)
             # A new connection, whose backlog has not arrived, may have replaced the old one during the read.
-            if (require_contact and not has_contact) or (state_now.linked and state_now.awaits_backlog):
-                unsure.add(view.site)
-        result = _with_reasons(wait_result(views, live_only=live_only, unsure=unsure), blobs)
-        if not (live_only or require_contact):  # otherwise the caller is not waiting for the sync folder
-            absent = {view.site: view.name or view.short for view in views if not (view.linked or view.retired)}
-            result = _with_reasons(result, self._mesh.unread_files_reason(absent))
-        return result, views
+            is_unsure = (require_contact and not has_contact) or (state_now.linked and state_now.awaits_backlog)
+            if only in (None, site):
+                found.append(replace(view, awaits_backlog=True) if is_unsure else view)
+        return found
 
 
-def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container[str] = ()) -> WaitResult:
-    """Check whether this node is in sync with every active member, or every connected one if `live_only`.
+def _as_checked(status: Status, checked: Sequence[PeerView], *, is_changing: bool) -> Status:
+    """Return the status with the deliveries as they were before rows were compared, since writing may never stop.
 
-    This needs more than the state "up to date": a member must also confirm the events that it gets from others. Sites
-    in `unsure` count as not in sync.
+    If it has not stopped, the rows that are being signed or written do not count either.
     """
-    members = [view for view in views if not view.retired]
-    awaited = [view for view in members if view.linked] if live_only else members
-    behind = [
-        _behind_view(view, wait_reason(view))
-        for view in awaited
-        if not is_delivered(view) or view.unconfirmed or view.site in unsure
-    ]
-    reason = "no device is connected" if live_only and not awaited else ""
-    return WaitResult(complete=not behind and not reason, members=len(members), behind=behind, reason=reason)
-
-
-def with_verdicts(result: WaitResult, status: Status, awaited: Sequence[PeerView]) -> WaitResult:
-    """Add to the result of the delivery what the status says of this device and of the awaited members."""
-    blocking, now_ms = verdicts(status, Effect.INCOMPLETE), wall_ms()
-    if result.complete:  # otherwise the delivery has a more exact reason
-        others = {peer.site for peer in status.peers} - {peer.site for peer in awaited}
-        own = [each.problem for each in blocking if not each.device and each.problem.data.get("site") not in others]
-        result = _with_reasons(result, *map(str, own))
-    behind = {each.site: each for each in result.behind}
-    for peer in awaited:
-        if reasons := [each.dated(now_ms) for each in blocking if each.device and each.device.site == peer.site]:
-            earlier = [behind[peer.site].reason] if peer.site in behind else []
-            behind[peer.site] = _behind_view(peer, "; ".join(reasons + earlier))
-    complete = result.complete and not behind
-    return replace(
-        result,
-        complete=complete,
-        behind=[*behind.values()],
-        mismatches=status.mismatches,
-        mismatches_more=status.mismatches_more,
-        unreached=sorted(peer.name or peer.short for peer in unreached(status)),
-        notes=[each.dated(now_ms) for each in on_other_devices(status.files, Effect.NOTE | Effect.CAVEAT)],
-        problems=[each.problem for each in verdicts(status, Effect.NOTE) if not each.device],
-        versions=[f"{file.database}: {line}" for file in status.files for line in file.versions],
-        waits_for={file.database: file.waits_for for file in status.files if file.waits_for and not complete},
-    )
-
-
-def _with_newly_connected(result: WaitResult, status: Status, checked: Sequence[PeerView]) -> WaitResult:
-    """Make the result incomplete if a member has connected since the check, which did not compare its rows."""
-    absent = {peer.site for peer in checked if not (peer.linked or peer.retired)}
-    connected = [peer for peer in status.peers if peer.linked and peer.site in absent]
-    behind = [_behind_view(peer, "it has just connected") for peer in connected]
-    return replace(result, complete=False, behind=behind) if result.complete and behind else result
-
-
-def _behind_view(peer: PeerView, reason: str) -> BehindView:
-    return BehindView(
-        site=peer.site,
-        short=peer.short,
-        name=peer.name,
-        linked=peer.linked,
-        behind=peer.behind + peer.unconfirmed,
-        ahead=peer.ahead,
-        reason=reason,
-    )
+    earlier, views = {view.site: view for view in checked}, []
+    for peer in status.peers:
+        view = earlier.get(peer.site, peer)
+        if peer.linked and not view.linked:  # its rows were not compared
+            view = replace(peer, awaits_backlog=True)
+        views.append(replace(view, differences=peer.differences, stuck=view.stuck or peer.stuck))
+    files = [replace(file, unsigned=0, pending=0) if is_changing else file for file in status.files]
+    return replace(status, peers=views, files=files)
 
 
 def _scopes_of_recent_peers(tx: Tx, sites: set[bytes]) -> list[Scope]:
@@ -318,109 +221,3 @@ def _scopes_of_recent_peers(tx: Tx, sites: set[bytes]) -> list[Scope]:
     # Such a release is recognized by its announcement that it can read the ancestry of events.
     upgraded = Periods(schema_records.announcements(tx)).latest
     return [peers.scope_of(tx, site) for site in sites & seen if site in upgraded]
-
-
-def _unfinished_reason(tx: Tx) -> str:
-    """Return why this node's rows are not complete, or an empty string."""
-    rebuilding = shapes.unfinished(tx)
-    for entry in TableNumbers().registered(tx) if rebuilding else ():
-        if entry.no in rebuilding and (progress := shapes.read(tx, entry.no)[1]) and progress.names:
-            return f"the new columns of table {quoted(entry.text)} are being filled"
-    return unfinished_reason(tx)
-
-
-def _unsigned_column_reasons(tx: Tx) -> list[str]:
-    unsigned = unsigned_columns.read_all(tx)
-    return [
-        f"SQL has put values that do not sync in column {quoted(name)} of table {quoted(entry.text)}: "
-        "run `meshnode table add` for that table to send them"
-        for entry in TableNumbers().registered(tx)
-        for name in sorted(unsigned.get(entry.no or 0, ()))
-    ]
-
-
-def _with_files(result: WaitResult, stale_files: dict[str, str]) -> WaitResult:
-    return _with_reasons(result, *(f"{path} is not current: {reason}" for path, reason in stale_files.items()))
-
-
-def _with_reasons(result: WaitResult, *reasons: str) -> WaitResult:
-    reason = "; ".join(filter(None, [result.reason, *reasons]))
-    return replace(result, complete=False, reason=reason) if any(reasons) else result
-
-
-class RowCheck:
-    """The last step of `wait`: checks that connected members show the same rows, by the event loop's `deadline`."""
-
-    def __init__(self, mesh: Mesh, deadline: float, later: LaterWrites) -> None:
-        self.is_final = False
-        """Whether the last result has only differences that waiting longer cannot remove."""
-        self._mesh = mesh
-        self._deadline = deadline
-        self._later = later
-        self._changing_rounds: Counter[str] = Counter()  # consecutive rounds, by site
-        self._never_equal: dict[str, dict[str, _SeenChecksums]] = {}  # by site, the tables that have not matched yet
-
-    async def add_to(self, result: WaitResult, peers: Sequence[PeerView]) -> WaitResult:
-        """If `result` says that all events are delivered, compare rows and add the members whose rows differ.
-
-        Sets `is_final` if no comparison is pending, so that waiting longer would not help. Differences that a user
-        `intended`, by erasing rows, only cause warnings.
-        """
-        self.is_final = False
-        if not result.complete:
-            return result
-        linked = [peer for peer in peers if peer.linked and not peer.retired]
-        comparisons = await asyncio.gather(*map(self._compare, linked))
-        behind, warnings = [], []
-        for peer, comparison in zip(linked, comparisons, strict=True):
-            warnings += [f"{peer.name or peer.short}: {each}" for each in comparison.intended]
-            reason = "; ".join(filter(None, [comparison.pending, *comparison.differences]))
-            if reason:
-                behind.append(_behind_view(peer, reason))
-        self.is_final = not any(comparison.pending for comparison in comparisons)
-        return replace(result, complete=not behind, behind=behind, warnings=warnings)
-
-    async def _compare(self, peer: PeerView) -> RowComparison:
-        """Compare rows with a peer.
-
-        Under constant writes the two may never be equal at the same moment. After CHANGING_ROUNDS, it is therefore
-        enough that each table has been in the same state on both. See `LaterWrites` for the writes of this device.
-        """
-        network = self._mesh.network
-        driver = network and network.driver_to(bytes.fromhex(peer.site))
-        if not network or not driver:
-            return CONNECTION_CLOSED
-        try:
-            async with asyncio.timeout_at(max(self._deadline, asyncio.get_running_loop().time() + ANSWER_S)):
-                comparison = await network.comparisons.compare_rows(driver)
-        except TimeoutError:
-            return RowComparison(pending="rows are still being compared")
-        self._changing_rounds[peer.site] = self._changing_rounds[peer.site] + 1 if comparison.changing else 0
-        all_matched = self._record_checksums(peer.site, comparison)
-        is_written_here = comparison.unequal and self._later.tables.issuperset(name for name, *_ in comparison.unequal)
-        if not (is_written_here or (all_matched and self._changing_rounds[peer.site] >= CHANGING_ROUNDS)):
-            return comparison
-        return comparison._replace(
-            pending="", intended=(*comparison.intended, "some rows keep changing, and were not compared")
-        )
-
-    def _record_checksums(self, site: str, comparison: RowComparison) -> bool:
-        """Record a round's unequal checksums, and return whether every table has matched at some point.
-
-        A table also matches across rounds: with checksums B, C here and A, B there, the peer is merely one write
-        behind. If it never matches, new writes may be masking a lasting difference.
-        """
-        if comparison.pending and not comparison.unequal:
-            return False  # nothing was compared
-        earlier = self._never_equal.get(site)  # None in the first round
-        unmatched = {}
-        for table, ours, theirs in comparison.unequal:
-            if earlier is not None and table not in earlier:
-                continue  # it matched in an earlier round
-            seen_here, seen_there = earlier[table] if earlier else (set(), set())
-            seen_here.add(ours)
-            seen_there.add(theirs)
-            if ours not in seen_there and theirs not in seen_here:
-                unmatched[table] = seen_here, seen_there
-        self._never_equal[site] = unmatched
-        return not unmatched

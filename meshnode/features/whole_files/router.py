@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from meshnode.api.states import SYNCING
 from meshnode.api.views.adoption import AdoptedView, ReleasedView
 from meshnode.api.views.common import AdoptedFileView, Status
 from meshnode.errors import RegistrationError, UsageError
@@ -127,7 +128,13 @@ class FileRouter:
         return released
 
     async def adopted_files(self) -> list[AdoptedFileView]:
-        return [*await self._by_rows.adopted_files(), *await self._whole.views()]
+        """Return the files as the status has them, with the progress of any that is being adopted or copied."""
+        files = {each.database: each for each in (await self._status()).files}
+        for busy in (*self._by_rows.adoptions(), *await self._whole.views()):
+            if busy.phase or busy.database not in files:
+                file = files.get(busy.database, busy)
+                files[busy.database] = replace(file, state=SYNCING, phase=busy.phase, done=busy.done, total=busy.total)
+        return list(files.values())
 
     async def check_by_rows(self, path: Path, schema: str) -> None:
         """Raise UsageError if a file cannot sync by rows, because it or another with that name syncs whole."""

@@ -108,7 +108,7 @@ class WholeFileService:
             file = await runtime.storage.transact(lambda _context, tx: _record(tx, known, spec.schema, paths, existing))
         await (await self._follower(file)).sync()
         now = next(each for each in await self.views() if each.schema == file.schema)
-        waiting = now.problem if now.state != states.UP_TO_DATE else ""
+        waiting = now.problem if now.own_state != states.UP_TO_DATE else ""
         return replace(
             view, waiting=waiting, question=now.question, backup=now.backup if existing in _GIVING_WAY else ""
         )

@@ -75,7 +75,7 @@ def _file_view(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> A
         whole=True,
         companions=[str(home / each) for each in file.companions],
         version=known.base.id if known.base else "",
-        state=found.state,
+        own_state=found.state,
         problem=str(found.problem or ""),
         cause=found.problem,
         waits_for=found.wait.value,
@@ -92,11 +92,11 @@ def own_state(tx: Tx, home: Path, membership: Membership, file: WholeFile) -> tu
     view, graph = _file_view(tx, home, membership, file), version_table.read(tx, file.schema).graph
     known = state.recognized(state.load(tx, file), graph)
     version = Hlc(*known.base.hlc) if known.base else ZERO
-    if view.state == states.PAUSED:
+    if view.own_state == states.PAUSED:
         return DatabaseState.PAUSED, version
-    if view.state == states.IN_USE and view.cause and view.cause.code == NEWER_VERSION:
+    if view.own_state == states.IN_USE and view.cause and view.cause.code == NEWER_VERSION:
         return DatabaseState.OPEN, version  # the version shows that it is also behind
-    if view.state == states.UP_TO_DATE:
+    if view.own_state == states.UP_TO_DATE:
         return DatabaseState.OPEN if known.is_open else DatabaseState.CURRENT, version
     is_changed = stamps_of(file.paths(home)) != known.stamps or state.next_step(known, graph) is Step.PUBLISH
     is_being_replaced = known.gives_way or known.installation is not None
@@ -117,7 +117,8 @@ def unfinished_work(tx: Tx, home: Path, membership: Membership) -> dict[str, str
 
 def lasting_problems(tx: Tx, home: Path, membership: Membership) -> dict[str, str]:
     """Return the problems that a node cannot resolve by itself, by path. Conflicts are reported elsewhere."""
-    return {each.database: each.problem for each in file_views(tx, home, membership) if each.state == states.PAUSED}
+    views = file_views(tx, home, membership)
+    return {each.database: each.problem for each in views if each.own_state == states.PAUSED}
 
 
 def available_files(tx: Tx, membership: Membership) -> list[AvailableDatabaseView]:

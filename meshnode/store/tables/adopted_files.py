@@ -255,6 +255,7 @@ class FileState(msgspec.Struct, kw_only=True):
     table_names: list[str] | None = None  # all the file's tables, as of the last capture
     lost_tables: list[str] = []  # those that an earlier file at this path had, and this one has not had since
     local: dict[str, str] = {}  # tables that do not sync, with reasons
+    stranded: list[str] = []  # those of them that have rows, although nobody chose to leave them out
     findings: list[Finding] = []  # about its schema
     unsynced: list[Unsynced] = []
     has_listed_unsynced: bool = False  # every row has been examined for that list, which earlier releases lacked

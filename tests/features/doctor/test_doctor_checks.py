@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import MappingProxyType
 from types import SimpleNamespace as Stub
 from typing import Any
 from unittest.mock import AsyncMock, patch
@@ -31,7 +32,7 @@ from meshnode.errors import LockedError, NoRoomError, NotAllowedError, StoreErro
 from meshnode.features.doctor import database, home, mesh, network, ports, rows, service, software
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.network import InterfaceFacts, evaluate_interfaces
-from meshnode.features.status.summary import verdicts
+from meshnode.features.status.verdicts import verdicts
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
@@ -84,8 +85,10 @@ class Scene:
     role = "member"
     publishing = True
     disk_full = False
-    moved = clock_warning = ""
-    restart_required = folder_unread = ()
+    moved = clock_warning = unfinished = ""
+    restart_required = folder_unread = failures = ()
+    folder_is_read = True
+    unsigned_columns = withheld = MappingProxyType({})
     blobs = BlobsView()
 
     @property
@@ -267,7 +270,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         "warn",
         "10.0.0.9:4747: 3 failures",
     ),
-    "cut off": (run(mesh.check_links), Scene(online=False), "warn", "offline"),
+    "cut off": (run(mesh.check_links), Scene(online=False), "warn", "paused"),
     "no home": (real_home, None, "fail", "meshnode init"),
     "a closed home": (unlistable_home, PermissionError(13, "Permission denied"), "fail", "as the user"),
     "a file for a home": (real_home, b"", "fail", "not a folder"),

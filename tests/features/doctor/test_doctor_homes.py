@@ -511,7 +511,7 @@ async def test_running_node_reports_connections_clocks_and_streams(tmp_path: Pat
         assert "stalled" in of(amiss, "streams")[1]
         await a.set_online(False)
         cut = await a.doctor(["links", "port"])
-        assert ("offline" in of(cut, "links")[1], of(cut, "port")[0]) == (True, "pass")
+        assert ("paused" in of(cut, "links")[1], of(cut, "port")[0]) == (True, "pass")
 
 
 @pytest.mark.needs("/proc")

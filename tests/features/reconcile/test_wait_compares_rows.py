@@ -14,7 +14,7 @@ from meshnode.errors import CloseCode
 from meshnode.features.reconcile.checksum_exchange import ChecksumExchange
 from meshnode.features.replication import network
 from meshnode.features.retention.erasure import remove_row
-from meshnode.features.status.wait import CHANGING_ROUNDS, RowCheck
+from meshnode.features.status.row_check import CHANGING_ROUNDS, RowCheck
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.log import event_log, removed_ranges
 from meshnode.store.tables import row_checksums
@@ -85,16 +85,16 @@ async def test_a_member_that_connects_during_the_check_is_compared_too(mesh, mon
     await lose_last_write(a)
     await mesh.partition()
     monkeypatch.setattr("meshnode.features.status.wait.DIAL_S", 0)
-    add_to = RowCheck.add_to
+    compare = RowCheck.compare
 
-    async def connects_afterwards(check, result, peers):
-        result = await add_to(check, result, peers)
-        if result.complete and not peers[0].linked:
+    async def connects_afterwards(check, peers):
+        result = await compare(check, peers)
+        if not peers[0].linked:
             await mesh.heal()
             await linked(a, b)
         return result
 
-    monkeypatch.setattr(RowCheck, "add_to", connects_afterwards)
+    monkeypatch.setattr(RowCheck, "compare", connects_afterwards)
     result = await wait(a)
     assert (result.complete, result.unreached) == (True, [])
     assert await a.get(TABLE, KEY) is not None

@@ -106,7 +106,7 @@ def test_two_other_devices():
     ("file", "node", "may_open", "start"),
     [
         ({"may_open": False}, {}, False, "Do not open"),
-        ({"may_open": False, "state": "in use"}, {}, False, "Close it here"),
+        ({"may_open": False, "own_state": "in use"}, {}, False, "Close it here"),
         ({}, {"running": False}, False, "Start the node"),
         ({}, {"disk_full": True}, False, "Do not open"),
         ({}, {"folder_unread": ["lap"]}, False, "Do not open"),

@@ -8,12 +8,10 @@ from support.command import meshnode
 from support.nodes import until
 from support.table_mesh import devices
 
-from meshnode.api.states import file_state
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, ConflictCounts, PeerView, Status
 from meshnode.cli.commands.status import mismatch_lines
-from meshnode.control.web.dashboard import state_of
 from meshnode.features.status.summary import in_brief, with_states
-from meshnode.features.status.wait import wait_result
+from meshnode.features.status.wait_result import wait_result
 
 pytestmark = pytest.mark.slow
 
@@ -33,21 +31,22 @@ def write(path, script):
 def status_of(peer, **fields):
     lap = PeerView(**{"site": "1", "short": "1", "name": "lap", "role": "member", "linked": True, **peer})
     names = dict.fromkeys(("site", "short", "name", "mesh_tag", "home", "database"), "")
-    return with_states(Status(**{"running": True, **names, **fields}, peers=[lap]))
+    return with_states(Status(**{"running": True, **names, **fields}, peers=[lap]), 0)
 
 
 @pytest.mark.parametrize(
     ("peer", "state", "summary", "wait_ends"),
     [
         ({"groups_behind": 3}, "up to date", "Up to date.", True),
-        ({"groups_behind": 3, "unconfirmed": 3}, "up to date", "Up to date.", False),
+        ({"groups_behind": 3, "unconfirmed": 3}, "syncing", "Syncing with lap.", False),
         ({"behind": 1}, "syncing", "Syncing", False),
         ({"ahead": 1}, "syncing", "Syncing", False),
         ({"blobs_behind": 1}, "syncing", "Syncing", False),
         ({"awaits_backlog": True}, "syncing", "Syncing", False),
         ({"linked": False}, "offline", "Up to date, apart from any new changes on lap", True),
         ({"linked": False, "via": "nas"}, "offline", "Up to date, apart from", True),
-        ({"linked": False, "behind": 1}, "offline", "Syncing: waiting for lap (offline)", False),
+        ({"linked": False, "behind": 1}, "offline", "lap is off or out of reach. Your changes will be sent", False),
+        ({"linked": False, "via": "nas", "relay": "nas"}, "up to date", "Up to date, apart from", True),
         ({"stuck": True}, "stalled", "Sync with lap is stalled", False),
         ({"linked": False, "retired": True, "ahead": 1}, "retired", "Up to date.", True),
     ],
@@ -56,31 +55,15 @@ def test_peer_states(peer, state, summary, wait_ends):
     status = status_of(peer)
     assert status.peers[0].state == state
     assert status.summary.startswith(summary)
-    assert wait_result(status.peers, live_only=False).complete == wait_ends
+    assert wait_result(status, status.peers, 0).complete == wait_ends
 
 
 @pytest.mark.parametrize(
-    ("fields", "state", "of_node"),
-    [
-        ({}, "up to date", "up to date"),
-        ({"pending": 1}, "syncing", "syncing"),
-        ({"problem": "x", "waits_for": "peer"}, "syncing", "syncing"),
-        ({"problem": "x", "waits_for": "close"}, "in use", "syncing"),
-        ({"problem": "x", "question": "root"}, "paused", "needs attention"),
-        ({"versions": ["x"]}, "versions differ", "needs attention"),
-    ],
+    ("is_older", "text"), [(True, "Update this application"), (False, "Versions of app.db differ")]
 )
-def test_file_states(fields, state, of_node):
-    assert file_state(AdoptedFileView(database="app.db", **fields)) == state
-    status = status_of({}, files=[AdoptedFileView(database="app.db", state=state, **fields)])
-    assert status.state == of_node
-    assert (state_of(status).kind == "warn") == (of_node == "needs attention")
-
-
-@pytest.mark.parametrize(("is_older", "text"), [(True, "Update this application"), (False, "Versions differ")])
 def test_only_a_version_that_is_known_to_be_older_asks_for_an_update(is_older, text):
-    file = AdoptedFileView(database="app.db", state="versions differ", versions=["x"], needs_upgrade=is_older)
-    assert in_brief(status_of({}, files=[file])).text == text
+    file = AdoptedFileView(database="app.db", own_state="up to date", versions=["x"], needs_upgrade=is_older)
+    assert in_brief(status_of({}, files=[file])).text.startswith(text)
 
 
 def test_the_summary_is_the_most_urgent_problem():
@@ -224,5 +207,5 @@ def test_a_retired_device_is_not_told_to_add_databases():
 
 
 def test_a_reader_is_told_why_its_changes_are_not_sent():
-    file = AdoptedFileView(database="app.db", schema="main", tables=["t"], unsigned=2, state="syncing")
+    file = AdoptedFileView(database="app.db", schema="main", tables=["t"], unsigned=2, own_state="up to date")
     assert "while it is a reader" in status_of({}, role="reader", files=[file]).summary

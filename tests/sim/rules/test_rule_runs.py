@@ -9,6 +9,7 @@ import pytest
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.features.conflicts import write_backs
+from meshnode.features.status import overview
 from meshnode.features.status.wait import WaitService
 from meshnode.merge import rules
 from meshnode.merge.heads import RowHeads
@@ -47,6 +48,7 @@ def write_backs_outlast_wait():
     with (
         patch.object(write_backs.WriteBacks, "finish", late),
         patch.object(WaitService, "_merge_count", AsyncMock(return_value=0)),
+        patch.object(overview, "unfinished_rows", lambda _tx: ""),
     ):
         yield
 

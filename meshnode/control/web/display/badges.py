@@ -17,6 +17,8 @@ _KINDS: Final = {
     states.INCOMPLETE: "warn",
     states.CONFLICT: "warn",
     states.STALLED: "bad",
+    states.FAILED: "bad",
+    states.CANNOT_SYNC: "bad",
 }
 
 

@@ -57,14 +57,13 @@ async def databases(web: Web, _query: Query) -> Context:
     """Return the adopted files, and the databases that only other devices sync. The Overview shows them too."""
     tables = {each.table: each for each in await web.reads.tables()}
     status = await web.reads.status()
-    advice = {file.database: file.advice for file in status.files}
     return {
-        "files": [_displayed(file, tables, advice.get(file.database, "")) for file in await web.reads.files()],
+        "files": [_displayed(file, tables) for file in await web.reads.files()],
         "available": [_available(each) for each in status.available],
     }
 
 
-def _displayed(file: AdoptedFileView, tables: dict[str, TableView], advice: str) -> DisplayedFile:
+def _displayed(file: AdoptedFileView, tables: dict[str, TableView]) -> DisplayedFile:
     names = {name: table_text(file.schema, name) for name in file.tables}
     only_others_must_upgrade = file.state == states.VERSIONS_DIFFER and not file.versions_here
     question = (file.database, file.question, [each.column for each in file.suspects], file.cause and file.cause.data)
@@ -74,7 +73,7 @@ def _displayed(file: AdoptedFileView, tables: dict[str, TableView], advice: str)
         mark=element_id(file.database),
         badge=State("idle", file.state) if only_others_must_upgrade else badge_of(file.state),
         reason=file.cause.description if file.cause else file.problem,
-        advice=advice,
+        advice=file.advice,
         question_mark=element_id(repr(question)),  # live updates replace the form only if this HTML id changes
         tables=[(name, tables.get(table), address("/tables/rows", table=table)) for name, table in names.items()],
     )
@@ -184,7 +183,7 @@ PAGE: Final = Page(
     context=_preview,
     actions={"adopt": _adopt, "release": _release},
     resources={f"{PATH}/paths": complete},
-    count=lambda status: sum(file.state in (states.PAUSED, states.INCOMPLETE) for file in status.files),
+    count=lambda status: sum(file.own_state in (states.PAUSED, states.INCOMPLETE) for file in status.files),
     urgent=True,
     under=OVERVIEW,
 )

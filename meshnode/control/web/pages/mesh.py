@@ -8,8 +8,8 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshnode.api.states import STALLED, SYNCING, TABLES_DIFFER, UP_TO_DATE
-from meshnode.api.views.common import Status, TableView, table_text
+from meshnode.api.states import STALLED, TABLES_DIFFER
+from meshnode.api.views.common import Status, table_text
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.display.texts import asked, sentence, shown
 from meshnode.control.web.live import RefreshTrigger
@@ -25,9 +25,8 @@ from meshnode.control.web.page_context import (
     changed_response,
 )
 from meshnode.control.web.pages.databases import databases
-from meshnode.features.status.summary import download_text, problems, progress_lines
-from meshnode.features.status.verdicts import Effect, on_other_devices
-from meshnode.model.formatting import pluralize
+from meshnode.features.status.node_problems import download_text
+from meshnode.features.status.summary import problems, progress_lines, table_states
 from meshnode.model.problems import Remedy
 
 LINES: Final = 12  # most warnings, and most tables, that are shown
@@ -41,6 +40,9 @@ async def _overview(web: Web, query: Query) -> Context:
     adopted = {table_text(file.schema, name) for file in status.files for name in file.tables}
     everything = await web.reads.tables()
     tables = [each for each in everything if each.table not in adopted]
+    badges = {table: badge_of(state) for table, state in table_states(status, (t.table for t in everything)).items()}
+    badges |= {each.table: State("idle", each.table_class) for each in everything if each.table_class != "shared"}
+    of_all = badge_of(table_states(status, [""])[""])  # an adopted table shows only what its file's badge does not
     # Devices with a problem come first, so that they are on the first screen of a large mesh.
     peers = sorted(
         (peer for peer in status.peers if not peer.retired),
@@ -50,28 +52,13 @@ async def _overview(web: Web, query: Query) -> Context:
         **await databases(web, query),
         "status": status,
         "attention": attention,
-        "differing": {file.database for file in status.files if on_other_devices([file], Effect.SYNCING)},
         "elsewhere": {file.database: file.devices for file in status.files},
-        "tables": [(each, table_state(each, status)) for each in tables[:LINES]],
-        "adopted": {each.table: table_state(each, status) for each in everything if each.table in adopted},
+        "tables": [(each, badges[each.table]) for each in tables[:LINES]],
+        "adopted": {table: badge for table, badge in badges.items() if table in adopted and badge != of_all},
         "tables_more": max(len(tables) - LINES, 0),
         "peers": [(peer, badge_of(peer.state)) for peer in peers],
         "progress": web.reads.progress.update(status),
     }
-
-
-def table_state(table: TableView, status: Status) -> State:
-    """Return a table's most important condition. Backlogs are not counted by table, so any counts for all."""
-    if table.unusable:
-        return State("bad", "cannot sync")
-    if table.table_class != "shared":
-        return State("idle", table.table_class)
-    if any(each.table == table.table for each in status.mismatches):
-        return badge_of(TABLES_DIFFER)
-    if table.withheld:
-        return State("warn", f"{pluralize(table.withheld, 'row')} rejected")
-    is_behind = any(each.table == table.table for each in status.lagging)
-    return badge_of(SYNCING if is_behind or any(peer.state == SYNCING for peer in status.peers) else UP_TO_DATE)
 
 
 def attention_of(status: Status) -> Iterator[State]:
@@ -87,7 +74,7 @@ def attention_of(status: Status) -> Iterator[State]:
     if status.retired:  # a retired device no longer syncs, so it has no progress to show
         return
     if status.blobs.missing and not (status.blobs.problem or status.transfers):
-        yield State("info", f"{download_text(status)}.")
+        yield State("info", f"{download_text(status)} to download.")
     for line in progress_lines(status, LINES):
         yield State("info", line)
 

@@ -10,6 +10,7 @@ from meshnode.features.adoption.state import base_rows
 from meshnode.features.adoption.state.base_rows import Action, BaseRow, Unsigned
 from meshnode.features.adoption.state.member_versions import version_differences
 from meshnode.features.definitions.versions import Order
+from meshnode.model.schema_records import LeftBehind
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import AdoptedFile, FileState, Queue, Unsynced
 
@@ -18,6 +19,13 @@ def file_warnings(path: Path, state: FileState) -> list[TableWarning]:
     """Return all that a file leaves behind, or may: first for its schema, and then for its rows."""
     of_schema = (TableWarning(database=str(path), **each._asdict()) for each in state.findings)
     return [*of_schema, *(unsynced_warning(path, each) for each in state.unsynced)]
+
+
+def left_behind(state: FileState) -> LeftBehind:
+    if state.unsynced:
+        return LeftBehind.ROWS
+    has_unsynced_tables = any(each.is_unsynced for each in file_warnings(Path(), state))
+    return LeftBehind.TABLES if state.stranded or has_unsynced_tables else LeftBehind.NOTHING
 
 
 def unsynced_warning(path: Path, entry: Unsynced) -> TableWarning:
