@@ -109,7 +109,7 @@ def test_the_checks_install_the_supported_version():
 
 
 async def test_without_node_js_the_node_runs_and_gives_the_command(programs, tmp_path):
-    programs.add("apt")
+    programs.add("dnf")
     config = replace(loopback(), transports=["quic", "hyperswarm"], hyperswarm_bootstrap=PRIVATE)
     async with Node(tmp_path / "home", config=config) as node:
 
@@ -119,10 +119,10 @@ async def test_without_node_js_the_node_runs_and_gives_the_command(programs, tmp
         await eventually(has_failed)
         status = await node.status()
         assert status.port
-        assert "`sudo apt install nodejs npm`, then run `npm install" in status.hyperswarm
+        assert "`sudo dnf install nodejs npm`, then run `npm install" in status.hyperswarm
         (finding,) = (await node.doctor(checks=["hyperswarm"])).findings
         assert finding.found == "Node.js is not on PATH"
-        assert finding.todo.startswith("run `sudo apt install nodejs npm`")
+        assert finding.todo.startswith("run `sudo dnf install nodejs npm`")
 
 
 async def test_status_gives_the_command_while_the_node_is_stopped(programs, tmp_path, capsys):

@@ -17,13 +17,12 @@ from meshnode.model.problems import Problem, as_problem
 MAJOR_VERSION = 4
 _HOMEBREW = ("/opt/homebrew/bin/node", "/usr/local/bin/node", "/home/linuxbrew/.linuxbrew/bin/node")
 
-# The command that installs Node.js and npm, by package manager.
+# The command that installs Node.js and npm, by package manager. That of apt is too old for the package.
 _INSTALL_NODE = {
     "brew": "brew install node",
     "winget": "winget install OpenJS.NodeJS.LTS",
     "dnf": "sudo dnf install nodejs npm",
     "pacman": "sudo pacman -S nodejs npm",
-    "apt": "sudo apt install nodejs npm",
 }
 
 
@@ -38,7 +37,7 @@ def locate() -> tuple[str, Path]:
     if node is None:
         commands = (f"run `{command}`" for manager, command in _INSTALL_NODE.items() if shutil.which(manager))
         then = "" if package else f", then run {install_package}"
-        advice = next(commands, "install it from nodejs.org") + then
+        advice = next(commands, "install version 22.14 or later from nodejs.org") + then
         raise TransportError(Problem("no-node-js", "Node.js is not on PATH", detail=advice))
     if package is None:
         text = f"the npm package hyperswarm {MAJOR_VERSION} is not installed"
