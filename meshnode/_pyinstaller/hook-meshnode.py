@@ -7,6 +7,7 @@ from meshnode import _MODULES
 hiddenimports = [f"meshnode.{module}" for module in _MODULES]  # lazy public names
 hiddenimports += collect_submodules("zeroconf")  # compiled modules that import each other
 hiddenimports += ["email.mime.text", "email.parser", "fractions", "ipaddress"]  # imported by cbor2's C extension
+hiddenimports += ["_csv"]  # loaded by name
 hiddenimports += ["dataclasses", "datetime", "decimal", "enum", "uuid"]  # imported by msgspec's C extension
 datas = collect_data_files("meshnode.features.adoption.profiles") + collect_data_files("meshnode.net.hyperswarm")
 if can_import_module("sqlcipher3.dbapi2"):

@@ -187,7 +187,7 @@ def open_database(
     file = primary or database_of(place)
     target = sqlite_uri(file.path, "ro" if read_only else "rw")
     try:
-        opened = connect(file.sqlite, target, file.key, uri=True)
+        opened = connect(file.sqlite, target, file.key, adapts=True, uri=True)
         opened.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
         define_collations(opened, file.collations)
         if setup := application_setup.of_file(file.path):

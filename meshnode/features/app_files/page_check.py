@@ -17,6 +17,7 @@ from meshnode.model import sql_tokens
 from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.sqlite.database import BUSY_MS
 from meshnode.store.tables.table_writer import is_row_level
+from meshnode.util import own_connections
 from meshnode.util.sqlite_uri import sqlite_uri
 
 _REPORT_HEADING: Final = "***"
@@ -33,7 +34,9 @@ def faults(db: sqlite3.Connection, path: Path, limit: int = 100) -> list[str]:
         if not (is_row_level(error) or newer_sqlite.is_unknown_format(error)):
             raise
     uri = sqlite_uri(path, "rw")
-    with closing(sqlite3.connect(uri, uri=True, timeout=BUSY_MS / 1000, isolation_level=None)) as plain:
+    with closing(
+        own_connections.connect(uri, sqlite3, uri=True, timeout=BUSY_MS / 1000, isolation_level=None)
+    ) as plain:
         _load_plain_schema(plain)
         return _quick_check(plain, limit)
 

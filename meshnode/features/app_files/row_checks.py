@@ -16,6 +16,7 @@ from meshnode.model.collations import Collation, define_collations
 from meshnode.store.sqlite.database import read_text
 from meshnode.store.tables.conversion import convert
 from meshnode.store.tables.definition import Column, quote
+from meshnode.util import own_connections
 
 _MISSING: Final = re.compile(r"no such (function|collation sequence): (.+)")
 
@@ -122,7 +123,7 @@ class RowChecks:
     @cached_property
     def _scratch(self) -> sqlite3.Connection:
         """An empty copy of the table in memory, with stubs for the functions and collations that this SQLite lacks."""
-        db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+        db = own_connections.connect(":memory:", isolation_level=None, check_same_thread=False)
         db.text_factory = read_text
         define_collations(db, self._table.stand_ins)
         for name in newer_sqlite.misread_functions(db, self._table.sql):

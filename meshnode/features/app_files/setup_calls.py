@@ -8,9 +8,15 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable
 from operator import methodcaller
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from meshnode.model.collations import Compare
+from meshnode.util import own_connections
+
+if TYPE_CHECKING:
+    _OwnConnection = sqlite3.Connection
+else:
+    _OwnConnection = own_connections.connection_class(sqlite3)
 
 
 class SetupCalls:
@@ -21,7 +27,7 @@ class SetupCalls:
         self.collations: dict[str, Compare] = {}  # by their names in upper case
 
 
-class RecordingConnection(sqlite3.Connection):
+class RecordingConnection(_OwnConnection):
     """A connection that adds its definitions to `recording`, while that is set."""
 
     recording: SetupCalls | None = None

@@ -30,6 +30,7 @@ from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import KIB, MIB
 from meshnode.runtime import verifier_pool
 from meshnode.runtime.runtime import Runtime
+from meshnode.util import own_connections
 from meshnode.util.child_processes import NO_WINDOW, start_process
 
 _SMALL_VALUE_BYTES: Final = 64 * KIB  # a row has at most 2,000 columns
@@ -147,7 +148,7 @@ def _stream_from_child(command: list[str], job: Job) -> Generator[Any]:
 def main() -> None:
     job: Job = pickle.load(sys.stdin.buffer)  # noqa: S301 - written by the parent
     for sqlite in job.modules:  # the limit applies to the whole library, so any connection can set it
-        with closing(sqlite.connect(":memory:")) as connection:
+        with closing(own_connections.connect(":memory:", sqlite)) as connection:
             connection.execute(f"PRAGMA hard_heap_limit = {HEAP_BYTES}")
     try:
         for result in job.results():

@@ -33,6 +33,7 @@ from meshnode.store.tables import adopted_files, queries, shapes
 from meshnode.store.tables.conversion import convert, sqlite_may_store
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.row_states import read_state
+from meshnode.util import own_connections
 
 _UNLOGGED_ROWS_ADVICE: Final = ": write them with `meshnode import`, or delete them"
 
@@ -294,7 +295,7 @@ class ShadowTable:
         self._names = tuple(destination.columns)
         self._affinities = [column.affinity for column in destination.columns.values()]
         self._key = tuple(column.name for column in destination.key)
-        self._connection = sqlite.connect(":memory:", isolation_level=None)
+        self._connection = own_connections.connect(":memory:", sqlite, isolation_level=None)
         declared = [
             f"c{at} {column.strict or column.affinity}" for at, column in enumerate(destination.columns.values())
         ]

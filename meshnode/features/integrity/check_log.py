@@ -30,6 +30,7 @@ from meshnode.store.sqlite import meta, row_hashes, stored_events
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.sqlite.u64 import from_sql
+from meshnode.util import own_connections
 
 KeyLookup: TypeAlias = Callable[[bytes], bytes | None]
 _Part: TypeAlias = tuple[int, int, int]  # a range of log positions, a site and a table
@@ -204,7 +205,7 @@ class RowEvents:
     def __init__(self, tx: Tx, sqlite: ModuleType) -> None:
         self._tx = tx
         self._added: list[tuple[int, bytes, int, bool]] = []
-        self._index = sqlite.connect(":memory:")
+        self._index = own_connections.connect(":memory:", sqlite)
         self._index.execute("PRAGMA temp_store = FILE")
         self._index.execute(f"PRAGMA temp.cache_size = -{CACHE_KIB}")
         self._index.execute(

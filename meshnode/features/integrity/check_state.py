@@ -30,6 +30,7 @@ from meshnode.store.sqlite import layouts, meta, migrations
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import adopted_files, catalog, origins, renames, shapes, whole_files
+from meshnode.util import own_connections
 
 UNREADABLE: Final = (
     *(CorruptStateError, CodecError, EnvelopeError, msgspec.DecodeError, struct.error),
@@ -73,7 +74,7 @@ def _columns(tx: Tx, table: str) -> list[tuple[str, str]]:
 @lru_cache(maxsize=2)
 def _expected_schema(sqlite: ModuleType) -> dict[str, list[tuple[str, str]]]:
     """Return the names in an undamaged schema, with the columns of each table."""
-    with closing(sqlite.connect(":memory:")) as connection:
+    with closing(own_connections.connect(":memory:", sqlite)) as connection:
         tx = Tx(connection, no_fault)
         migrations.migrate(tx)
         return {name: _columns(tx, name) for (name,) in tx.execute("SELECT name FROM sqlite_master").fetchall()}

@@ -18,6 +18,7 @@ from meshnode.runtime.bootstrap import JoinedMesh
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment, wall_ms
 from meshnode.store.sqlite import meta
+from meshnode.util import own_connections
 
 
 def take_over(home: Home, path: Path) -> bool:
@@ -29,7 +30,7 @@ def take_over(home: Home, path: Path) -> bool:
         mesh_id, founder, incarnation = (meta.read(tx, name) for name in (meta.MESH_ID, meta.FOUNDER, meta.INCARNATION))
         mesh = JoinedMesh(mesh_id, founder, key.site, tuple(all_records(tx)), ())
     create_private(copy := merge_files.backup_path(home, wall_ms()).with_suffix(".db"))
-    with closing(file.sqlite.connect(path)) as connection:
+    with closing(own_connections.connect(path, file.sqlite)) as connection:
         connection.execute("VACUUM INTO ?", (str(copy),))
     with closing(file.writer()) as database:
         engine = Engine.open(database, environment(file), None)

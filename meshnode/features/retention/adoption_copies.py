@@ -13,6 +13,7 @@ from meshnode.api.views.common import Values
 from meshnode.model.tokens import is_internal
 from meshnode.store.tables.adopted_files import AdoptedFile
 from meshnode.store.tables.definition import quote
+from meshnode.util import own_connections
 from meshnode.util.sqlite_uri import sqlite_uri
 
 BACKUPS: Final = "before-adopt"  # the folder in the home
@@ -43,7 +44,7 @@ def _may_hold(copy: Path, table: str, key: Values) -> bool:
     where = " AND ".join(f"t.{quote(column)} = ?" for column in key)
     select = f"SELECT 1 FROM {quote(table)} AS t WHERE {where}"  # noqa: S608
     try:
-        with closing(sqlite3.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)) as connection:
+        with closing(own_connections.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)) as connection:
             return connection.execute(select, list(key.values())).fetchone() is not None
     except sqlite3.Error as error:
         return "no such table" not in str(error)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import marshal
-import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from typing import BinaryIO, Final
@@ -23,6 +22,7 @@ from meshnode.features.table_files.records import BadRow, RawRow, UnreadableErro
 from meshnode.features.table_files.source import Source
 from meshnode.limits import EVENT_BYTES, MIB
 from meshnode.model.formatting import key_text
+from meshnode.util import own_connections
 
 PROBLEMS_LISTED: Final = 1000  # further bad rows are only counted
 DUPLICATES_LISTED: Final = 10
@@ -213,7 +213,7 @@ class SeenKeys:
     """Keeps key digests in a temporary database, which SQLite moves to disk when it grows. Not thread-safe."""
 
     def __init__(self) -> None:
-        self._database = sqlite3.connect("", check_same_thread=False)
+        self._database = own_connections.connect("", check_same_thread=False)
         self._database.execute("PRAGMA cache_size = -32768")
         self._database.execute("CREATE TABLE seen (digest BLOB PRIMARY KEY, line INTEGER) WITHOUT ROWID")
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import csv
+import importlib.util
 import re
 from collections.abc import Generator, Iterator
+from types import ModuleType
 from typing import BinaryIO, Final
 
 from meshnode.features.table_files import text_input
@@ -14,17 +15,30 @@ from meshnode.features.table_files.text_input import Lines, TooLongError, first_
 USUAL_DELIMITERS: Final = (",", ";", "\t", "|")
 
 
+def _own_csv_module() -> ModuleType:
+    """Load a second instance of the parser behind `csv`, whose limit on fields would be shared with the program."""
+    spec = importlib.util.find_spec("_csv")
+    assert spec is not None
+    assert spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    module.field_size_limit(text_input.LINE_CHARACTERS)
+    return module
+
+
+_CSV: Final = _own_csv_module()
+
+
 def read_records(
     file: BinaryIO, encoding: str, delimiter: str, *, padded: bool = False, within: int | None = None
 ) -> Generator[FileRecord | BadRow, None, None]:
     """Yield the file's records, or those `within` its first characters. `padded` strips spaces around cells."""
-    csv.field_size_limit(text_input.LINE_CHARACTERS)
     with open_text(file, encoding) as text:
         lines, record_lines = Lines(first_lines(text, within) if within else text), list[str]()
         reader = None
         while True:
             # After an error, a new reader continues with the next line.
-            reader = reader or csv.reader(
+            reader = reader or _CSV.reader(
                 _recording(lines, record_lines, delimiter), delimiter=delimiter, strict=True, skipinitialspace=padded
             )
             first_line = lines.number + 1
@@ -40,7 +54,7 @@ def read_records(
                     ) from error
                 reader = None
                 yield BadRow(first_line, str(error))
-            except csv.Error as error:
+            except _CSV.Error as error:
                 reader = None
                 if delimiter == "\t":  # many programs write TSV without quoting, so a quote is just a character
                     # The reader took the following lines for part of a quoted cell, so put them back.

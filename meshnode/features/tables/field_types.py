@@ -24,6 +24,7 @@ from meshnode.api.json_values import INTEGER_HIGH, INTEGER_LOW
 from meshnode.model.blobs import Attachment
 from meshnode.model.event import Scalar
 from meshnode.store.tables.affinity import Affinity
+from meshnode.util.decimals import EXACT
 
 _DECIMAL: Final = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+)?", re.ASCII)
 _SHOWN_CHARACTERS: Final = 60  # of a value quoted in an error
@@ -223,7 +224,7 @@ def _write_decimal(value: Any) -> str:
         raise _type_error("Decimal", value)
     if not value.is_finite():
         raise ValueError(f"{value!r} is not a finite number; use None for a missing value")
-    return str(value)
+    return EXACT.to_sci_string(value)
 
 
 def _read_decimal(value: Any) -> Decimal:
@@ -232,7 +233,7 @@ def _read_decimal(value: Any) -> Decimal:
     if not isinstance(value, str) or not _DECIMAL.fullmatch(value):
         raise _type_error("Decimal", value)
     try:
-        return Decimal(value)
+        return Decimal(value, EXACT)
     except InvalidOperation:
         raise _type_error("Decimal", value) from None
 

@@ -26,6 +26,7 @@ from meshnode.limits import MIB
 from meshnode.model.formatting import pluralize
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.definition import quote
+from meshnode.util import own_connections
 
 _VALUE_BYTES: Final = 64 * MIB
 _UNPAIRED_CELLS: Final = 500_000
@@ -109,7 +110,7 @@ class Comparison:
         if stored.content.files[file_no].size <= PLAIN_BYTES:
             image = self._read(stored, file_no)
             image[pages.JOURNAL_MODE] = b"\1\1"  # a database in memory cannot be in WAL mode
-            db = stack.enter_context(closing(sqlite3.connect(":memory:")))
+            db = stack.enter_context(closing(own_connections.connect(":memory:")))
             db.deserialize(image)
         elif self.folder is None:
             raise OverflowError

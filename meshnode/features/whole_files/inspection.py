@@ -18,6 +18,7 @@ from meshnode.features.whole_files.state import Defect, Reading
 from meshnode.features.whole_files.versions import COUNTED_ROWS, MAX_TABLES, PLAIN_BYTES, Content
 from meshnode.store.sqlite.database import read_text
 from meshnode.store.tables.definition import quote
+from meshnode.util import own_connections
 from meshnode.util.paths import file_size
 from meshnode.util.sqlite_uri import sqlite_uri
 
@@ -29,7 +30,7 @@ _QUEUE_NAME: Final = re.compile("dirty|dirtied|queue|pending", re.IGNORECASE)
 
 def open_copy(copy: Path) -> closing[sqlite3.Connection]:
     """Open a database that nothing else uses."""
-    db = sqlite3.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)
+    db = own_connections.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)
     db.text_factory = read_text
     return closing(db)
 

@@ -27,6 +27,7 @@ from meshnode.features.whole_files.state import Defect, Identity, Reading, Stamp
 from meshnode.features.whole_files.versions import MAX_TABLES, Content
 from meshnode.home.database_file import create_private
 from meshnode.limits import ATTACHMENT_BYTES
+from meshnode.util import own_connections
 from meshnode.util.file_birth import birth_of
 from meshnode.util.file_locks import is_being_written
 from meshnode.util.paths import file_size
@@ -228,7 +229,7 @@ def _copy_with_wal(handle: Handle, copy: Path, progress: Progress) -> None:
     with app_file.transaction(db):
         cookie = app_file.schema_version(db)  # also pins the snapshot, or every commit would restart the copy
         page_size = db.execute("PRAGMA page_size").fetchone()[0]
-        with closing(sqlite3.connect(copy)) as target:
+        with closing(own_connections.connect(copy)) as target:
             target.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
             db.backup(
                 target,

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable
+import sqlite3
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final
@@ -19,6 +20,7 @@ from meshnode.features.tables.sql_query import Params, SqlQuery
 from meshnode.home.database_file import DatabaseFile
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.reader import Reader
+from meshnode.util.own_connections import STORABLE
 
 _OPEN_S: Final = 0.5
 _IN_DATE_FUNCTION: Final = re.compile(
@@ -28,10 +30,21 @@ _IN_DATE_FUNCTION: Final = re.compile(
 
 def checked_query(sql: str, params: Params, row: type[Any]) -> SqlQuery:
     """Refuse a datetime outside a date function. Compared with text in another form, it would select other rows."""
-    query = SqlQuery(sql, params, row)
+    query = SqlQuery(sql, _adapted(params), row)
     if not all(map(_IN_DATE_FUNCTION.search, texts_before(sql, params, datetime))):
         raise UsageError("a datetime must be the argument of a date function, as in `julianday(at) >= julianday(?)`")
     return query
+
+
+def _adapted(params: Params) -> Params:
+    """Apply the application's adapters to storable values, as its connections did when they stored such values."""
+
+    def adapt(value: object) -> object:
+        return sqlite3.adapt(value, sqlite3.PrepareProtocol, value) if isinstance(value, STORABLE) else value
+
+    if isinstance(params, Mapping):
+        return {name: adapt(value) for name, value in params.items()}
+    return [*map(adapt, params)] if isinstance(params, list | tuple) else params
 
 
 class Readers:

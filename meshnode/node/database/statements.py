@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from meshnode.features.app_files import app_file, sql_text
 from meshnode.store.tables.adopted_files import is_capture_trigger
+from meshnode.util import own_connections
 
 Authorizer: TypeAlias = Callable[[int, str | None, str | None, str | None, str | None], int]
 
@@ -38,6 +39,8 @@ _CAPTURE_ACTIONS: Final = frozenset(  # what the node's triggers do, apart from 
 # A literal. It cannot cover the written table's name, which comes first or after the parenthesis that ends a WITH.
 _VALUE: Final = re.compile(r"(?<=[(,=<>])\s*(?:'[^')]*'|-?[0-9][0-9.]*)")
 REMEMBERED: Final = 256  # statements
+
+_BINDER: Final = own_connections.binder_of(sqlite3)
 
 
 class Statement(NamedTuple):
@@ -204,11 +207,19 @@ class Statements:
         return sqlite3.SQLITE_DENY if answer == sqlite3.SQLITE_IGNORE else answer
 
     def own_cursor(self, db: sqlite3.Connection) -> sqlite3.Cursor:
-        """Return a cursor for the node's statements. It has no row factory, and needs no authorization."""
-        return sqlite3.Cursor(db) if self._application is None else _OwnCursor(db, self)
+        """Return a cursor for the node's statements. It has no row factory or adapters, and needs no authorization."""
+        if self._application is not None:
+            return _OwnCursor(db, self)
+        return _PlainCursor(db) if _BINDER.adapted_types() else sqlite3.Cursor(db)  # which is quicker
 
 
-class _OwnCursor(sqlite3.Cursor):
+class _PlainCursor(sqlite3.Cursor):
+    def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        _BINDER.execute(sqlite3.Cursor.execute, self, sql, parameters)
+        return self
+
+
+class _OwnCursor(_PlainCursor):
     def __init__(self, db: sqlite3.Connection, statements: Statements) -> None:
         super().__init__(db)
         self._statements = statements

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from meshnode.errors import REPAIR_ADVICE, DamagedError, NoRoomError, NotAllowedError, StoreError
 from meshnode.limits import MIB
+from meshnode.util import own_connections
 from meshnode.util.sqlite_uri import sqlite_uri
 
 KEY_BYTES: Final = 32
@@ -83,7 +84,7 @@ def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
     if _inode(path) in _encrypted_here:
         return True
     try:
-        with closing(sqlite.connect(sqlite_uri(path, "ro", immutable=True), uri=True)) as connection:
+        with closing(own_connections.connect(sqlite_uri(path, "ro", immutable=True), sqlite, uri=True)) as connection:
             connection.execute("PRAGMA schema_version").fetchone()
     except sqlite.DatabaseError as error:
         name = getattr(error, "sqlite_errorname", "")
@@ -93,16 +94,18 @@ def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
     return False
 
 
-def connect(sqlite: ModuleType, target: str, key: bytes | None, **options: Any) -> Any:
-    """Open a connection with a DB-API module. `key` is None for an unencrypted file.
+def connect(sqlite: ModuleType, target: str, key: bytes | None, *, adapts: bool = False, **options: Any) -> Any:
+    """Open a connection with a DB-API module. `key` is None for an unencrypted file. Only one that `adapts` applies the
+    module's adapters, for an application's own SQL.
 
     Raises the module's DatabaseError if the file cannot be read, and StoreError if the module is too old.
     """
     if problem := version_problem(sqlite.sqlite_version_info):
         raise StoreError(f"{problem}: {UPGRADE_SQLITE}")
+    factory = sqlite.Connection if adapts else own_connections.connection_class(sqlite)
     if key is None:
-        return flush_fully(sqlite.connect(target, **options))
-    connection = sqlite.connect(target, factory=_tracked_connection_class(sqlite), **options)
+        return flush_fully(own_connections.connect(target, sqlite, factory=factory, **options))
+    connection = own_connections.connect(target, sqlite, factory=_tracked_connection_class(factory), **options)
     try:
         connection.execute("PRAGMA cipher_log_level = NONE")  # SQLCipher logs to stderr by default
         connection.execute(f"PRAGMA key = {_literal(key)}")
@@ -156,7 +159,7 @@ def allow_schema_edits(sqlite: ModuleType, connection: Any) -> None:
         connection.setconfig(_DBCONFIG_DEFENSIVE, False)
         return
     # Older versions cannot change the mode, so check that it is off by default.
-    with closing(sqlite.connect(":memory:")) as probe:
+    with closing(own_connections.connect(":memory:", sqlite)) as probe:
         probe.execute("PRAGMA writable_schema = ON")
         try:
             probe.execute("DELETE FROM sqlite_master")
@@ -213,8 +216,8 @@ def _inode(path: Path) -> _Inode:
 
 
 @lru_cache(maxsize=4)
-def _tracked_connection_class(sqlite: ModuleType) -> type[Any]:
-    return type("Connection", (_Tracked, sqlite.Connection), {})
+def _tracked_connection_class(base: type[Any]) -> type[Any]:
+    return type("Connection", (_Tracked, base), {})
 
 
 def rekey(connection: Any, key: bytes) -> None:

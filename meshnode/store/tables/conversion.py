@@ -10,15 +10,15 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping, Sequence
-from decimal import ROUND_HALF_UP, Context
 from operator import itemgetter
 from typing import Any, Final
 
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.affinity import Affinity, reads_as_number
 from meshnode.store.tables.definition import quote
+from meshnode.util import decimals
 
-_FIFTEEN_DIGITS: Final = Context(prec=15, rounding=ROUND_HALF_UP)
+_FIFTEEN_DIGITS: Final = decimals.context(15)
 _PLAIN_EXPONENTS: Final = range(-4, 15)  # other floats are written with an exponent
 _INTEGER: Final = re.compile(r"\s*+([+-]?)0*([0-9]{1,19})\s*\Z")
 _TOLERANCE: Final = 1e-14  # relative; a little more than rounding to 15 digits loses

@@ -16,6 +16,7 @@ from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import app_file, commits, migration_record, setup
 from meshnode.features.app_files.app_file import Stamp
 from meshnode.store.tables.adopted_files import FileState
+from meshnode.util import own_connections
 from meshnode.util.paths import inode
 
 
@@ -28,7 +29,7 @@ def or_substitute(session: Session, db: sqlite3.Connection) -> Iterator[sqlite3.
         return
     if not session.access.is_alone:
         setup.use_wal(db)  # now, because that fails while the application is writing
-    with closing(sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)) as substitute:
+    with closing(own_connections.connect(":memory:", isolation_level=None, check_same_thread=False)) as substitute:
         if session.state.is_empty:  # otherwise the file is new or was deleted, and the round gives it a position
             _create_tables(session, substitute)
         try:
