@@ -215,8 +215,8 @@ def test_sets_and_objects_get_the_changes_of_both_sides(rng):
         old, one, other = versions = [rng.sample("abcdef", rng.randint(0, 6)) for _ in range(3)]
         expected = sorted({*one} & {*other} | {*one, *other} - {*old})
         assert sorted(json.loads(merge("set", *map(json.dumps, versions)))) == expected
-        objects = (json.dumps({"inner": dict.fromkeys(each, 1)}) for each in versions)
-        assert json.loads(merge("json", *objects)) == {"inner": dict.fromkeys(expected, 1)}
+        objects = (json.dumps({"inner": dict.fromkeys(each, True)}) for each in versions)
+        assert json.loads(merge("json", *objects)) == {"inner": dict.fromkeys(expected, True)}
 
 
 def test_sums_are_exact_in_any_order(rng):
