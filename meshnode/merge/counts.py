@@ -2,6 +2,7 @@
 
 If `desk` and `lap` each lower a stock from 10 to 9, they may have sold two items, or both corrected one mistake. Only a
 person knows which. So concurrent writes of one number are a conflict if each side has a *change* that the other lacks.
+That includes a number inside JSON.
 
 A change is any write of the cell but these, which give the same result however many devices make them:
 
@@ -20,6 +21,7 @@ from typing import Final, NamedTuple
 
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.heads import Kind, RowHeads, Write
+from meshnode.merge.json_text import changes_number
 from meshnode.merge.rules import merged_value
 from meshnode.model.ancestry import NOTHING, Ranges, reading_of
 from meshnode.model.event import Cell
@@ -27,11 +29,17 @@ from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
 
 _DECIMAL: Final = re.compile(r"-?(0|[1-9][0-9]{0,27})(\.[0-9]{1,28})?")
+_JSON_WITH_NUMBER: Final = re.compile(r"\s*(?=[{\[]).*?[:,\[]\s*-?[0-9]", re.DOTALL)
 
 
 def is_number(value: object) -> bool:
     """Return whether a cell has a number. A `Decimal` field, or a number in a TEXT column, is stored as its digits."""
     return type(value) in (int, float) or (type(value) is str and _DECIMAL.fullmatch(value) is not None)
+
+
+def may_count(value: object) -> bool:
+    """Return whether a cell has a number, or JSON that may contain one."""
+    return is_number(value) or (type(value) is str and _JSON_WITH_NUMBER.match(value) is not None)
 
 
 def is_flag_value(value: object) -> bool:
@@ -63,7 +71,10 @@ class CountedCell:
             return False
         if self._has_conversion(ours, theirs) != self._has_conversion(theirs, ours):
             return False  # the units may differ; the other side's migration makes that a conflict
-        is_unchanged = self._start(ours, theirs) == one.cells[self.name] == other.cells[self.name]
+        start, value = self._start(ours, theirs), one.cells[self.name]
+        if isinstance(value, str) and not is_number(value):
+            return changes_number(start if isinstance(start, str) else "{}", value)
+        is_unchanged = start == value == other.cells[self.name]
         return self.is_total or not is_unchanged  # the rows behind a total may have changed all the same
 
     def may_be_flag(self) -> bool:

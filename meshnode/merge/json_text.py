@@ -43,6 +43,24 @@ def merge_json(ancestor: str, edit: str, winner: str) -> str:
     return _merge_parsed(_merge_members, ancestor or "{}", edit, winner)
 
 
+def changes_number(before: str, after: str) -> bool:
+    """Return whether both texts are JSON, and a number has changed from one to the other."""
+    try:
+        return _changes_number(_parse_untrusted(before), _parse_untrusted(after))
+    except (UnmergeableError, ValueError, ArithmeticError, RecursionError):
+        return False
+
+
+def _changes_number(old: Any, new: Any) -> bool:
+    """Return whether a number in `new` differs from the one in its place in `old`. A missing member counts as zero."""
+    if isinstance(new, dict):
+        members = old if isinstance(old, dict) else {}
+        return any(_changes_number(members.get(name), each) for name, each in new.items())
+    if isinstance(new, list):
+        return isinstance(old, list) and any(map(_changes_number, old, new))
+    return isinstance(new, _Number) and new != (old if isinstance(old, _Number) else _Number("0"))
+
+
 def _merge_parsed(merge: Callable[[Any, Any, Any], Any], ancestor: str, edit: str, winner: str) -> str:
     """Parse the three texts and merge them. A result that equals one side keeps that side's formatting."""
     try:
@@ -76,16 +94,21 @@ def _merge_elements(old: Any, edited: Any, winning: Any) -> list[Any]:
 def _merge_members(old: Any, edited: Any, winning: Any) -> Any:
     """Merge objects member by member. Any other value may have been changed by only one side, or by both alike.
 
+    Two equal changes of a number are a conflict, since both may count (`merge/counts.py`).
     `old` is the common ancestor. `_ABSENT` stands for a member that a side lacks, so removals merge like any change.
     """
     if isinstance(edited, dict) and isinstance(winning, dict) and (old is _ABSENT or isinstance(old, dict)):
         sides: tuple[Any, ...] = ({} if old is _ABSENT else old, edited, winning)
         merged = {name: _merge_members(*[side.get(name, _ABSENT) for side in sides]) for name in winning | edited}
         return {name: value for name, value in merged.items() if value is not _ABSENT}
-    if edited in (old, winning):
+    if edited == old:
         return winning
     if winning == old:
         return edited
+    if edited == winning:
+        if _changes_number(old, edited):
+            raise UnmergeableError("both changed a number in the same way, and each change may count")
+        return winning
     raise UnmergeableError("both changed the same JSON member")
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from meshnode.limits import MERGE_CHARACTERS
 from meshnode.merge.differences import UnmergeableError
-from meshnode.merge.json_text import merge_json, merge_set
+from meshnode.merge.json_text import changes_number, merge_json, merge_set
 from meshnode.merge.text import merge_text
 from meshnode.model.blobs import LargeValue, reference_in
 from meshnode.model.event import Cell, Scalar
@@ -52,7 +52,7 @@ def merged_value(rule: MergeRule, ancestor: Cell, edit: Cell, winner: Cell, *, i
         if isinstance(ancestor, str | bytes) or not (isinstance(edit, int | float) and isinstance(winner, int | float)):
             raise UnmergeableError("a value is not a number")
         return _add(ancestor or 0, edit, winner)
-    if edit == winner:
+    if edit == winner and not (rule is MergeRule.JSON and _changes_number(ancestor, edit)):
         return winner
     if not (isinstance(ancestor, str | None) and isinstance(edit, str) and isinstance(winner, str)):
         raise UnmergeableError("a value is not text")
@@ -62,6 +62,10 @@ def merged_value(rule: MergeRule, ancestor: Cell, edit: Cell, winner: Cell, *, i
     if max(map(len, texts)) > MERGE_CHARACTERS:
         raise UnmergeableError(f"a value has over {MERGE_CHARACTERS:,} characters")
     return merge_text(*texts, ignore_moves=True) if ignore_moves else _TEXT_MERGES[rule](*texts)
+
+
+def _changes_number(ancestor: Scalar, edit: Scalar) -> bool:
+    return isinstance(ancestor, str | None) and isinstance(edit, str) and changes_number(ancestor or "{}", edit)
 
 
 def _add(ancestor: float, edit: float, winner: float) -> float:

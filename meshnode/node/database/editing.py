@@ -22,7 +22,7 @@ from meshnode.features.tables.base_edits import EarlierSaves
 from meshnode.features.tables.row_writes import Intent, RequestedWrite
 from meshnode.features.tables.save_bases import fields_as_read
 from meshnode.features.tables.seen_rows import Source
-from meshnode.merge.counts import is_number
+from meshnode.merge.counts import may_count
 from meshnode.merge.rules import CONFLICT, merge_values
 from meshnode.model.collations import fold_case
 from meshnode.model.schema_records import MergeRule
@@ -190,7 +190,7 @@ def _update(db: Connection, edit: _Edit, key: Key, rules: Mapping[str, MergeRule
         merged = merge_values(rules[column], ancestor, ours, theirs) if can_merge else CONFLICT
         if merged is not CONFLICT:
             cells[column] = merged
-        elif ours != theirs or (is_number(ours) and column not in edit.maybe_reread):  # equal changes may both count
+        elif ours != theirs or (may_count(ours) and column not in edit.maybe_reread):  # equal changes may both count
             stale[column] = ancestor
     assignments = ", ".join(f"{quote(column)} = ?" for column in cells)
     db.execute(f"UPDATE {table.quoted} SET {assignments} {where}", (*cells.values(), *key))  # noqa: S608

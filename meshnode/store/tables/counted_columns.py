@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from meshnode.merge.counts import CountedColumn, is_flag_value, is_number
+from meshnode.merge.counts import CountedColumn, is_flag_value, may_count
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank, hlc_of_rank
@@ -47,7 +47,7 @@ class CountedColumns:
 
     def among(self, cells: Mapping[str, Cell]) -> list[str]:
         """Return the columns in which these cells may be counts."""
-        return [name for name, value in cells.items() if is_number(value) and self.get(name)]
+        return [name for name, value in cells.items() if may_count(value) and self.get(name)]
 
     def holds_only_flags(self, name: str) -> bool:
         if name not in self._flags:

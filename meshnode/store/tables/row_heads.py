@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final
 
-from meshnode.merge.counts import CountedCell, is_number
+from meshnode.merge.counts import CountedCell, may_count
 from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
 from meshnode.merge.rows import RowState
 from meshnode.model import ancestry
@@ -201,7 +201,7 @@ class LoggedCounts:
 
     def are_separate(self, one: Write, other: Write, column: str) -> bool:
         """Return whether both writes have changed a count, each without the other's change."""
-        if one is other or not all(is_number(each.cells.get(column)) for each in (one, other)):
+        if one is other or not all(may_count(each.cells.get(column)) for each in (one, other)):
             return False
         cell = self.cell(column)
         return cell is not None and cell.are_separate(one, other) and not self.is_flag(cell)

@@ -304,3 +304,45 @@ async def test_a_repeated_save_is_one_change(names_base, copies):
         saves = [await items.upsert(replace(row) if copies else row, base=base) for _ in range(3)]
         assert [each.events for each in saves] == [1, 0, 0]
         assert await node.conflicts() == []
+
+
+@pytest.mark.parametrize("rule", [{}, {"stock": "json"}], ids=["no rule", "json"])
+async def test_equal_changes_of_a_number_in_json_are_a_conflict(rule):
+    edits = {
+        "lowered": '{"tea": 9, "open": false}',
+        "first": '{"tea": 10, "jam": 1, "open": false}',
+        "flag": '{"tea": 10, "open": true, "jam": 0}',
+    }
+    async with LocalMesh("a", "b") as mesh:
+        a, _ = mesh
+        await a.add_table("items", {"id": "TEXT"}, {"stock": "TEXT"}, merge=rule)
+        for key in edits:
+            await a.put("items", {"id": key}, {"stock": '{"tea": 10, "open": false}'})
+        await listed(mesh)
+        for key, value in edits.items():
+            await put(mesh, {"id": key}, stock=value)
+        assert sorted(each.key["id"] for each in await listed(mesh)) == ["first", "lowered"]
+        for each in await a.conflicts():
+            assert (await a.settle_conflicts([each.id], choice="value", value='{"tea": 8}'))[0].settled
+        assert await values(mesh, key={"id": "lowered"}) == {'{"tea": 8}'}
+
+
+@dataclass
+class Shelf:
+    id: str
+    stock: dict[str, int]
+
+
+@pytest.mark.parametrize("rule", [{}, {"stock": "json"}], ids=["no rule", "json"])
+async def test_a_dict_field_counts_each_read_once(rule):
+    async with LocalMesh("a", "b") as mesh:
+        here, there = [await node.table("shelves", Shelf).create(key="id", merge=rule) for node in mesh]
+        await here.upsert(Shelf("top", {"tea": 10, "jam": 5}))
+        await mesh.wait_synced()
+        shelf, other = await here.get("top"), await there.get("top")
+        sold = replace(other, stock={"tea": 9, "jam": 5})
+        for _ in range(2):
+            await there.upsert(sold, base=other)
+        assert await listed(mesh) == []
+        await here.upsert(replace(shelf, stock={"tea": 9, "jam": 5}), base=shelf)
+        assert [each.column for each in await listed(mesh)] == ["stock"]
