@@ -12,7 +12,8 @@ from __future__ import annotations
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, reduce
+from operator import or_
 from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
@@ -202,10 +203,10 @@ Claims: TypeAlias = Mapping[str | None, Claim]
 _NO_CLAIMS: Final[Claims] = {None: Claim(reading(Hlc(U64_MAX, U64_MAX)))}
 
 
-def encode(claims: Claims, *, is_annotation: bool = False, follows: Rank | None = None) -> bytes:
+def encode(claims: Claims, *, is_annotation: bool = False, follows: Collection[Rank] = ()) -> bytes:
     """Return the ancestry cell. Past the limits it leaves out the oldest ranges, which can only add conflicts.
 
-    The write that the event `follows` is named in a claim for no column, so the event does not include it.
+    The writes that the event `follows` are named in a claim for no column, so the event does not include them.
     """
     if len(claims) == 1 and not (is_annotation or follows) and (simple := _encode_simple(claims[None])):
         return simple
@@ -219,7 +220,7 @@ def encode(claims: Claims, *, is_annotation: bool = False, follows: Rank | None 
         for claim, names in columns_by_claim.items():
             groups.append(cbor.array((cbor.dump(names, floats=False), *claim)))
         if follows:
-            named = Claim(0, Ranges.up_to(follows, 0))
+            named = Claim(0, reduce(or_, (Ranges.up_to(each, 0) for each in follows)))
             groups.append(cbor.array((cbor.array(()), *_encode_claim(named, ranges_per_author))))
         cell = is_annotation.to_bytes() + cbor.array(groups)  # an annotation is an event that writes no cell
         if len(cell) <= ANCESTRY_BYTES or not ranges_per_author:

@@ -28,7 +28,10 @@ WRITE: Final = "write"  # two events conflict
 VALUE: Final = "value"  # a value of an adopted file has lost
 INCOMPLETE: Final = "incomplete"  # a file hides what an edit has left of a deleted row
 
-COMPUTED_TOTAL: Final = "in doubt: the application's triggers give this total another value"  # a `Detail.text`
+# The values of `Detail.text` for totals (`features/adoption/showing/wrong_totals.py`).
+COMPUTED_TOTAL: Final = "in doubt: the application's triggers give this total another value"
+UNCHECKED_TOTAL: Final = "in doubt: this total could not be checked against the rows behind it"
+UNCHECKED_ROW: Final = "in doubt: the totals that depend on this row could not be checked"
 
 _DIRECTLY_COMPARABLE: Final = (type(None), bool, int, str, bytes)
 
@@ -130,6 +133,16 @@ class Detail(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         if self.kind == Kind.INVALID and not self.refusal:  # earlier releases stored only "hidden: REFUSAL"
             msgspec.structs.force_setattr(self, "refusal", self.text.partition(": ")[2])
+
+    @property
+    def doubts_total(self) -> bool:
+        """Whether it says that a total may be wrong. No device has written its first side."""
+        return self.text in (COMPUTED_TOTAL, UNCHECKED_TOTAL, UNCHECKED_ROW)
+
+    @property
+    def is_unchecked_row(self) -> bool:
+        """Whether it is about a row behind a total. `column` then names the total, with its table."""
+        return self.text == UNCHECKED_ROW
 
 
 def conflict_id(schema: str, table: str, key_bytes: bytes, column: str | None, one: Rank, other: Rank) -> bytes:

@@ -232,7 +232,9 @@ class AncestryWriter:
         is_default = countOf(claims.values(), self._default) == len(claims) and not (change.lost or self._is_explicit)
         covers_claims = columns is None or (not is_annotation and claims.keys() <= written.keys())
         names_no_write = is_default or row.state.columns.keys().isdisjoint(written)
-        follows = self._foreign_insert(row.state) if names_no_write and not (is_annotation or earlier.claims) else None
+        follows = [*view.follows]
+        if names_no_write and not (is_annotation or earlier.claims):
+            follows += filter(None, [self._foreign_insert(row.state)])
         if is_default and covers_claims and not follows:
             yield change
         elif is_annotation:

@@ -57,6 +57,7 @@ class View(msgspec.Struct, frozen=True):
     uncertain: Collection[str] = ()  # the sums that an insert or a migration has set, and that may hold an increment
     deliberate: Collection[str | None] = ()  # the columns in which it closes a cycle or decides; None: a chosen delete
     undoes: Mapping[str, Ranges] = {}  # the columns with a merge rule that get an inverse, with the writes it undoes
+    follows: Collection[bytes] = ()  # the clocks of writes to other columns that its author's triggers have seen
 
     def unseen(self, replaced: Iterable[str], *, is_delete: bool) -> dict[str, Any]:
         """Return the `stale` columns, and the unread ones among those whose values the write has `replaced`."""

@@ -34,10 +34,6 @@ _STOP: Final = dict.fromkeys(("IGNORE", "FAIL"), "RAISE(IGNORE)")
 _CONTINUE: Final = dict.fromkeys(_STOP, "NULL")
 _PASS: Final = dict.fromkeys(("ABORT", "ROLLBACK"), "NULL")
 _CASCADE: Final = "meshnode_cascade"
-_TRIGGERS: Final = (
-    "SELECT 'main', rowid, name, sql FROM main.sqlite_master WHERE type = 'trigger'"
-    " UNION ALL SELECT 'temp', rowid, name, sql FROM temp.sqlite_master WHERE type = 'trigger'"
-)
 
 
 class _Copy(NamedTuple):
@@ -95,11 +91,10 @@ def load(db: sqlite3.Connection, tables: Iterable[AppTable]) -> None:
 
 def load_for_replay(db: sqlite3.Connection) -> None:
     """Load a schema with the capture triggers, and all that the application's triggers write, but not their checks."""
-    found = db.execute(_TRIGGERS).fetchall()
     capturing = [
         _Copy(rowid, name, sql_text.split_trigger(sql).table, sql, writes=True, database=database)
-        for database, rowid, name, sql in found
-        if is_capture_trigger(name)
+        for database, rowid, name, sql in sql_text.stored_triggers(db)
+        if is_capture_trigger(name) and isinstance(sql, str)
     ]
     _load(db, {}, [*_copy_triggers(db, {}), *capturing])
 
@@ -142,7 +137,7 @@ def _copy_triggers(db: sqlite3.Connection, synced: Mapping[str, AppTable]) -> li
     that only validate are dropped, since they passed on the other device.
     """
     copies = []
-    for database, rowid, name, sql in db.execute(_TRIGGERS):
+    for database, rowid, name, sql in sql_text.stored_triggers(db):
         if is_capture_trigger(name):
             continue
         if not isinstance(sql, str):

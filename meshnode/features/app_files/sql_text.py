@@ -26,6 +26,13 @@ _SAME_AS_IN_ROW: Final = re.compile(
 )
 
 
+class StoredTrigger(NamedTuple):
+    database: str  # "main", or "temp" for one that the application's `setup` has created
+    rowid: int
+    name: str
+    sql: str | bytes  # bytes if it is not UTF-8
+
+
 class Trigger(NamedTuple):
     """A trigger, split into its header and the statements of its body."""
 
@@ -101,10 +108,15 @@ def index_parts(create_index: str) -> tuple[tuple[str, ...], str | None]:
     return tuple(text_of(create_index, term) for term in terms), text_of(create_index, condition) if condition else None
 
 
+def stored_triggers(db: Queryable) -> list[StoredTrigger]:
+    """Return the triggers of the main database, and the temporary ones."""
+    query = "SELECT '{0}', rowid, name, sql FROM {0}.sqlite_master WHERE type = 'trigger'"
+    return [StoredTrigger(*row) for name in ("main", "temp") for row in db.execute(query.format(name)).fetchall()]
+
+
 def triggers(db: Queryable) -> list[Trigger]:
     """Return the triggers of the main database, except those whose SQL is not valid text."""
-    found = db.execute("SELECT sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall()
-    return [split_trigger(sql) for (sql,) in found if isinstance(sql, str)]
+    return [split_trigger(x.sql) for x in stored_triggers(db) if x.database == "main" and isinstance(x.sql, str)]
 
 
 @lru_cache(maxsize=_CACHED)

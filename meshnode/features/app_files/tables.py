@@ -182,6 +182,18 @@ class AppTable:
     has_loose_key: bool = False  # nothing keeps that key unique; of the rows with one key, only the first syncs
     totals: frozenset[str] = frozenset()  # the columns that triggers write, once `totals.with_totals` has found them
     firing: Firing | None = None  # the writes that fire triggers which write synced rows, likewise
+    trigger_verbs: frozenset[str] = frozenset()  # how triggers write it, likewise; an upsert or REPLACE also updates
+
+    @cached_property
+    def amounts(self) -> list[str]:
+        """The totals that triggers add up. A log has none, since they only insert into it."""
+        references = {name for each in self.references for name in each.columns}
+        return sorted(self.totals - self.claimed - references) if "UPDATE" in self.trigger_verbs else []
+
+    @property
+    def is_tally(self) -> bool:
+        """Whether triggers create the rows of its totals."""
+        return bool(self.amounts) and "INSERT" in self.trigger_verbs
 
     @cached_property
     def quoted(self) -> str:

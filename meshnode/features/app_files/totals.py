@@ -23,10 +23,6 @@ from meshnode.model.schema_records import Firing
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.definition import quote
 
-_TRIGGERS: Final = (
-    "SELECT name, sql FROM main.sqlite_master WHERE type = 'trigger'"
-    " UNION ALL SELECT name, sql FROM temp.sqlite_master WHERE type = 'trigger'"
-)
 _ROWID: Final = (("rowid",), ("oid",), ("_rowid_",))
 _VERBS: Final = {sqlite3.SQLITE_INSERT: "INSERT", sqlite3.SQLITE_UPDATE: "UPDATE", sqlite3.SQLITE_DELETE: "DELETE"}
 
@@ -36,11 +32,12 @@ class _Write(NamedTuple):
 
     table: str
     column: str | None  # None for a delete, or a key column
+    verb: str
     is_stamp: bool  # it sets something like a modification time, in the row that fired the trigger
 
 
 def with_totals(db: sqlite3.Connection, tables: Sequence[AppTable]) -> list[AppTable]:
-    """Return the tables with their `totals` and `firing`."""
+    """Return the tables with their `totals`, `firing` and `trigger_verbs`."""
     triggers = _Triggers(db, tables)
     written = {each for table, verb in triggers.events for each in triggers.writes(table, verb)}
     return [
@@ -48,6 +45,7 @@ def with_totals(db: sqlite3.Connection, tables: Sequence[AppTable]) -> list[AppT
             table,
             totals=frozenset(each.column for each in written if each.table == table.name and each.column),
             firing=_firing(triggers, table, tables) if written else None,
+            trigger_verbs=frozenset(each.verb for each in written if each.table == table.name),
         )
         for table in tables
     ]
@@ -78,12 +76,11 @@ class _Triggers:
     """The application's triggers. Tables and views are given by their folded names."""
 
     def __init__(self, db: sqlite3.Connection, tables: Sequence[AppTable]) -> None:
-        found = db.execute(_TRIGGERS).fetchall()
         self._db = db
         self._synced = {fold_case(each.name): each for each in tables}
         self._by_name = {
             name: sql_text.split_trigger(sql)
-            for name, sql in found
+            for _, _, name, sql in sql_text.stored_triggers(db)
             if isinstance(sql, str) and not is_capture_trigger(name)
         }
         self.events = {(each.table, _verb_of(each)) for each in self._by_name.values()}
@@ -131,9 +128,18 @@ class _Triggers:
         for source in reached:
             for trigger in (each for each in self._by_name.values() if each.table == source):
                 for target, step in ((name, sql) for name, sql in trigger.steps if name):
-                    yield from self._synced_part(trigger, target, sql_text.verb(step), None)
+                    for column in self._assigned(target, step):
+                        yield from self._synced_part(trigger, target, sql_text.verb(step), column)
                     if target not in reached:
                         reached.append(target)
+
+    def _assigned(self, target: str, step: str) -> Sequence[str | None]:
+        """Return the columns that an UPDATE of a synced table sets. None stands for all that another step writes."""
+        if target not in self._synced or sql_text.verb(step) != "UPDATE":
+            return [None]
+        names = {*map(fold_case, self._synced[target].names)}
+        whole = sql_text.only_assigning(step, names)
+        return [name for name in names if sql_text.only_assigning(step, names - {name}) != whole]
 
     def _synced_part(self, trigger: Trigger | None, target: str, verb: str, column: str | None) -> list[_Write]:
         """Return what syncs of a trigger's write to one column, or else to whole rows."""
@@ -141,7 +147,16 @@ class _Triggers:
             return []
         is_stamp = trigger is not None and trigger.table == target and _only_stamps(trigger, table)
         names = [each for each in table.names if column is None or fold_case(each) == fold_case(column)]
-        return [_Write(table.name, x if x in table.columns and verb != "DELETE" else None, is_stamp) for x in names]
+        columns = [name if name in table.columns and verb != "DELETE" else None for name in names]
+        verbs = [verb] if verb in ("UPDATE", "DELETE") else _verbs_of_insert(trigger, table)
+        return [_Write(table.name, name, each, is_stamp) for name in columns for each in verbs]
+
+
+def _verbs_of_insert(trigger: Trigger | None, table: AppTable) -> list[str]:
+    """Return INSERT, and UPDATE too if a trigger's insert may take the place of a row, which SQLite does not tell."""
+    steps = [step for target, step in trigger.steps if target == fold_case(table.name)] if trigger else []
+    replaces = any(sql_tokens.has_keyword(step, word) for step in steps for word in ("REPLACE", "UPDATE", "DELETE"))
+    return ["INSERT", "UPDATE"] if replaces or sql_tokens.has_keyword(table.sql, "REPLACE") else ["INSERT"]
 
 
 def _verb_of(trigger: Trigger) -> str:

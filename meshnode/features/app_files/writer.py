@@ -98,7 +98,7 @@ def remove_duplicates(db: sqlite3.Connection, edit: Edit) -> list[Edit]:
         return []
     key, (terms, indexed) = table.key_of(edit.before), table.key_index
     same_key = f"{indexed} AND ({terms}) = ({', '.join('?' * len(key))})"
-    count = _execute(db, f"DELETE FROM {table.quoted} WHERE {same_key} AND NOT {table.key_condition}", (*key, *key))  # noqa: S608
+    count = execute(db, f"DELETE FROM {table.quoted} WHERE {same_key} AND NOT {table.key_condition}", (*key, *key))  # noqa: S608
     after = edit.after or edit.successor
     return [Edit(edit.row, table, None, after)] * count if after else []
 
@@ -130,7 +130,7 @@ def _replacement(db: sqlite3.Connection, edit: Edit) -> Values | None:
     return edit.before if edit.deleted and not db.execute(second_row).fetchall() else edit.successor
 
 
-def _execute(db: sqlite3.Connection, sql: str, values: Sequence[Any]) -> int:
+def execute(db: sqlite3.Connection, sql: str, values: Sequence[Any]) -> int:
     """Run a statement and return its row count. Raises StoreError if it fails through no fault of the row."""
     try:
         return db.execute(sql, values).rowcount
@@ -154,7 +154,7 @@ def _compiles(db: sqlite3.Connection, sql: str, values: Sequence[Any]) -> bool:
 
 def _delete(db: sqlite3.Connection, edit: Edit) -> None:
     table = edit.table
-    _execute(db, f"DELETE FROM {table.quoted} WHERE {table.key_condition}", table.key_of(edit.before or {}))  # noqa: S608
+    execute(db, f"DELETE FROM {table.quoted} WHERE {table.key_condition}", table.key_of(edit.before or {}))  # noqa: S608
 
 
 def _update(db: sqlite3.Connection, edit: Edit) -> None:
@@ -178,7 +178,7 @@ def _insert(db: sqlite3.Connection, edit: Edit) -> None:
     table = edit.table
     local = {**table.blanks, **(edit.local or {})}
     values = [*map((edit.after or {}).get, table.names), *local.values()]
-    _execute(db, _insert_sql(table.quoted, (*table.names, *local), tuple(map(placeholder, values))), values)
+    execute(db, _insert_sql(table.quoted, (*table.names, *local), tuple(map(placeholder, values))), values)
     if table.has_loose_key:
         _put_first(db, edit, db.execute("SELECT last_insert_rowid()").fetchall()[0][0])
 
@@ -198,7 +198,7 @@ def _put_first(db: sqlite3.Connection, edit: Edit, rowid: int) -> None:
     if first != rowid:
         ((spare,),) = db.execute(f"SELECT min({name}) - 1 FROM {table.quoted}").fetchall()  # noqa: S608
         for old, new in ((first, spare), (rowid, first), (spare, rowid)):
-            _execute(db, f"UPDATE {table.quoted} SET {name} = ? WHERE {name} = ?", (new, old))  # noqa: S608
+            execute(db, f"UPDATE {table.quoted} SET {name} = ? WHERE {name} = ?", (new, old))  # noqa: S608
 
 
 def restore_local(db: sqlite3.Connection, edit: Edit) -> None:
@@ -212,4 +212,4 @@ def restore_local(db: sqlite3.Connection, edit: Edit) -> None:
 def _assign(db: sqlite3.Connection, table: AppTable, row: Values, cells: Values) -> int:
     assignments = ", ".join(f"{quote(name)} = {placeholder(value)}" for name, value in cells.items())
     sql = f"UPDATE {table.quoted} SET {assignments} WHERE {table.key_condition}"  # noqa: S608
-    return _execute(db, sql, (*cells.values(), *table.key_of(row)))
+    return execute(db, sql, (*cells.values(), *table.key_of(row)))

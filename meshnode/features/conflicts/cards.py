@@ -170,7 +170,7 @@ class Card:
             subject = _SUBJECTS[Kind.DELETE].format(removed="given another key")
         elif lead.is_unconverted:
             subject = f"{lead.column} was not converted"
-        elif lead.is_computed_total:
+        elif lead.detail.doubts_total:
             subject = f"{lead.column} may be wrong"
         elif self._causes.is_equal_count(lead):
             subject = f"equal counts in {lead.column}"
@@ -192,7 +192,7 @@ class Card:
             yield f"It now has the key {self._new_key}."
         elif self._removal.new_key:
             yield f"It was given the key {self._removal.new_key}."
-        if kind is Kind.CELL and self._causes.is_missing(row):
+        if kind is Kind.CELL and self._causes.is_missing(row) and not self._lead.detail.is_unchecked_row:
             key = self._causes.removal(row).new_key
             fate = f"given the key {key}" if key else "deleted, hidden or given another key"
             yield f"The {self._noun} has since been {fate}."
@@ -324,10 +324,12 @@ class Card:
     def _for_cell(self) -> Iterator[Option]:
         """Offer each version of the cell, their changes added up, its current value, and the user's own value."""
         row, column, entries = self._group.row, self._lead.column or "", self._group.entries
+        if self._lead.detail.is_unchecked_row:
+            return  # the total is in another row
         versions = candidates(self._causes, self._group)
         now = self._causes.values(row).get(column)
         for each in versions:
-            if each.is_computed_total and now != each.entry.theirs.value:
+            if each.entry.detail.doubts_total and now != each.entry.theirs.value:
                 continue  # it would discard the changes since
             # The text is empty if the value is no longer available, or does not fit in a sentence.
             text = self._causes.value_text(row, column, each.loaded.value) if each.loaded.kept else ""

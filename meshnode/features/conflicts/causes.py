@@ -18,24 +18,24 @@ from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import CorruptStateError, EnvelopeError, NotFoundError
 from meshnode.features.conflicts import versions
+from meshnode.features.conflicts.rows_behind import RowsBehind
 from meshnode.features.conflicts.value_display import brief
 from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.features.definitions.versions import AppVersion
-from meshnode.features.history import transactions
-from meshnode.merge.counts import is_number
+from meshnode.merge.counts import may_count
 from meshnode.model.ancestry import Periods
-from meshnode.model.conflict import ID_BYTES, SITE_OF_RANK, Kind, Side
+from meshnode.model.conflict import ID_BYTES, Kind, Side
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.row_names import row_name, row_noun
 from meshnode.model.schema_records import MergeRule
 from meshnode.model.site import short_text
-from meshnode.model.tokens import plain_name, without_internal
+from meshnode.model.tokens import without_internal
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.log import event_log, key_marks, schema_records
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
+from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import declared_rules, pending_rows, queries, row_states
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
@@ -100,12 +100,12 @@ class Causes:
     def __init__(self, tx: Tx, membership: Membership, *, thorough: bool = False) -> None:
         self.tx, self.thorough = tx, thorough
         self.family = RowFamily(tx, thorough=thorough)
+        self.rows_behind = RowsBehind(tx)
         self.name = cache(self._name)
         self._membership = membership
         self._tables = TableNumbers()
         self._needed_parents = cache(self._find_needed_parents)
         self._missing_parent = cache(self._find_missing_parent)
-        self._rows_behind: dict[object, set[RowId]] = {}
 
     # --- Grouping
 
@@ -158,7 +158,9 @@ class Causes:
     def is_equal_count(self, entry: Conflict) -> bool:
         """Return whether both sides of a conflict have one number, and it is in doubt only because both may count."""
         column, value = entry.column, entry.ours.value
-        if column is None or entry.is_unconverted or not is_number(value) or value != entry.theirs.value:
+        if column is None or entry.is_unconverted or entry.detail.doubts_total:
+            return False
+        if not may_count(value) or value != entry.theirs.value:
             return False
         if declared_rules.in_effect(self.tx, entry.table_no, {}).get(column) is MergeRule.SUM:
             return True
@@ -175,17 +177,6 @@ class Causes:
                 return Batch(entry.schema, period.version)
         return None
 
-    def rows_behind(self, table_no: int, rank: Rank) -> set[RowId]:
-        """Return the rows that were written together with a total, and whose triggers write its table."""
-        site, hlc = rank[SITE_OF_RANK], hlc_of_rank(rank)
-        key = table_no, hlc.physical, transactions.run_key(site, hlc, table_no)  # a bulk write has many totals
-        if key not in self._rows_behind:
-            target = self._tables.numbered(self.tx, table_no)
-            tables = self._tables.registered(self.tx)
-            sources = [each.no for each in tables if each.no is not None and self._has_trigger_on(each, target)]
-            self._rows_behind[key] = transactions.rows_written_with(self.tx, site, hlc, sources)
-        return self._rows_behind[key]
-
     @cached_property
     def adopted_tables(self) -> Container[int]:
         return pending_rows.adopted_tables(self.tx)
@@ -194,11 +185,6 @@ class Causes:
     def hidden_rows(self) -> set[RowId]:
         """The rows that a file hides, or shows in another version than the store's."""
         return {each.row for each in conflict_store.select(self.tx, "active")}
-
-    def _has_trigger_on(self, source: TableEntry, target: TableEntry) -> bool:
-        files = (each.file for each in schema_records.definitions_of(self.tx, source.schema, source.name))
-        firings = (file.firing for file in files if file and file.firing)
-        return source.schema == target.schema and any(plain_name(target.name) in each.tables for each in firings)
 
     @cached_property
     def _mesh(self) -> MeshSchema | None:
@@ -378,6 +364,13 @@ class Causes:
                 text = f"A migration converted {entry.column}, but missed {self.phrase(row)}"
             case Kind.CELL if entry.is_computed_total:
                 text = f"Rows behind {entry.column} were merged, hidden or restored, so triggers compute another value"
+            case Kind.CELL if entry.detail.is_unchecked_row:
+                text = (
+                    f"The node could not check {entry.column} after it merged, hid or restored {self.phrase(row)}. "
+                    "Correct that total in the application if it is wrong, and dismiss this"
+                )
+            case Kind.CELL if entry.detail.doubts_total:
+                text = f"Rows behind {entry.column} were merged, hidden or restored, and the node could not check it"
             case Kind.CELL:
                 text = self._cell_summary(entry)
             case Kind.DELETE if entry.is_suspected_delete:

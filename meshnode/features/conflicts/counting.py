@@ -51,13 +51,10 @@ def counted_value(causes: Causes, group: Group) -> Cell:
 
 
 def _has_separate_rows(causes: Causes, table_no: int, cell: CountedCell, heads: list[Write]) -> bool:
-    """Return whether each side has changed other rows behind a total, and none of those is hidden.
-
-    Otherwise the changes do not add up: two devices that correct one entry from 5 to 7 have added 2, and not 4.
-    """
+    """Return whether each side has changed other rows behind a total, and none of those is hidden."""
 
     def rows_behind(head: Write, other: Write) -> set[RowId]:
-        return set().union(*(causes.rows_behind(table_no, each.rank) for each in cell.writes_apart(head, other)))
+        return causes.rows_behind.of(table_no, cell.writes_apart(head, other))
 
     pairs = ((rows_behind(one, other), rows_behind(other, one)) for one, other in combinations(heads, 2))
     hidden = causes.hidden_rows

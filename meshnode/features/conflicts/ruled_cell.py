@@ -12,6 +12,7 @@ from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.features.conflicts.causes import Causes
 from meshnode.features.conflicts.conflict_queries import open_row
+from meshnode.features.conflicts.rows_behind import RowsBehind
 from meshnode.limits import INLINE_MERGE_CHARACTERS
 from meshnode.merge.differences import UnmergeableError
 from meshnode.merge.edits import FOUND_IN_FILE, NO_ANCESTRY
@@ -21,6 +22,7 @@ from meshnode.model.ancestry import NOTHING
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Side
 from meshnode.model.event import Cell
+from meshnode.model.schema_records import MergeRule
 from meshnode.store.blobs import large_values
 from meshnode.store.sqlite.database import Tx
 
@@ -36,6 +38,9 @@ def why_unmerged(tx: Tx, entry: Conflict) -> str:
     loser = next((each for each in heads.heads(cell.column) if each.rank in ranks and each is not winner), None)
     if loser is None or winner.claims is None:
         return NO_ANCESTRY
+    sides = loser.included(cell.column), winner.included(cell.column)
+    if cell.rule is MergeRule.SUM and RowsBehind(tx).are_shared(entry.table_no, heads.history(cell.column), *sides):
+        return "both devices changed the same row behind this total"
     try:
         cell.with_edits(winner.cells[cell.column], loser, winner.included(cell.column))
     except UnmergeableError as error:
@@ -49,7 +54,8 @@ def decide(context: Context, causes: Causes, entry: Conflict, value: Cell, side:
     Return None if no rule applies to the cell, so that the value is simply written.
     """
     tx = causes.tx
-    found = _load(tx, entry) if entry.derived and may_write(context) and writes_ancestry(context, tx) else None
+    is_shared = entry.derived or entry.detail.doubts_total  # another device may make the same decision
+    found = _load(tx, entry) if is_shared and may_write(context) and writes_ancestry(context, tx) else None
     if found is None or found[2].claims is None:
         return None
     cell, heads, winner = found

@@ -263,7 +263,7 @@ def _scope(context: Context, tx: Tx, workspace: Workspace | None, *, writes: boo
 def _with_reasons(tx: Tx, card: ConflictCard, groups: Sequence[Group]) -> ConflictCard:
     """Add why merge rules have left a card's conflicts. That repeats the merges, so it is not for the writer thread."""
     leads = (each.lead for each in groups)
-    cells = [each for each in leads if each.kind is Kind.CELL and not each.is_computed_total][:_REASONS]
+    cells = [each for each in leads if each.kind is Kind.CELL and not each.detail.doubts_total][:_REASONS]
     reasons = dict.fromkeys(filter(None, (ruled_cell.why_unmerged(tx, each) for each in cells)))
     return replace(card, summary=card.summary + "".join(f" The edits were not merged, because {x}." for x in reasons))
 

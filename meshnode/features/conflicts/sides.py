@@ -60,7 +60,7 @@ def candidates(causes: Causes, group: Group) -> list[Candidate]:
         loaded = [load_side(causes.tx, SiteNumbers(), side, entry.column) for side in entry.sides]
         shown = _shown_index(causes, entry, loaded)
         for at, side in enumerate(entry.sides):
-            if entry.is_unconverted and at == 0:
+            if at == 0 and (entry.is_unconverted or (entry.detail.doubts_total and not entry.is_computed_total)):
                 continue  # it has only one version
             # One write can be in several conflicts. A file's values may have no event, so ranks cannot identify them.
             identity = side.rank if entry.between_events or entry.kind is Kind.ORIGIN else id(side)
@@ -105,6 +105,8 @@ def clashing_columns(entry: Conflict) -> list[str]:
 def card_sides(causes: Causes, group: Group) -> list[CardSide]:
     """Format the versions of a group."""
     lead = group.lead
+    if lead.detail.is_unchecked_row:
+        return []
     if lead.kind in (Kind.DELETE, Kind.ORPHAN):
         return _format_delete_sides(causes, group)
     # A side without a value is NULL in a cell. Otherwise it is no version, as when a refused row has no valid one.

@@ -33,6 +33,7 @@ from meshnode.errors import (
     UsageError,
 )
 from meshnode.features.conflicts.conflict_queries import open_row
+from meshnode.features.conflicts.rows_behind import RowsBehind
 from meshnode.features.definitions.mesh_schema import MeshSchema
 from meshnode.limits import MERGE_CHARACTERS, MIB
 from meshnode.merge.differences import UnmergeableError
@@ -43,6 +44,7 @@ from meshnode.model.ancestry import Ranges
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Cell
+from meshnode.model.schema_records import MergeRule
 from meshnode.model.tokens import is_internal
 from meshnode.runtime.files import Files
 from meshnode.runtime.runtime import Runtime
@@ -134,10 +136,10 @@ def _fallback(refused: _Plan) -> _Plan:
 
 def _plan_page(tx: Tx) -> Iterator[_Plan]:
     """Yield plans for the next rows that are due. A damaged row gets an empty plan, so its conflicts are listed."""
-    size, schema = 0, cache(partial(MeshSchema, tx))
+    size, schema, rows_behind = 0, cache(partial(MeshSchema, tx)), RowsBehind(tx)
     for queued in merge_queue.due(tx, wall_ms(), _PAGE_ROWS):
         try:
-            plan = _plan(tx, queued, schema)
+            plan = _plan(tx, queued, schema, rows_behind)
         except (CorruptStateError, EnvelopeError):
             plan = _Plan(queued)
         yield plan
@@ -145,7 +147,7 @@ def _plan_page(tx: Tx) -> Iterator[_Plan]:
             return
 
 
-def _plan(tx: Tx, queued: QueuedRow, schema: Callable[[], MeshSchema]) -> _Plan:
+def _plan(tx: Tx, queued: QueuedRow, schema: Callable[[], MeshSchema], rows_behind: RowsBehind) -> _Plan:
     """Apply each loser's edits to its cell's winner, and skip those that do not fit.
 
     If only merge results have brought a deleted row back, the plan deletes it again: a merge is not a user's edit.
@@ -184,6 +186,9 @@ def _plan(tx: Tx, queued: QueuedRow, schema: Callable[[], MeshSchema]) -> _Plan:
             continue
         loser, seen = clash.heads[name], included.get(name, winner.included(name))
         plan.editors.update(clock[SITE_OF_RANK] for each in (winner, loser) for clock in each.latest_edits(name))
+        is_sum = table.merge_rules[name] is MergeRule.SUM
+        if is_sum and rows_behind.are_shared(table.no, heads.history(name), loser.included(name), seen):
+            continue
         with suppress(UnmergeableError):
             cell = CellHistory(heads, name, table.merge_rules[name], partial(_load, tx, plan))
             columns[name] = cell.with_edits(columns.get(name, winner.cells[name]), loser, seen)

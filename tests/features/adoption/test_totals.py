@@ -88,7 +88,7 @@ def test_a_trigger_that_only_reads_or_deletes_keeps_no_total():
     assert found(("AFTER INSERT ON notes", body)) == set()
 
 
-def test_any_column_may_be_a_total_if_a_trigger_that_reaches_it_needs_the_applications_function():
+def test_the_columns_that_a_step_sets_are_totals_if_a_trigger_needs_the_applications_function():
     first = ("AFTER INSERT ON notes", "INSERT INTO staging VALUES (1)")
     second = ("AFTER INSERT ON staging", "UPDATE counts SET count = weigh(new.n)")
-    assert found(first, second) == {"counts.Count", "counts.label"}
+    assert found(first, second) == {"counts.Count"}

@@ -20,16 +20,23 @@ from meshnode.features.adoption.first_contact import former_keys, missed_deletes
 from meshnode.features.adoption.repairing.repairs import Repairs, corrected_copies
 from meshnode.features.adoption.row_identity import id_clashes
 from meshnode.features.adoption.row_identity.parents import parent_key
-from meshnode.features.adoption.showing import set_back, unconverted, unique_choices, visibility
+from meshnode.features.adoption.showing import (
+    doubtful_rows,
+    set_back,
+    unconverted,
+    unique_choices,
+    visibility,
+    wrong_totals,
+)
 from meshnode.features.adoption.showing.affected_rows import AffectedRows
 from meshnode.features.adoption.showing.arrivals import Arrivals, awaiting_rows, end_wait
 from meshnode.features.adoption.showing.batches import next_batch, pages
 from meshnode.features.adoption.showing.created_tables import TableWaits
+from meshnode.features.adoption.showing.doubtful_rows import Doubt
 from meshnode.features.adoption.showing.edits import EditPages, FileEdits
 from meshnode.features.adoption.showing.incoming import Incoming
 from meshnode.features.adoption.showing.old_changes import OldChanges
 from meshnode.features.adoption.showing.version_rows import VersionRows
-from meshnode.features.adoption.showing.wrong_totals import Doubts
 from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.features.adoption.state.base_rows import BaseRow, Hidden
 from meshnode.features.adoption.state.file_conflicts import Detail, Version
@@ -37,6 +44,7 @@ from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.store_rows import StoreRow
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Reference
+from meshnode.features.app_files.trigger_replay import KnownError
 from meshnode.limits import MIB
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Status
@@ -79,7 +87,8 @@ class Plan(msgspec.Struct):
     moved: list[RowId] = []  # the rows to which it gives other keys
     provisional: set[RowId] = set()  # hidden rows whose parents may be in a later batch
     shown: bytes | None = None  # the record of `shown_events`, if the file will then show the whole log
-    doubts: Doubts = msgspec.field(default_factory=Doubts)
+    doubts: dict[RowId, Doubt] = {}  # the rows whose totals have to be checked
+    wrong_totals: list[KnownError] = []  # from earlier checkouts
 
 
 def plan(
@@ -110,7 +119,7 @@ def plan(
     remaining = pages(workspace, rows)
     while remaining:
         _plan_page(workspace, incoming, remaining, gap, result)
-    result.doubts.add_errors(workspace, result.edits)
+    result.wrong_totals = wrong_totals.known_errors(workspace, result.edits, result.doubts)
     old.update_authors(workspace)
     result.has_unlisted = arrivals.list_overdue(workspace)
     return result
@@ -142,7 +151,7 @@ def _plan_page(
     _report_visibility(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
     cycles.record(workspace, affected.before, affected.after)
     set_back.record(workspace, affected.before, affected.after)
-    result.doubts.add_rows(workspace, affected.before, affected.after)
+    result.doubts |= doubtful_rows.find(workspace, affected.before, affected.after)
     if gap is not None:
         # A row that now enters the file may be one that the application deleted during the gap.
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)
@@ -199,6 +208,7 @@ def resolve_plan(session: Session, *, committed: bool) -> None:
     """Confirm the checkout that the store has recorded if the file has `committed` it, and otherwise undo it."""
 
     def job(workspace: Workspace, state: FileState) -> None:
+        wrong_totals.conclude(workspace, state, committed=committed)
         if committed and state.planned is not None:
             confirm(workspace.tx, workspace.file_no)
             state.position = state.planned

@@ -1,118 +1,134 @@
 """List a total as a conflict if the rows behind it are in a state that no device's triggers saw.
 
-A row is *doubtful* if it is hidden, has had a conflict, or gets a write that is older than one it shows, which is how
-concurrent edits of two columns merge. When a checkout brings one, it is first run through the application's triggers
-(`trigger_replay.py`). Each total that the row concerns, and that comes out otherwise than the mesh has it, gets a
-conflict that offers the triggers' value. Devices that take turns have no doubtful rows, so nothing runs.
+When a checkout brings such a row (`doubtful_rows.py`), it is first run through the application's triggers
+(`trigger_replay.py`). A check that did not run is not a pass:
+
+| A total that the row concerns                  | The conflict is about | It offers          |
+|------------------------------------------------|-----------------------|--------------------|
+| Comes out otherwise than the mesh has it       | That total            | The computed value |
+| Has no known value to start from               | That total            | No value           |
+| Is missing, or its triggers cannot run here    | The doubtful row      | Nothing            |
+
+The conflicts are saved with the plan, and take effect when it is confirmed, so a crash loses none.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Mapping
-from functools import partial
+from collections.abc import Iterator, Mapping, Sequence
 from math import isclose
 from typing import Final, TypeGuard
 
 import msgspec
 
-from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import RowConflict
+from meshnode.features.adoption.showing.doubtful_rows import Doubt
 from meshnode.features.adoption.showing.edits import EditPages
 from meshnode.features.adoption.state import base_rows, file_conflicts, store_rows
-from meshnode.features.adoption.state.base_rows import BaseRow, Hidden
+from meshnode.features.adoption.state.base_rows import BaseRow
+from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.session import Session
 from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files import trigger_replay
-from meshnode.features.app_files.app_file import Key
-from meshnode.features.app_files.tables import Values
-from meshnode.features.app_files.trigger_replay import KnownError, RolledBackError
-from meshnode.features.app_files.writer import Edit
+from meshnode.features.app_files.tables import differing
+from meshnode.features.app_files.trigger_replay import CannotRunError, KnownError, Replay, Total
 from meshnode.merge.counts import is_number
-from meshnode.model.conflict import COMPUTED_TOTAL, VALUE, Detail, Status, Version
+from meshnode.model.conflict import COMPUTED_TOTAL, UNCHECKED_ROW, UNCHECKED_TOTAL, VALUE, Detail, Status, Version
 from meshnode.model.schema_records import MergeRule
+from meshnode.store.log import event_log
+from meshnode.store.sqlite import meta
+from meshnode.store.tables.adopted_files import FileState, Position
 from meshnode.store.tables.pending_rows import RowId
 
 _ROUNDING: Final = 1e-9  # the share by which a sum of floats may depend on their order
+_PLANNED: Final = "planned_totals_{}"  # meta key, per file number
 
 
-class Doubts(msgspec.Struct):
-    """What a plan says about totals."""
+class _Finding(msgspec.Struct, array_like=True):
+    """A conflict to list, or to end."""
 
-    rows: dict[RowId, Edit | None] = {}  # the doubtful ones, each with its insert if it stays out of the file
-    arriving: set[RowId] = set()  # those of them that may only have arrived before their parents
-    errors: list[KnownError] = []  # from earlier checkouts
+    row: RowId
+    detail: Detail
+    is_right: bool = False
 
-    def add_rows(
-        self, workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: Mapping[RowId, BaseRow | None]
-    ) -> None:
-        """Add the doubtful rows of a page, given their bases before and after it."""
-        firing = {no: table.app for no, table in workspace.tables.items() if table.app.firing}
-        for row, new in after.items() if firing else ():
-            old = before[row]
-            if row.table_no in firing and old != new and _is_doubtful(workspace, row, old, new):
-                was_shown = old is not None and not old.hidden
-                stays_out = new is not None and new.hidden and not was_shown
-                self.rows[row] = Edit(row, firing[row.table_no], None, new.file_row) if new and stays_out else None
-                if stays_out or not (was_shown or file_conflicts.has_had_any(workspace.tx, row)):
-                    self.arriving.add(row)
 
-    def add_errors(self, workspace: Workspace, edits: EditPages) -> None:
-        """Add the errors that are known, if the plan may need or end them."""
-        is_relevant = self.rows or any(table.totals for table in edits.tables.values())
-        for conflict, base in _recorded(workspace) if is_relevant else ():
-            table, detail = workspace.tables[conflict.table_no].app, conflict.detail
-            numbers = detail.second.value or 0, detail.first.value or 0
-            self.errors.append(KnownError(table, base.file_row, conflict.column or "", *numbers, conflict.is_undecided))
+class _Planned(msgspec.Struct, array_like=True):
+    position: Position | None
+    findings: list[_Finding]
 
 
 class TotalsCheck:
     """Checks the checkouts of one file."""
 
     def __init__(self) -> None:
-        self._computed: dict[tuple[str, Key], Values] = {}
         self._had_more = False
         self._has_rolled_back = False
 
-    def compute(
-        self, session: Session, db: sqlite3.Connection, edits: EditPages, doubts: Doubts, *, more: bool
+    def run(
+        self,
+        session: Session,
+        db: sqlite3.Connection,
+        edits: EditPages,
+        doubts: Mapping[RowId, Doubt],
+        errors: Sequence[KnownError],
+        *,
+        more: bool,
     ) -> bool:
-        """Run the triggers before a checkout is written. Return whether that has replaced the connection's schema.
+        """Check a plan before it is written. Return whether that may have replaced the connection's schema.
 
         `more` says that another batch follows. If a trigger ends the transaction, the next attempt does without them.
         """
         # Among several batches, a total can come long before its rows. A hidden row's author checks it in any case.
-        skipped = doubts.arriving if (more or self._had_more) and not doubts.errors else set()
-        rows = {row: edit for row, edit in doubts.rows.items() if row not in skipped}
-        self._computed, self._had_more = {}, more
-        if not (rows and edits) or self._has_rolled_back:
-            self._has_rolled_back = False
+        if (more or self._had_more) and not errors:
+            doubts = {row: each for row, each in doubts.items() if not each.is_arriving}
+        self._had_more = more
+        if not (edits and (doubts or errors)):
             return False
+        tables, serious = [table.app for table in session.tables], [x for x in doubts if doubts[x].is_serious]
+        inserts = {row: each.insert for row, each in doubts.items()}
+        has_rolled_back, self._has_rolled_back = self._has_rolled_back, False
         try:
-            tables = [table.app for table in session.tables]
-            self._computed = trigger_replay.totals_after(db, tables, edits.pages, rows, doubts.errors)
-        except RolledBackError:
+            replay = None if has_rolled_back else trigger_replay.run(db, tables, edits.pages, inserts, serious, errors)
+        except CannotRunError:
+            replay = None
+        if not db.in_transaction:
             self._has_rolled_back = True
+            return True
+        unchecked = trigger_replay.counted_columns(db, tables) if replay is None and serious else {}
+
+        def save(workspace: Workspace) -> None:
+            findings = _Findings(workspace).of(replay or Replay([], []), unchecked, serious)
+            planned = msgspec.msgpack.encode(_Planned(session.state.planned, findings))
+            meta.write(workspace.tx, _PLANNED.format(workspace.file_no), planned)
+
+        session.run(save)
         return True
 
-    def record(self, session: Session, doubts: Doubts) -> None:
-        """Bring the conflicts up to date, once the file has committed the checkout."""
-        if self._computed or doubts.errors:
-            session.run(partial(_record, self._computed))
+
+def known_errors(workspace: Workspace, edits: EditPages, doubts: Mapping[RowId, Doubt]) -> list[KnownError]:
+    """Return the totals that were found wrong, if a plan may need or change them."""
+    is_relevant = doubts or any(table.totals for table in edits.tables.values())
+    errors = []
+    for conflict, base in _recorded(workspace) if is_relevant else ():
+        table, detail = workspace.tables[conflict.table_no].app, conflict.detail
+        numbers = detail.second.value or 0, detail.first.value or 0
+        states = conflict.is_undecided, conflict.is_open
+        errors.append(KnownError(conflict.row, table, base.file_row, conflict.column or "", *numbers, *states))
+    return errors
 
 
-def _is_doubtful(workspace: Workspace, row: RowId, old: BaseRow | None, new: BaseRow | None) -> bool:
-    if any(each and each.hidden not in (Hidden.NO, Hidden.DELETED) for each in (old, new)):
-        return True
-    if old is None and not (new and new.revived):  # a plain insert
-        return False
-    return bool(old and new and _gets_older_write(old, new)) or file_conflicts.has_had_any(workspace.tx, row)
-
-
-def _gets_older_write(old: BaseRow, new: BaseRow) -> bool:
-    shown = old.clocks
-    latest = max(shown.values(), default=b"")
-    return any(clock < latest for name, clock in new.clocks.items() if clock != shown.get(name) and name in new.values)
+def conclude(workspace: Workspace, state: FileState, *, committed: bool) -> None:
+    """Record the conflicts that were saved with a plan if the file has `committed` it, and otherwise drop them."""
+    tx, name = workspace.tx, _PLANNED.format(workspace.file_no)
+    if meta.read(tx, name) is None:
+        return
+    planned = meta.read_records(tx, _Planned, name).get(name)
+    meta.remove(tx, name)
+    for each in planned.findings if planned and committed and planned.position == state.planned else ():
+        # A conflict that has ended loses the text that marks it as a known error.
+        detail = msgspec.structs.replace(each.detail, text="") if each.is_right else each.detail
+        status, identity = Status.RESOLVED if each.is_right else Status.OPEN, (detail.column, each.detail.text)
+        file_conflicts.replace_with(tx, each.row, detail, workspace.now_ms, *identity, status=status)
 
 
 def _recorded(workspace: Workspace) -> Iterator[tuple[RowConflict, BaseRow]]:
@@ -123,40 +139,87 @@ def _recorded(workspace: Workspace) -> Iterator[tuple[RowConflict, BaseRow]]:
             yield conflict, base
 
 
-def _record(computed: Mapping[tuple[str, Key], Values], workspace: Workspace) -> None:
-    by_name = {table.app.name: table for table in workspace.tables.values()}
-    for (name, _), values in computed.items():
-        table = by_name[name]
-        if found := base_rows.holder(workspace.tx, table.no, next(iter(table.checks.claims(values)), None)):
-            for column in sorted(values.keys() & table.app.totals - table.app.claimed):
-                _compare(workspace, RowId(table.no, found[0]), found[1], column, values[column])
-    for conflict, base in _recorded(workspace):
-        if _is_same(conflict.ours.value, base.file_row.get(conflict.column or "")):  # a user has corrected it
-            _end(workspace, conflict)
+class _Findings:
+    """Compares a replay with the bases that a plan has made."""
 
+    def __init__(self, workspace: Workspace) -> None:
+        self._workspace = workspace
+        self._tables = {table.app.name: table for table in workspace.tables.values()}
+        self._found: list[_Finding] = []
+        self._computed: dict[tuple[RowId, str | None], object] = {}
 
-def _compare(workspace: Workspace, row: RowId, base: BaseRow, column: str, computed: object) -> None:
-    """List a total that differs from what the triggers give, in place of any earlier such conflict."""
-    table, shown = workspace.tables[row.table_no], base.file_row.get(column)
-    if _is_same(computed, shown):
-        for each in conflict_store.of_file_row(workspace.tx, row):
-            if each.is_computed_total and each.column == column:
-                _end(workspace, each)
-        return
-    is_amount = all(each is None or is_number(each) for each in (computed, shown))
-    is_summed = workspace.merge_rules(table).get(column) is MergeRule.SUM
-    is_count = is_summed or workspace.counts_among(table, {column: shown if computed is None else computed})
-    stored = store_rows.load(workspace.tx, table, row.key)
-    if stored and is_amount and is_count:
-        ours = Version.local(workspace.context.site, workspace.now_ms, computed)
-        detail = Detail(VALUE, ours, Version(stored.newest([column]), shown), column, COMPUTED_TOTAL)
-        file_conflicts.replace_with(workspace.tx, row, detail, workspace.now_ms, column, COMPUTED_TOTAL)
+    def of(self, replay: Replay, unchecked: Mapping[str, list[str]], serious: Sequence[RowId]) -> list[_Finding]:
+        """Return the findings. `unchecked` has, by table, the totals whose triggers could not run."""
+        for total in replay.totals:
+            self._check(total)
+        for conflict, base in _recorded(self._workspace):
+            computed = self._computed.get((conflict.row, conflict.column), conflict.ours.value)
+            if _is_same(computed, base.file_row.get(conflict.column or "")):
+                self._found.append(_Finding(conflict.row, conflict.detail, is_right=True))
+        unchecked = {**unchecked, **dict(self._missing(replay))}
+        for row in serious if unchecked else ():
+            self._add_unchecked_row(row, unchecked)
+        return self._found
 
+    def _check(self, total: Total) -> None:
+        table = self._tables[total.table.name]
+        if not (found := self._holder(table, table.checks.claims(total.row)[:1])):
+            return
+        row, base = found
+        # REPLACE can leave another row under the key.
+        is_lost = total.computed is None or differing(total.computed, base.file_row, table.app.claimed)
+        for column in total.columns:
+            shown = base.file_row.get(column)
+            computed = shown if is_lost or total.computed is None else total.computed[column]
+            if not self._is_count(table, column, computed, shown):
+                continue
+            is_right = _is_same(computed, shown)
+            if is_lost or (total.is_new and not (is_right or self._starts_empty(table, row, column))):
+                if total.is_serious:
+                    self._add(row, column, shown, shown, UNCHECKED_TOTAL)
+                continue
+            self._computed[row, column] = computed
+            if not is_right:
+                self._add(row, column, computed, shown, COMPUTED_TOTAL)
 
-def _end(workspace: Workspace, conflict: RowConflict) -> None:
-    """Resolve a conflict, and take away the text that marks it as a known error."""
-    detail, identity = msgspec.structs.replace(conflict.detail, text=""), (conflict.column, COMPUTED_TOTAL)
-    file_conflicts.replace_with(workspace.tx, conflict.row, detail, workspace.now_ms, *identity, status=Status.RESOLVED)
+    def _holder(self, table: BoundTable, claims: Sequence[bytes]) -> tuple[RowId, BaseRow] | None:
+        holders = (base_rows.holder(self._workspace.tx, table.no, each) for each in claims)
+        return next(((RowId(table.no, key), base) for key, base in filter(None, holders)), None)
+
+    def _is_count(self, table: BoundTable, column: str, computed: object, shown: object) -> bool:
+        if not all(each is None or is_number(each) for each in (computed, shown)):
+            return False
+        is_summed = self._workspace.merge_rules(table).get(column) is MergeRule.SUM
+        return is_summed or bool(self._workspace.counts_among(table, {column: shown if computed is None else computed}))
+
+    def _starts_empty(self, table: BoundTable, row: RowId, column: str) -> bool:
+        """Return whether a total began without an amount of its own, such as an opening balance."""
+        if table.app.is_tally:
+            return True
+        insert = event_log.first_of_row(self._workspace.tx, *row)
+        return bool(insert and insert.columns and not insert.columns.get(column))
+
+    def _missing(self, replay: Replay) -> Iterator[tuple[str, list[str]]]:
+        """Yield the tables and columns of the totals whose rows the triggers have created, and the mesh lacks."""
+        for app, values in replay.created:
+            table = self._tables[app.name]
+            claims = table.checks.claims(values)
+            is_missing = not self._holder(table, claims[1:] or claims)  # the triggers may have chosen any id
+            if is_missing and (columns := [name for name in app.amounts if is_number(values[name]) and values[name]]):
+                yield app.name, columns
+
+    def _add_unchecked_row(self, row: RowId, unchecked: Mapping[str, list[str]]) -> None:
+        firing = self._workspace.tables[row.table_no].app.firing
+        for name in unchecked.keys() & (firing.tables if firing else ()):
+            for column in unchecked[name]:
+                self._add(row, f"{name}.{column}", None, None, UNCHECKED_ROW)
+
+    def _add(self, row: RowId, column: str, computed: object, shown: object, text: str) -> None:
+        workspace = self._workspace
+        if stored := store_rows.load(workspace.tx, workspace.tables[row.table_no], row.key):
+            ours = Version.local(workspace.context.site, workspace.now_ms, computed)
+            theirs = Version(stored.latest if text == UNCHECKED_ROW else stored.newest([column]), shown)
+            self._found.append(_Finding(row, Detail(VALUE, ours, theirs, column, text)))
 
 
 def _is_same(one: object, other: object) -> bool:

@@ -37,7 +37,7 @@ from meshnode.model.blobs import fits_reference
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
-from meshnode.model.schema_records import MergeRule
+from meshnode.model.schema_records import Firing, MergeRule
 from meshnode.model.tokens import is_reference_of, lost_name
 from meshnode.store.blobs import large_values
 from meshnode.store.log import event_log
@@ -131,7 +131,18 @@ class FileView:
             changes = [each.marked(**marks) if each.key == key else each for each in changes]
             # A merge rule treats an unwritten cell as empty, so first write the default that the user edited.
             changes = [part for each in changes for part in starting_from(each, self._edited_defaults(each, edited))]
+        if self._table.app.firing:
+            changes = [self._naming_other_edits(each, self._table.app.firing) for each in changes]
         return [*changes, self._carrier()] if self._lost else changes
+
+    def _naming_other_edits(self, change: LocalChange, firing: Firing) -> LocalChange:
+        """Name the other devices' edits that a change's triggers have seen, or they would pass for concurrent ones."""
+        written, clocks = change.columns or {}, self._base.clocks
+        if not (self._base.other_clocks and firing.is_fired_by_update(written)):
+            return change
+        shown = {clocks[name] for name in clocks.keys() & firing.on_update if name not in written}
+        others = sorted(each for each in shown if each[SITE_OF_RANK] != self._workspace.context.site)
+        return change.marked(follows=others) if others and change.view else change
 
     def _carrier(self) -> LocalChange:
         """Return the change that signs the lost values. If an upsert would bring back a deleted row, it is a delete."""
