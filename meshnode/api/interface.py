@@ -90,6 +90,7 @@ from meshnode.errors import (
 )
 from meshnode.limits import INVITE_TTL_MS, MIB, NEARBY_TTL_MS
 from meshnode.model.blobs import Attachment
+from meshnode.util.supervisor import Supervisor
 
 ALL_EVENTS = EventQuery()
 DEFAULT_IMPORT = ImportOptions()
@@ -121,6 +122,11 @@ def values_size(values: Mapping[str, Any]) -> int:
 
 class Operations:
     """The operations of a node. A table is named `name` (in schema `main`) or `schema.name`."""
+
+    @property
+    def _supervisor(self) -> Supervisor:
+        """Runs the tasks of those who serve these operations. A node in this process shows their failures."""
+        return Supervisor()
 
     def _handler(self, operation: Operation) -> Any:
         """Return the function that performs an operation, given its arguments."""

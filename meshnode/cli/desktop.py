@@ -13,9 +13,9 @@ from typing import Final
 
 from meshnode.api.interface import Operations
 from meshnode.cli.output import printable
-from meshnode.errors import MeshError
 from meshnode.model.notice_kinds import ALERTS
 from meshnode.util.child_processes import NO_WINDOW
+from meshnode.util.supervisor import report_success
 
 _TIMEOUT_S: Final = 10
 _CHARACTERS: Final = 250  # Windows shows no more
@@ -30,10 +30,10 @@ _POWERSHELL: Final = (
 
 async def show_alerts(node: Operations, since_ms: int) -> None:
     """Show each new alert until the node closes."""
-    with suppress(MeshError):  # the node reports a failure of its store
-        async for notice in node.follow_notices():
-            if notice.kind in ALERTS and notice.last_ms >= since_ms:
-                await asyncio.to_thread(_show, printable(notice.sample)[:_CHARACTERS])
+    report_success()  # no notice may ever come to prove it
+    async for notice in node.follow_notices():
+        if notice.kind in ALERTS and notice.last_ms >= since_ms:
+            await asyncio.to_thread(_show, printable(notice.sample)[:_CHARACTERS])
 
 
 def _show(text: str) -> None:

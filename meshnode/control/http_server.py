@@ -21,11 +21,9 @@ from meshnode.control.responses import JSON_TYPE, STOPPED
 from meshnode.errors import BusyError, ConfigError, MeshError, TransportError, UsageError
 from meshnode.util.forks import close_in_forks
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import ChangeNotifier
 
 SHUTDOWN_S = 2  # seconds that requests get to finish when the node stops
 BACKLOG = 64  # connections waiting to be accepted
-TICK_S = 1.0  # the `Date` header has a resolution of one second
 LOG = logging.getLogger("meshnode.control")
 
 CONNECTIONS: Final = 64  # concurrent connections, including streams
@@ -45,16 +43,16 @@ async def serve_http(app: ASGIApp, listener: socket.socket, stopping: asyncio.Ev
         ws="none",
         lifespan="off",
         server_header=False,
+        date_header=False,  # keeping it current would take a task
         proxy_headers=False,
     )
     server = _Server(config)
     await server.start(listener)
-    task = asyncio.create_task(server.serve_until(stopping, listener))
     try:
         yield
     finally:
         stopping.set()
-        await task
+        await server.shutdown([listener])
 
 
 def loopback_listener(port: int = 0, setting: str = "") -> socket.socket:
@@ -86,7 +84,7 @@ class _Config(uvicorn.Config):
 class _Server(uvicorn.Server):
     """A uvicorn server that leaves signals and logging to the application.
 
-    It waits on an event to stop. Uvicorn's polling, ten times a second, would be a third of an idle node's work.
+    It has no main loop, because uvicorn's polling, ten times a second, would be a third of an idle node's work.
     """
 
     async def start(self, listener: socket.socket) -> None:
@@ -94,13 +92,6 @@ class _Server(uvicorn.Server):
         self.config.load()
         self.lifespan = self.config.lifespan_class(self.config)
         await self.startup([listener])
-
-    async def serve_until(self, stopping: asyncio.Event, listener: socket.socket) -> None:
-        """Shut down once `stopping` is set."""
-        while not stopping.is_set():
-            await self.on_tick(0)  # a counter of 0 refreshes the `Date` header
-            await ChangeNotifier.wait(stopping, TICK_S)
-        await self.shutdown([listener])
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         """Give active requests SHUTDOWN_S to finish, then close their connections.

@@ -16,6 +16,7 @@ from meshnode.net.transport.config import Admit, EndpointConfig, IrohOptions, On
 from meshnode.net.transport.counters import EndpointCounts
 from meshnode.net.transport.interface import Tunnel
 from meshnode.net.transport.link import Link
+from meshnode.util.supervisor import Supervisor
 
 if TYPE_CHECKING:
     from meshnode.net.hyperswarm.endpoint import HyperswarmEndpoint
@@ -34,6 +35,7 @@ class Transports:
         on_link: Callable[[Link], None],
         on_notice: OnNotice = lambda _kind, _site, _text: None,
         counts: EndpointCounts | None = None,
+        supervisor: Supervisor | None = None,
     ) -> None:
         self.authenticator = Authenticator(
             identity.key.site, identity.spki, config, admit=admit, on_link=on_link, on_notice=on_notice, counts=counts
@@ -42,6 +44,7 @@ class Transports:
         self.iroh: IrohEndpoint | None = None
         self.hyperswarm: HyperswarmEndpoint | None = None
         self._identity = identity
+        self._supervisor = supervisor or Supervisor()
 
     async def listen_quic(self, sock: socket.socket) -> None:
         self.quic = await Endpoint.listen(sock, self._identity, self.authenticator)
@@ -49,14 +52,18 @@ class Transports:
     async def listen_iroh(self, options: IrohOptions) -> None:
         from meshnode.net.iroh.endpoint import IrohEndpoint  # needs the extra
 
-        self.iroh = IrohEndpoint(options, self.authenticator, self._identity.mesh_id, self._identity.key)
+        self.iroh = IrohEndpoint(
+            options, self.authenticator, self._identity.mesh_id, self._identity.key, self._supervisor
+        )
         await self.iroh.listen()
 
     def listen_hyperswarm(self, bootstrap: Sequence[str], on_tunnels: Callable[[list[Tunnel]], None]) -> None:
         """Start the Hyperswarm endpoint, which keeps trying if its software is missing."""
         from meshnode.net.hyperswarm.endpoint import HyperswarmEndpoint  # off by default
 
-        self.hyperswarm = HyperswarmEndpoint(self._identity, self.authenticator, bootstrap, on_tunnels)
+        self.hyperswarm = HyperswarmEndpoint(
+            self._identity, self.authenticator, bootstrap, on_tunnels, self._supervisor
+        )
         self.hyperswarm.start()
 
     @property

@@ -32,6 +32,7 @@ from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage
 from meshnode.store.tables import adopted_files
+from meshnode.util.supervisor import Supervisor
 
 
 class LocalNode(Operations, TableAccess):
@@ -52,6 +53,10 @@ class LocalNode(Operations, TableAccess):
     def storage(self) -> Storage:
         """The open database, for use by tables and live queries."""
         return self._runtime.storage
+
+    @property
+    def _supervisor(self) -> Supervisor:
+        return self._runtime.supervisor
 
     async def adopt(self, *tables: str, own_numbers: bool = False, table_class: str | None = None) -> list[str]:
         """Replicate plain SQL writes to these tables of the node's database, or to all. Return the tables' names.

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.engine.core.environment import Environment
-from meshnode.errors import ClosedError, DamagedError, MeshError, NoRoomError, UsageError
+from meshnode.errors import ClosedError, DamagedError, NoRoomError, UsageError
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.format_upgrade import in_current_format
 from meshnode.limits import JOIN_S
@@ -31,8 +31,8 @@ from meshnode.store.sqlite.migrations import check_readable
 from meshnode.store.sqlite.reader import Reader
 from meshnode.store.sqlite.writer import OWN, Job, Writer, writer_executor
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.supervisor import Supervisor
-from meshnode.util.tasks import ChangeNotifier
+from meshnode.util.supervisor import Supervisor, log_failure
+from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
 
 if TYPE_CHECKING:
     from meshnode.engine.core.context import Context
@@ -44,6 +44,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 REVIEW_S = 60  # how often waiting rows are reviewed while nothing arrives, to see if they have waited too long
+_UPDATING_ROWS: Final = "applying a schema or membership change to rows"
 CLOSED_MESSAGE = "this node is closed; open it again to use it"
 
 logger = logging.getLogger("meshnode.storage")
@@ -83,6 +84,7 @@ class Storage:
         self._full_since_ms = 0
         self._updating_rows = False  # a schema or membership change is being applied to rows
         self._review: asyncio.TimerHandle | None = None
+        self._retry: asyncio.Task[None] | None = None  # of a step that has failed to update rows
         self._notices = NoticeLog(time.monotonic)
         self._engine = engine
         self._reader = self.open_reader()
@@ -324,10 +326,9 @@ class Storage:
             more, succeeded = False, True
             try:
                 more = self.engine.follow_schema()
-            except MeshError as error:
+            except Exception as error:
                 succeeded = False
-                work = "applying a schema or membership change to rows"
-                log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work=work, reason=str(error))
+                log_failure(_UPDATING_ROWS, error)
             with suppress(RuntimeError):  # the node was closed meanwhile
                 if more:
                     writer.submit(run)
@@ -341,6 +342,11 @@ class Storage:
         self._updating_rows = more
         if succeeded:
             self.changed.notify()
+        elif not self._closing and (self._retry is None or self._retry.done()):
+            # Once one step has succeeded, the end of its job starts the rest.
+            self._retry = self.supervisor.start(
+                _UPDATING_ROWS, lambda: self.write(lambda engine: engine.follow_schema())
+            )
         self._schedule_review()
 
     def _schedule_review(self) -> None:
@@ -383,6 +389,8 @@ class Storage:
 
     async def close(self) -> None:
         """Finish queued jobs and close both connections."""
+        self._closing = True
+        await cancel_and_wait(self._retry)
         await asyncio.to_thread(self._close)
 
     def _close(self) -> None:
@@ -400,7 +408,9 @@ class Storage:
 def _submitted(submit: Callable[[], Future[T]]) -> Future[T]:
     try:
         return submit()
-    except RuntimeError as error:  # the executor was shut down
+    except RuntimeError as error:
+        if "shutdown" not in str(error):  # there is no memory for a new thread
+            raise
         raise ClosedError(CLOSED_MESSAGE) from error
 
 

@@ -15,6 +15,7 @@ import time
 import weakref
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from meshnode.errors import ClosedError, UsageError
@@ -74,7 +75,9 @@ class LoopThread:
         try:
             # Wait in short steps, so that Ctrl-C can interrupt on every platform.
             while not concurrent.futures.wait([future], timeout=LOOK_S).done:
-                pass
+                if self._ended.is_set():
+                    future.cancel()
+                    break
             return future.result()
         except CancelledError:
             raise ClosedError("this node was closed during the call") from None
@@ -116,13 +119,21 @@ class LoopThread:
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)
         try:
-            self._loop.run_forever()
+            self._run_until_stopped()
             self._loop.run_until_complete(_cancel_other_tasks())
             self._loop.run_until_complete(self._loop.shutdown_asyncgens())
             self._loop.run_until_complete(self._loop.shutdown_default_executor())
         finally:
+            with self._lock:
+                self._closing = True  # a call would never be answered
             self._loop.close()
             self._ended.set()
+
+    def _run_until_stopped(self) -> None:
+        while True:
+            with suppress(MemoryError):  # in the loop's own code, since a callback's exceptions are only logged
+                return self._loop.run_forever()
+            time.sleep(LOOK_S)
 
 
 async def _cancel_other_tasks() -> None:

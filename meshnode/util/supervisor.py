@@ -20,7 +20,7 @@ from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import cancel_and_wait
 
 FIRST_RETRY_S = 0.5
-LONGEST_RETRY_S = 15.0
+LONGEST_RETRY_S = 10.0
 
 Work: TypeAlias = Callable[[], Awaitable[object]]
 
@@ -66,7 +66,7 @@ class Supervisor:
         task, clock = asyncio.current_task(), asyncio.get_running_loop().time
         assert task is not None
         _on_success.set(partial(self._clear, task))
-        pause_s = FIRST_RETRY_S
+        pause_s = 0.0
         while True:
             begun = clock()
             try:
@@ -77,11 +77,10 @@ class Supervisor:
             except BaseException as error:  # also a library's panic, and the cancellation of something that it awaited
                 if task.cancelling():
                     raise
-                if task not in self._failures and clock() - begun > LONGEST_RETRY_S:  # it had recovered
-                    pause_s = FIRST_RETRY_S
+                had_recovered = task not in self._failures and clock() - begun > LONGEST_RETRY_S
+                pause_s = FIRST_RETRY_S if had_recovered or not pause_s else min(2 * pause_s, LONGEST_RETRY_S)
                 self._record(task, Failure(work, database, describe(error)), error)
             await asyncio.sleep(pause_s)  # outside the handler, so that the traceback's memory is free
-            pause_s = min(2 * pause_s, LONGEST_RETRY_S)
 
     def _record(self, task: asyncio.Task[Any], failure: Failure, error: BaseException) -> None:
         if self._failures.get(task) != failure:  # a lasting fault is logged once
@@ -106,6 +105,8 @@ def report_success() -> None:
 
 def describe(error: BaseException) -> str:
     """Return an error's message, with its type unless it is one of meshnode's."""
+    if isinstance(error, BaseExceptionGroup):
+        return describe(error.exceptions[0])
     if isinstance(error, MeshError):
         return str(error)
     if isinstance(error, MemoryError):

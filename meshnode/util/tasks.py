@@ -1,21 +1,17 @@
-"""Helpers for asyncio: background tasks that stop with their owner, change notification, and a resettable timer."""
+"""Helpers for asyncio: tasks that end with their caller, change notification, and a resettable timer."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
+import contextvars
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from math import inf
 from typing import Any, TypeVar
 
-from meshnode.errors import MeshError
-from meshnode.util.log_events import LogEvent, log_event
-
 T = TypeVar("T")
 U = TypeVar("U")
-
-logger = logging.getLogger("meshnode.network")
 
 
 async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
@@ -54,32 +50,6 @@ def start_tracked(work: Coroutine[Any, Any, T], running: set[asyncio.Task[T]]) -
     return task
 
 
-class BackgroundTasks:
-    def __init__(self) -> None:
-        self.stopped = False
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    def spawn(self, work: Coroutine[None, None, None]) -> None:
-        if self.stopped:
-            work.close()  # the store may be closed by now
-            return
-        task = start_tracked(_logged(work), self._tasks)
-        task.add_done_callback(lambda _: work.close())  # avoids a "never awaited" warning if cancelled early
-
-    async def stop(self) -> None:
-        self.stopped = True
-        await cancel_and_wait(*self._tasks)
-
-
-async def _logged(work: Coroutine[None, None, None]) -> None:
-    try:
-        await work
-    except MeshError as error:
-        log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="network task", reason=str(error))
-    except Exception:
-        log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="network task")
-
-
 async def shielded(work: Awaitable[T]) -> T:
     """Await `work`, and let it continue if the caller is cancelled.
 
@@ -92,9 +62,30 @@ async def shielded(work: Awaitable[T]) -> T:
     return task.result()
 
 
+def start_in_thread(work: Callable[[], T]) -> asyncio.Future[T]:
+    """Start `work` on one of the loop's threads, or raise and never run it.
+
+    An executor that lacks the memory for another thread raises, but would still run the work once a thread is free.
+    """
+    submitting, has_failed = threading.RLock(), False
+
+    def run() -> Any:
+        with submitting:
+            if has_failed:
+                return None
+        return work()
+
+    with submitting:
+        try:
+            return asyncio.get_running_loop().run_in_executor(None, contextvars.copy_context().run, run)
+        except RuntimeError:
+            has_failed = True
+            raise
+
+
 async def run_in_thread_shielded(work: Callable[[], T]) -> T:
     """Run `work` in a thread. A cancelled caller still waits for it, so that its resources stay valid."""
-    task = asyncio.ensure_future(asyncio.to_thread(work))
+    task = start_in_thread(work)
     try:
         return await shielded(task)
     except asyncio.CancelledError:

@@ -70,6 +70,7 @@ from meshnode.home.config import Config, with_settings
 from meshnode.home.config_file import FileChange
 from meshnode.home.config_toml import ParsedConfig, parse_config
 from meshnode.home.network_settings import SOFTWARE
+from meshnode.util.supervisor import Supervisor
 
 SITE = "83561adb398fd87f8e7ed8331bff2fcb"
 PEER = PeerView(site="1eed29b1654fbca94617004d7969dfc4", short="1eed29b1", name="nas", role="member", behind=3)
@@ -97,6 +98,7 @@ class MemoryNode:
     """Stores tables in dictionaries. Writing the value in `refuse` fails like a write that the engine rejects."""
 
     def __init__(self) -> None:
+        self._supervisor = Supervisor()
         self.kinds: dict[str, TableView] = {}
         self.stored: dict[str, dict[str, RowView]] = {}
         self.refuse: str | None = None

@@ -12,6 +12,7 @@ import socket
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -151,10 +152,11 @@ async def _serve(
         restart.requested.clear()
         restart.previous = {}
         tune_gc()  # after startup, so that collections skip the objects loaded so far
-        tasks = [asyncio.create_task(_reload_on_hangup(node, hangup))]
+        start = node.storage.supervisor.start
+        tasks = [start("reloading the settings", partial(_reload_on_hangup, node, hangup))]
         status = await node.status()
         if config.desktop_notifications:
-            tasks.append(asyncio.create_task(show_alerts(node, status.started_ms or 0)))
+            tasks.append(start("showing notifications", partial(show_alerts, node, status.started_ms or 0)))
         log_event(LOG, logging.INFO, LogEvent.NODE_UP, site=status.site, port=status.port)
         if options.log_format == "text":
             where = f"on UDP port {status.port}" if status.enabled else "without a network, because `enabled` is false"
@@ -202,8 +204,10 @@ def _watch_sighup() -> asyncio.Event:
 async def _reload_on_hangup(node: Node, requested: asyncio.Event) -> None:
     """Reload config.toml on each SIGHUP. An invalid file is logged and ignored."""
     from meshnode.features.settings.reload import log_reload
+    from meshnode.util.supervisor import report_success
 
     while True:
+        report_success()
         await requested.wait()
         requested.clear()
         try:

@@ -47,7 +47,8 @@ from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
-from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
+from meshnode.util.supervisor import BackgroundTasks
+from meshnode.util.tasks import ChangeNotifier
 
 TIMEOUT_S: Final = 10.0  # how long to wait for a node that is down or restarting
 
@@ -71,7 +72,7 @@ class Attached(TableAccess):
         self._lock: HomeLock | None = None
         self._storage: Storage | None = None
         self._follower: ProjectionFollower | None = None
-        self._following: asyncio.Task[None] | None = None
+        self._following: BackgroundTasks | None = None
 
     # --- lifecycle
 
@@ -94,7 +95,8 @@ class Attached(TableAccess):
     async def close(self) -> None:
         """Detach from the node, which keeps running. Idempotent."""
         self._entered = self._detached = True  # a closed app cannot be entered later
-        await cancel_and_wait(self._following)
+        if self._following is not None:
+            await self._following.stop()
         if self._storage is not None:
             self._storage.changed.notify()  # wake the waiting calls, so that they see it is detached
             await self._storage.close()
@@ -110,7 +112,7 @@ class Attached(TableAccess):
         projection = await asyncio.to_thread(Projection, self._file, self.schema, wall_ms)
         self._storage = Storage(self._file, None)
         self._follower = ProjectionFollower(self._home, projection, self._storage.changed)
-        self._following = asyncio.create_task(self._follower.run(), name="meshnode-attached")
+        self._following = self._follower.start(self._storage.supervisor)
         await self.caught_up(timeout_s=None)
         with suppress(OSError, ConfigError):  # a sandbox may allow only the control socket
             await asyncio.to_thread(attached_files.add, self._home.path, self._file.path)

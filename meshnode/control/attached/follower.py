@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from typing import Final
@@ -18,14 +17,12 @@ from meshnode.features.tables.indexes import Indexes
 from meshnode.home.directory import Home
 from meshnode.home.lock import unreachable_node, unreachable_text
 from meshnode.limits import KIB, MIB
-from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import BackgroundTasks, Supervisor, describe, report_success
 from meshnode.util.tasks import ChangeNotifier
 
 LOOK_S: Final = 0.25  # reconnect interval while the node is down
-REST_S: Final = 2.0  # retry delay after an error that is unlikely to be transient
+REST_S: Final = 2.0  # between attempts at an erasure
 HELD_BYTES: Final = 64 * MIB  # more pages are applied even if they may end within a transaction
-
-logger = logging.getLogger("meshnode.attached")
 
 
 class ProjectionFollower:
@@ -55,15 +52,18 @@ class ProjectionFollower:
         node_restarted = position.epoch != written.epoch  # its sequence numbers may then have gone back
         return position.seq >= written.receipt.seq or (node_restarted and self.current)
 
-    async def run(self) -> None:
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._finish_erasures())
-            await self._stay_connected()
+    def start(self, supervisor: Supervisor) -> BackgroundTasks:
+        tasks = BackgroundTasks(supervisor)
+        tasks.start("following the node", self._stay_connected)
+        tasks.start("erasing a row", self._finish_erasures)
+        return tasks
 
     async def _finish_erasures(self) -> None:
         """Retry an erasure that a reader has prevented, without waiting for the node to send another change."""
         while True:
-            await self._changed.until(lambda: self._projection.has_traces)
+            if not self._projection.has_traces:
+                report_success()
+                await self._changed.until(lambda: self._projection.has_traces)
             await asyncio.sleep(REST_S)
             await asyncio.get_running_loop().run_in_executor(self._thread, self._projection.erase_traces)
 
@@ -79,19 +79,17 @@ class ProjectionFollower:
                 self._set_state(None, error)
                 await asyncio.sleep(LOOK_S)
             except MeshError as error:
-                log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="following the node", reason=str(error))
                 self._set_state(None, error)
-                await asyncio.sleep(REST_S)
-            except Exception as error:  # callers wait for this task, so it must not end
-                log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="following the node")
-                self._set_state(None, MeshError(f"cannot update the attached database: {error!r}"))
-                await asyncio.sleep(REST_S)
+                raise
+            except Exception as error:
+                self._set_state(None, MeshError(f"cannot update the attached database: {describe(error)}"))
+                raise
 
     async def set_indexes(self, name: tuple[str, str], indexes: Indexes) -> None:
         await asyncio.get_running_loop().run_in_executor(self._thread, self._projection.set_indexes, name, indexes)
 
     async def close(self) -> None:
-        """Close the database. Call this after `run` has ended."""
+        """Close the database. Call this after its tasks have stopped."""
         await asyncio.get_running_loop().run_in_executor(self._thread, self._projection.close)
         self._thread.shutdown()
 
@@ -117,6 +115,7 @@ class ProjectionFollower:
                 applied = await loop.run_in_executor(self._thread, self._projection.apply, *held)
                 held, held_bytes = [], 0
                 self.current = applied and page.current
+                report_success()
                 self._changed.notify()
                 if not applied:  # the caller subscribes again from the copy's position
                     return

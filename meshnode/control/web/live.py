@@ -23,13 +23,14 @@ from meshnode.api.interface import Operations
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import MeshError
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import Work, report_success
 from meshnode.util.tasks import ChangeNotifier, cancel_and_wait, shielded
 
 LOG = logging.getLogger("meshnode.dashboard")
 COARSE_TICKS: Final = 30  # ticks between refreshes of relative times
 TICK_S: Final = 1.0  # polling interval for state without change notifications, such as connections and lag
 MIN_INTERVAL_S: Final = 0.5  # minimum time between updates of a fragment or wake-ups from a source
-RESUBSCRIBE_S: Final = 5.0  # delay before resubscribing to a failed source
+SUBSCRIBED_S: Final = 1.0  # a subscription that has lasted this long works, although it may have nothing to say
 HEARTBEAT_S: Final = 15.0  # keepalive interval of an idle stream
 ALIVE_S: Final = 60.0  # how often an open page renews its session
 ENDED: Final = "ended"  # the event sent when the session expires
@@ -70,6 +71,7 @@ class Hub:
         self.seen = dict.fromkeys(RefreshTrigger, 0)  # how often each trigger has fired
         self._operations = operations
         self._streams = 0
+        self._has_failed = False  # a subscription has, since the first page was opened
         self._followers: list[asyncio.Task[None]] = []
         self._renderings: dict[Hashable, Rendering] = {}
 
@@ -82,12 +84,12 @@ class Hub:
         """Keep the subscriptions running while a page is open."""
         self._streams += 1
         if self._streams == 1:
+            self._has_failed = False
             changes = partial(self._follow, RefreshTrigger.CHANGES, self._operations.changes)
             conflicts = partial(self._follow, RefreshTrigger.CONFLICTS, self._operations.conflict_changes)
             sources = (self._tick, changes, self._follow_notices, conflicts)
-            self._followers = [
-                asyncio.create_task(self._keep_following(each), name="meshnode-dashboard") for each in sources
-            ]
+            start = partial(self._operations._supervisor.start, "updating the dashboard")
+            self._followers = [start(partial(self._subscribe, each)) for each in sources]
         try:
             yield
         finally:
@@ -120,23 +122,23 @@ class Hub:
         self.seen[source] += 1
         self.notifier.notify()
 
-    async def _keep_following(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Run a subscription, and restart it after a MeshError. Otherwise pages would look live but stop updating."""
-        last_error = ""
-        while True:
-            try:
-                return await work()
-            except MeshError as error:
-                if str(error) != last_error:  # log a repeated error once
-                    last_error = str(error)
-                    log_event(
-                        LOG, logging.WARNING, LogEvent.WORK_WAITS, work="updating the dashboard", reason=last_error
-                    )
-            except Exception:
-                return log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work="updating the dashboard")
-            await asyncio.sleep(RESUBSCRIBE_S)
-            for source in (RefreshTrigger.CHANGES, RefreshTrigger.NOTICES, RefreshTrigger.CONFLICTS):
-                self.wake(source)  # changes may have been missed
+    async def _subscribe(self, work: Work) -> None:
+        """Run a subscription. After a failure, have the pages catch up with what they may have missed."""
+
+        def confirm() -> None:
+            if self._has_failed:
+                for source in (RefreshTrigger.CHANGES, RefreshTrigger.NOTICES, RefreshTrigger.CONFLICTS):
+                    self.wake(source)
+            report_success()
+
+        timer = asyncio.get_running_loop().call_later(SUBSCRIBED_S, confirm)
+        try:
+            await work()
+        except Exception:
+            self._has_failed = True
+            raise
+        finally:
+            timer.cancel()
 
     async def _tick(self) -> None:
         for tick in itertools.count(1):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -12,7 +11,7 @@ from typing import Final, TypeAlias
 from meshnode.api.views.common import TransferView
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_filter import PeerFilter
-from meshnode.errors import MeshError, ProtocolError, TransportError
+from meshnode.errors import CloseCode, ProtocolError, TransportError
 from meshnode.features.blobs.downloader import Downloader
 from meshnode.features.blobs.fetcher import BlobFetcher
 from meshnode.features.blobs.outgoing import Outgoing, unconfirmed
@@ -29,8 +28,8 @@ from meshnode.store.blobs.content import Problem, StoredBlob
 from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import BackgroundTasks, ChangeNotifier
+from meshnode.util.supervisor import BackgroundTasks, report_success
+from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.blob_frames import Holding
 from meshnode.wire.frames import FEATURE_BLOBS, FEATURE_ZSTD
 
@@ -45,13 +44,11 @@ _REST_PER_BLOB_S: Final = 0.001  # listing the remaining blobs after every commi
 _Work: TypeAlias = Callable[[], Awaitable[int | None]]  # returns the number of blobs that it still waits for
 _Links: TypeAlias = Callable[[], frozenset[bytes]]  # returns the sites that a peer is connected to
 
-logger = logging.getLogger("meshnode.network")
-
 
 class BlobExchange:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
-        self._tasks = BackgroundTasks()
+        self._tasks = BackgroundTasks(storage.supervisor)
         self._changed = ChangeNotifier()
         self._fetchers: list[BlobFetcher] = []
         self._claimed: set[Blob] = set()
@@ -60,8 +57,8 @@ class BlobExchange:
         self._no_source_since: dict[Blob, float] = {}  # since this time of the event loop
 
     def start(self) -> None:
-        self._tasks.spawn(self._watch())
-        self._tasks.spawn(self._repeat(self._mark_unavailable))
+        self._tasks.start("watching for large values", self._watch)
+        self._tasks.start("listing unavailable large values", partial(self._repeat, self._mark_unavailable))
 
     async def stop(self) -> None:
         await self._tasks.stop()
@@ -80,10 +77,11 @@ class BlobExchange:
         """
         link.allow_streams(FEATURE_BLOBS in offered.features)
         pacer = Pacer(self._storage.changed, lambda: not (sends_rows() or self._storage.jobs_waiting()[0]))
-        self._tasks.spawn(self._run_link(link, offered, pacer, peer_links))
+        close = partial(link.close, CloseCode.INTERNAL, "internal error")
+        self._tasks.spawn(self._run_link(link, offered, pacer, peer_links), close)
 
     async def _run_link(self, link: Link, offered: PeerFilter, pacer: Pacer, peer_links: _Links) -> None:
-        storage, tasks = self._storage, BackgroundTasks()
+        storage, tasks = self._storage, BackgroundTasks(self._storage.supervisor)
         asking, confirming = Requester(link), Requester(link)
         downloading = Requester(link, pacer, zstd=FEATURE_ZSTD in offered.features)
         server = BlobServer(storage, link, offered, pacer, partial(self._who_lacks, asker=link.site))
@@ -91,11 +89,15 @@ class BlobExchange:
         downloader = Downloader(storage, link.site, downloading, self._claimed, self._receiving)
         fetcher = BlobFetcher(storage, asking, downloader, peer_links)
         self._fetchers.append(fetcher)
+
+        async def repeat(requester: Requester, work: _Work) -> None:
+            await self._repeat(partial(_run_with_recovery, link, requester, work))
+
         if FEATURE_BLOBS in offered.features:
             confirm = partial(confirm_blobs, storage, link.site, offered, confirming, server.progress)
-            tasks.spawn(self._repeat(partial(_run_with_recovery, link, asking, fetcher.plan)))
-            tasks.spawn(self._repeat(partial(_run_with_recovery, link, downloading, downloader.run)))
-            tasks.spawn(self._repeat(partial(_run_with_recovery, link, confirming, confirm)))
+            tasks.start("asking for large values", partial(repeat, asking, fetcher.plan))
+            tasks.start("downloading large values", partial(repeat, downloading, downloader.run))
+            tasks.start("confirming large values", partial(repeat, confirming, confirm))
         else:
             tasks.spawn(self._warn_unsupported(link.site, offered))
         try:
@@ -112,11 +114,8 @@ class BlobExchange:
         retry_s = FIRST_RETRY_S
         while True:
             version = self._version()
-            try:
-                remaining = await work() or 0
-            except MeshError as error:
-                log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="transferring blobs", reason=str(error))
-                remaining, retry_s = 1, LONGEST_RETRY_S
+            remaining = await work() or 0
+            report_success()
             rest_s = min(remaining * _REST_PER_BLOB_S, LONGEST_RETRY_S)
             await asyncio.sleep(max(rest_s, FIRST_RETRY_S))  # lets changes accumulate
             timeout_s = retry_s - rest_s if remaining else None
@@ -136,6 +135,7 @@ class BlobExchange:
         while True:
             version = self._version()  # read first, because the writer thread may change it at any moment
             self._changed.notify()
+            report_success()
             await self._storage.changed.until(partial(self._differs_from, version))
 
     async def _mark_unavailable(self) -> int:
@@ -204,11 +204,11 @@ def _record_lost(blobs: list[Blob], context: Context, tx: Tx) -> None:
 async def _run_with_recovery(link: Link, requester: Requester, work: _Work) -> int | None:
     """Run `work`. After a failure, start again on a new stream, or close the link if the peer broke the protocol.
 
-    Such a failure counts as one remaining blob, so that it is retried. Errors of the store are raised.
+    Such a failure counts as one remaining blob, so that it is retried. Other errors are raised.
     """
     try:
         return await work()
-    except MeshError as error:
+    except Exception as error:
         requester.reset()
         if isinstance(error, ProtocolError):
             link.close(error.code, str(error))

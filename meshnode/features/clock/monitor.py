@@ -15,6 +15,7 @@ from meshnode.limits import CLOCK_OFFSET_NOTICE_MS
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import PeerHello
+from meshnode.util.supervisor import report_success
 
 POLL_S: Final = 3.0
 RETRY_S: Final = 30.0
@@ -63,6 +64,7 @@ class ClockMonitor:
             if may_agree_now or ((clock_was_set or retry) and is_ahead(self._context)):
                 self._disagreed, self._retry_at = False, math.inf
                 await self._reconnect(None)  # peers report their time only when they connect
+            report_success()
 
     def _wall_offset_ms(self) -> float:
         """Return the wall clock minus the monotonic clock, which jumps when the system time is set."""

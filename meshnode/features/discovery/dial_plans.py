@@ -24,6 +24,7 @@ from meshnode.net.host.addresses import Address, parse_address, parse_peer
 from meshnode.net.transport.happy_eyeballs import STAGGER_S, race
 from meshnode.net.transport.interface import Route, Tunnel
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import report_success
 from meshnode.util.tasks import ChangeNotifier
 
 LAN_HEAD_START_S = 1.0  # lets a LAN path connect before iroh is tried
@@ -58,18 +59,13 @@ class DialPlans:
         self._iroh_addresses: dict[bytes, IrohAddress | None] = {}  # None if the site has stopped using iroh
         self._static_iroh: dict[bytes, IrohAddress] = {}  # by iroh id
         self._own_relay = next((url for url in config.iroh_relays if url != PUBLIC_RELAYS), "")
-        self._dialers = [
+        self.dialers = [
             Dialer(plan, self._dial_with_hints, now=time.monotonic, on_worked=on_worked, on_failed=on_failed)
             for plan in self._enabled
         ]
 
-    async def run(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            for dialer in self._dialers:
-                group.create_task(dialer.run())
-
     def wake(self) -> None:
-        for dialer in self._dialers:
+        for dialer in self.dialers:
             dialer.wake()
 
     def set_members(self, sites: Iterable[bytes]) -> None:
@@ -197,17 +193,22 @@ class Dialer:
         self._on_failed = on_failed
         self._stagger_s = stagger_s
         self._changed = asyncio.Event()
+        self._unfinished: list[Attempt] = []
 
     def wake(self) -> None:
         self._changed.set()
 
     async def run(self) -> None:
+        while self._unfinished:  # an exception has ended the last run
+            self._plan.failed(self._unfinished.pop(), self._now(), why="internal error")
         async with asyncio.TaskGroup() as group:
             while True:
                 self._changed.clear()
                 for attempt in self._plan.due(self._now()):
+                    self._unfinished.append(attempt)
                     group.create_task(self._run_attempt(attempt))
                 due = self._plan.next_due()
+                report_success()
                 await ChangeNotifier.wait(self._changed, None if due is None else max(0.0, due - self._now()))
 
     async def _run_attempt(self, attempt: Attempt) -> None:
@@ -221,8 +222,8 @@ class Dialer:
         else:
             self._plan.succeeded(attempt, address, site, self._now())
             self._on_worked(site, address)
-        finally:
-            self.wake()
+        self._unfinished = [each for each in self._unfinished if each is not attempt]
+        self.wake()
 
     async def _race(self, attempt: Attempt) -> tuple[DialAddress, bytes]:
         errors: list[TransportError] = []

@@ -6,7 +6,6 @@ Nodes that do not use iroh also store and forward them, so that two members need
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -22,14 +21,11 @@ from meshnode.model.iroh_address import IrohAddress, IrohRecord, open_iroh_recor
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite.database import Tx
-from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import report_success
 from meshnode.wire.frames import IrohRecords
 
 _PAUSE_S = 0.25  # minimum interval between rounds, which limits the cost of a flood of records
-_RETRY_S = 10.0  # after the store failed
 _FLUSH_S = 1.0  # the longest that storing may delay shutdown
-
-logger = logging.getLogger("meshnode.network")
 
 
 class DirectorySession(Protocol):
@@ -98,15 +94,11 @@ class IrohDirectory:
 
     async def run(self) -> None:
         while True:
-            await self._due.wait()
             self._due.clear()
-            try:
-                await self._round()
-            except MeshError as error:
-                log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="iroh addresses", reason=str(error))
-                self._due.set()
-                await asyncio.sleep(_RETRY_S)
+            await self._round()
+            report_success()
             await asyncio.sleep(_PAUSE_S)
+            await self._due.wait()
 
     async def flush(self) -> None:
         with suppress(TimeoutError, MeshError):

@@ -37,6 +37,7 @@ from meshnode.net.mdns.responder import AnnouncedService
 from meshnode.net.transport.link import Link
 from meshnode.net.transports import Transports
 from meshnode.runtime.storage import wall_ms
+from meshnode.util.supervisor import BackgroundTasks, Supervisor, report_success
 from meshnode.util.tasks import cancel_and_wait
 
 OnNotice = Callable[[str, bytes | None, str], None]
@@ -59,6 +60,7 @@ class PeerDiscovery:
         on_failed: Callable[[Attempt, str], None],
         on_notice: OnNotice,
         on_over: Callable[[str], None] = lambda _kind: None,
+        supervisor: Supervisor | None = None,
     ) -> None:
         self._settings = settings
         self._config = settings.config
@@ -67,9 +69,14 @@ class PeerDiscovery:
         self._key_of = key_of
         self._on_notice, self._end_notice = on_notice, on_over
         self.plans = DialPlans(settings.key.site, settings.config, dial, on_worked=on_worked, on_failed=on_failed)
-        self._tasks: list[asyncio.Task[None]] = []
+        self._supervisor = supervisor or Supervisor()
+        self._tasks = BackgroundTasks(self._supervisor)
         self._transports: Transports
-        self._prober: LivenessProber
+        self._prober = LivenessProber(
+            lambda site: self._transports.link_to(site),
+            on_silent=self.plans.mark_unresponsive,
+            on_answer=self.plans.mark_responsive,
+        )
         self._discovery: Discovery | None = None
         self._service: AnnouncedService | None = None
         self._guard = make_wifi_guard(settings.config)
@@ -79,23 +86,18 @@ class PeerDiscovery:
         self, transports: Transports, members: Iterable[bytes], remembered: Mapping[bytes, Iterable[str]]
     ) -> None:
         self._transports = transports
-        self._prober = LivenessProber(
-            transports.link_to, on_silent=self.plans.mark_unresponsive, on_answer=self.plans.mark_responsive
-        )
         self.set_members(members)
         for site, addresses in remembered.items():
             self.plans.set_stored_addresses(site, addresses)
         self.plans.set_static_peers(self._config.peers)
-        self._tasks = [
-            asyncio.create_task(self.plans.run(), name="dialer"),
-            asyncio.create_task(self._watch(), name="network-watch"),
-        ]
+        for dialer in self.plans.dialers:
+            self._tasks.start("connecting to other devices", dialer.run)
+        self._tasks.start("watching the network", self._watch)
         self._discover()
 
     async def stop(self) -> None:
-        await cancel_and_wait(*self._tasks)
-        if self._tasks:
-            await self._prober.stop()
+        await self._tasks.stop()
+        await self._prober.stop()
         if self._discovery is not None:
             await self._discovery.stop()
 
@@ -181,6 +183,7 @@ class PeerDiscovery:
             on_over=self._end_notice,
             scan=self._scan,
             guard=self._guard,
+            supervisor=self._supervisor,
         )
 
     def _on_sighting(self, sighting: DiscoveredSite) -> None:
@@ -231,6 +234,7 @@ class PeerDiscovery:
                 for link in self._transports.links():
                     if link.unanswered_s >= LINK_SILENT_S:  # the path may have failed beyond this machine
                         self._prober.probe(link.site)
+                report_success()
         finally:
             self._interfaces.trusted = False
             monitor.close()

@@ -3,31 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, Protocol
 
 from meshnode.engine.delivery.peer_filter import PeerFilter
-from meshnode.errors import MeshError
 from meshnode.features.progress.gossip import Gossip
 from meshnode.features.progress.report_jobs import active_sites, update_reports
 from meshnode.limits import REPORT_BYTES, REPORT_INTERVAL_MS
 from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage
 from meshnode.sync.session import SyncSession
-from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import log_failure, report_success
 from meshnode.wire.frames import FEATURE_PROGRESS, Progress
 
 ROUND_PAUSE_S: Final = 0.25
-RETRY_S: Final = 10.0  # after the store failed
 FLUSH_S: Final = 1.0  # the longest that a final report may delay shutdown
 BULK_EVENTS: Final = 100  # this many new events in one round indicate a bulk transfer
 MAX_POSTPONED_ROUNDS: Final = int(REPORT_INTERVAL_MS / 1000 / ROUND_PAUSE_S)
 _FLUSH_POLL_S: Final = 0.01
-
-logger = logging.getLogger("meshnode.network")
 
 
 class PeerSession(Protocol):
@@ -78,10 +73,9 @@ class ReportExchange:
         while True:
             changed = self._storage.changed.listen()
             postponed = self._postpone_signing()
-            if not await self._run_job(postponed=postponed):
-                await asyncio.sleep(RETRY_S)
-                continue
+            await self._run_job(postponed=postponed)
             has_more = self._send_all()
+            report_success()
             await asyncio.sleep(ROUND_PAUSE_S)
             # A report that a bulk transfer or the rate limit has delayed needs another round even without a change.
             if not (has_more or postponed or self.gossip.deferred):
@@ -91,7 +85,10 @@ class ReportExchange:
         """Store the queued reports and give peers a final one before the node goes offline."""
         with suppress(TimeoutError):
             async with asyncio.timeout(FLUSH_S):
-                await self._run_job(final=True)
+                try:
+                    await self._run_job(final=True)
+                except Exception as error:  # the node must still go offline
+                    log_failure("exchanging progress reports", error)
                 has_more = self._send_all()
                 while has_more:
                     await asyncio.sleep(_FLUSH_POLL_S)
@@ -108,8 +105,8 @@ class ReportExchange:
         self._postponed_rounds = self._postponed_rounds + 1 if postpone else 0
         return postpone
 
-    async def _run_job(self, *, final: bool = False, postponed: bool = False) -> bool:
-        """Store received reports and sign ours, if either is due. Return False if that failed.
+    async def _run_job(self, *, final: bool = False, postponed: bool = False) -> None:
+        """Store received reports and sign ours, if either is due.
 
         `final` lifts the rate limit on signing, and `postponed` skips signing.
         """
@@ -119,15 +116,13 @@ class ReportExchange:
             publishing = self._publishing() and not postponed
             job = self.gossip.next_job(members, context.commits, _monotonic_ms(), publishing=publishing, final=final)
             if job is None:
-                return True
+                return
             try:
                 result = await self._storage.write(lambda engine: update_reports(engine.context, job))
-            except MeshError as error:
+            except Exception:
                 self.gossip.failed(job)
-                log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="progress reports", reason=str(error))
-                return False
+                raise
             self.gossip.finished(result, _monotonic_ms())
-            return True
 
     def _send_all(self) -> bool:
         has_more = [self._send(driver) for driver in list(self._drivers.values())]

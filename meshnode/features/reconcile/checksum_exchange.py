@@ -7,7 +7,6 @@ Two devices never take their checksums at the same moment, so one difference pro
 from __future__ import annotations
 
 import asyncio
-import logging
 import secrets
 from collections.abc import Collection, Hashable, Sequence
 from enum import IntEnum
@@ -41,13 +40,11 @@ from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files, queries, row_checksums, whole_files
 from meshnode.store.tables.adopted_files import AdoptedFile
 from meshnode.store.tables.definition import Column, ReplicatedTable
-from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import BackgroundTasks, cancel_and_wait, start_tracked
+from meshnode.util.supervisor import BackgroundTasks, log_failure
+from meshnode.util.tasks import cancel_and_wait, start_tracked
 from meshnode.wire.comparison import ID_BYTES, Checksum, TableChecksums, shape_digest
 from meshnode.wire.frames import FEATURE_BLOBS, FEATURE_CHECKSUMS, ChecksumsRequest, ChecksumsResponse
 from meshnode.wire.stream_state import PATH
-
-logger = logging.getLogger("meshnode.node")
 
 _Name: TypeAlias = tuple[str, str]
 
@@ -74,7 +71,7 @@ class ChecksumExchange:
         self._runtime = runtime
         self._storage = runtime.storage
         self._peers: dict[SessionDriver, _Peer] = {}
-        self._tasks = BackgroundTasks()
+        self._tasks = BackgroundTasks(runtime.supervisor)
         self._rounds: set[asyncio.Task[RowComparison]] = set()
         self._scanning = asyncio.Lock()
 
@@ -163,8 +160,8 @@ class ChecksumExchange:
                 driver.hurry()
                 try:
                     response = await self._own_checksums(driver, request)
-                except MeshError as error:
-                    log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="comparing rows", reason=str(error))
+                except Exception as error:  # the peer must get an answer, and asks again
+                    log_failure("comparing rows", error)
                     response = ChecksumsResponse(request.id, settled=False, tables=None)
                 driver.send_comparison(response)
                 if request.rescan:  # a member must not be able to keep this node scanning

@@ -14,6 +14,7 @@ from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.iroh_address import IrohAddress, iroh_secret
 from meshnode.model.transports import TRANSPORT_IROH, TRANSPORT_QUIC
 from meshnode.net.udp.datagram_socket import bind
+from meshnode.util.supervisor import report_success
 
 if TYPE_CHECKING:
     from meshnode.features.discovery.iroh_directory import IrohDirectory
@@ -56,6 +57,7 @@ async def follow_address(endpoint: IrohEndpoint, directory: IrohDirectory) -> No
     while True:
         await asyncio.sleep(ADDRESS_POLL_S)
         publish_address(endpoint, directory)
+        report_success()
 
 
 def _bind_port(settings: NetworkSettings) -> tuple[socket.socket, str]:

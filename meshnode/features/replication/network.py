@@ -67,7 +67,7 @@ from meshnode.sync.effects import PeerHello
 from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import SyncSession
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import BackgroundTasks
+from meshnode.util.supervisor import BackgroundTasks
 from meshnode.wire.frames import FEATURE_IROH, FEATURES, NO_HISTORY
 from meshnode.wire.stream_state import PATH, CommitResult
 
@@ -107,7 +107,7 @@ class Network:
         self.turned_away_by: set[bytes] = set()  # peers that closed because this device is retired
         self._own_history = HistoryRecovery(time.monotonic)
         self._clock = ClockMonitor(storage, self.clock_changed)
-        self._background = BackgroundTasks()
+        self._background = BackgroundTasks(storage.supervisor)
         self._spawn = self._background.spawn
         self.finder = PeerDiscovery(
             settings,
@@ -118,6 +118,7 @@ class Network:
             on_failed=self._dial_failed,
             on_notice=self._notice,
             on_over=lambda kind: self._spawn(self._end_notice(kind)),
+            supervisor=storage.supervisor,
         )
         self._iroh_directory = IrohDirectory(settings, storage, self.finder.plans.set_iroh_address)
         self._transports = Transports(
@@ -128,6 +129,7 @@ class Network:
             on_link=self._on_link,
             on_notice=self._notice,
             counts=storage.meter.endpoint,
+            supervisor=storage.supervisor,
         )
 
     # --- lifecycle
@@ -145,11 +147,11 @@ class Network:
         except BaseException:
             await self._transports.close()
             raise
-        self._spawn(self._reports.run())
+        self._background.start("exchanging progress reports", self._reports.run)
         self._blobs.start()
-        self._spawn(self._iroh_directory.run())
+        self._background.start("exchanging iroh addresses", self._iroh_directory.run)
         self.finder.start(self._transports, self._members(), addresses)
-        self._spawn(self._clock.run())
+        self._background.start("watching the clock", self._clock.run)
         self.comparisons.start(self.open_drivers)
 
     async def _listen(self) -> None:
@@ -165,7 +167,7 @@ class Network:
         iroh = self._transports.iroh
         publish_address(iroh, self._iroh_directory)
         if iroh is not None:
-            self._spawn(follow_address(iroh, self._iroh_directory))
+            self._background.start("watching the iroh address", partial(follow_address, iroh, self._iroh_directory))
             # QUIC has the configured port, so iroh chose another. Keep it, because members will dial it again.
             if self._transports.quic is not None and iroh.port != iroh_port:
                 await self._storage.transact(lambda _context, tx: peers.save_iroh_port(tx, iroh.port))
@@ -303,6 +305,9 @@ class Network:
         self.finder.set_members(self._members())
         await self.ask()
 
+    def _follow_membership(self) -> None:
+        self._background.start("applying a membership change to connections", self.membership_changed)
+
     async def wake(self, sites: Iterable[bytes]) -> None:
         """Sync with these sites now: dial the disconnected, retry stalled streams and resend offers and requests."""
         wanted = set(sites)
@@ -339,11 +344,12 @@ class Network:
         return Admission.MEMBER if known == public_key else Admission.REFUSED
 
     def _on_link(self, link: Link) -> None:
+        close = partial(link.close, CloseCode.INTERNAL, "internal error")
         if link.alpn == ALPN_PAIRING:
-            self._spawn(self._pair(link, self._pairing.accept(link)))
+            self._spawn(self._pair(link, self._pairing.accept(link)), close)
             return
         if self._membership.retired(link.site) is not None:
-            self._spawn(RetirementNotifier(link).notify(self._storage))
+            self._spawn(RetirementNotifier(link).notify(self._storage), close)
             return
         # A closed session keeps its frames until they are on disk, so limit how many one peer can leave behind.
         if sum(driver.peer == link.site for driver in self._closing) >= LEAVING_LINKS:
@@ -381,7 +387,7 @@ class Network:
             on_end=self._on_session_end,
             on_rollback=lambda driver: self._own_history.on_claim(driver.peer),
             on_comparison=self.comparisons.on_frame_untrusted,
-            on_retirement_proof=lambda _driver: self._spawn(self.membership_changed()),
+            on_retirement_proof=lambda _driver: self._follow_membership(),
             on_progress=self._reports.receive_untrusted,
             on_iroh_records=self._iroh_directory.receive_untrusted,
         )
@@ -445,7 +451,7 @@ class Network:
             self.own_events_returned()
         # The generation also reveals a membership change from another source that has not been acted on yet.
         if result.membership_changed or self._storage.engine.context.generation != self._generation:
-            self._spawn(self.membership_changed())
+            self._follow_membership()
         if result.added:
             for other in self.open_drivers():
                 if other is not driver:
@@ -523,7 +529,7 @@ class Network:
             f"{short_text(peer)} detected another running copy of this device, so both have stopped sending: "
             f"{IDENTITY_CHOICE_HINT}"
         )
-        self._spawn(self._record_duplicate_identity(text))
+        self._background.start("recording a copy of this device", partial(self._record_duplicate_identity, text))
 
     async def resumed(self) -> None:
         """Resume sending once the user has chosen this copy of a duplicated or restored device to carry on.

@@ -12,16 +12,14 @@ from typing import Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_filter import TableFilter
-from meshnode.errors import MeshError
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.features.retention.deleted_rows import DeletedRows
-from meshnode.features.retention.maintenance import log_deferred
 from meshnode.limits import BATCH_BYTES, DELETED_ROWS, FRONTIER_SITES
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.util.tasks import BackgroundTasks
+from meshnode.util.supervisor import BackgroundTasks, report_success
 from meshnode.wire.frames import (
     FEATURE_DELETED,
     REQUEST_ID_BYTES,
@@ -44,12 +42,12 @@ class DeletedRowExchange:
         self._open_drivers: Callable[[], Sequence[SessionDriver]] = tuple
         self._awaited: dict[tuple[SessionDriver, bytes], asyncio.Future[Sequence[LastValues]]] = {}
         self._serving: Counter[SessionDriver] = Counter()
-        self._tasks = BackgroundTasks()
+        self._tasks = BackgroundTasks(runtime.supervisor)
 
     def start(self, open_drivers: Callable[[], Sequence[SessionDriver]]) -> None:
         """Fetch in the background from now on. `open_drivers` returns the current connections."""
         self._open_drivers = open_drivers
-        self._tasks.spawn(self._fetch_in_background())
+        self._tasks.start("fetching the values of deleted rows", self._fetch_in_background)
 
     async def stop(self) -> None:
         await self._tasks.stop()
@@ -90,17 +88,15 @@ class DeletedRowExchange:
         retry_at = None
         while True:
             changed = self._storage.changed.listen()
-            try:
-                version = await self._storage.read(lambda tx: meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE))
-                # Members that are still sending their backlog are asked once they have finished.
-                drivers = [each for each in self._drivers() if not each.session.awaits_backlog]
-                is_retry_due = retry_at is not None and loop.time() >= retry_at
-                if drivers and ((version, drivers) != last_attempt or is_retry_due):
-                    lacking = await self._ask_each(drivers, await self._wanted(), asked=())
-                    last_attempt = version, drivers
-                    retry_at = loop.time() + RETRY_S if lacking else None
-            except MeshError as error:
-                log_deferred("fetching the values of deleted rows", error)
+            version = await self._storage.read(lambda tx: meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE))
+            # Members that are still sending their backlog are asked once they have finished.
+            drivers = [each for each in self._drivers() if not each.session.awaits_backlog]
+            is_retry_due = retry_at is not None and loop.time() >= retry_at
+            if drivers and ((version, drivers) != last_attempt or is_retry_due):
+                lacking = await self._ask_each(drivers, await self._wanted(), asked=())
+                last_attempt = version, drivers
+                retry_at = loop.time() + RETRY_S if lacking else None
+            report_success()
             await self._storage.changed.wait(changed, None if retry_at is None else RETRY_S)
             await asyncio.sleep(PAUSE_S)
 

@@ -15,6 +15,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import CLOSED_MESSAGE
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.whole_files import WholeFile
+from meshnode.util.tasks import start_in_thread
 
 T = TypeVar("T")
 
@@ -36,7 +37,7 @@ class Unit:
     async def in_thread(self, work: Callable[[], T]) -> T:
         """Run blocking work. If the caller is cancelled, the work fails at its next report of progress."""
         self._is_cancelled = False
-        running = asyncio.ensure_future(asyncio.to_thread(work))
+        running = start_in_thread(work)
         try:
             await asyncio.wait({running})
         except asyncio.CancelledError:

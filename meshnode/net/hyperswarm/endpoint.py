@@ -18,7 +18,8 @@ from meshnode.net.transport.interface import Route, Tunnel
 from meshnode.net.transport.link import Link
 from meshnode.net.transport.network_change import fatal_network_change
 from meshnode.net.udp.datagram_socket import Datagram
-from meshnode.util.tasks import BackgroundTasks, cancel_and_wait
+from meshnode.util.supervisor import BackgroundTasks, Supervisor
+from meshnode.util.tasks import racing
 
 _TOPIC_CONTEXT = "meshnode 2026 hyperswarm topic v1"
 _YIELD_S = 2.0  # the side that opened a tunnel dials first, which avoids most duplicate links
@@ -41,6 +42,7 @@ class HyperswarmEndpoint(Multiplexer):
         authenticator: Authenticator,
         bootstrap: Sequence[str],
         on_tunnels: Callable[[list[Tunnel]], None],
+        supervisor: Supervisor,
     ) -> None:
         super().__init__(identity, authenticator, alpns=[ALPN_SYNC])
         topic = topic_of(identity.mesh_id)
@@ -48,12 +50,12 @@ class HyperswarmEndpoint(Multiplexer):
         self._on_tunnels = on_tunnels
         self._site_behind: dict[Tunnel, bytes | None] = {}  # the open tunnels; None until a member has used one
         self._addresses_changed = asyncio.Event()
-        self._background = BackgroundTasks()
+        self._background = BackgroundTasks(supervisor)
         authenticator.on_member = self._on_member
 
     def start(self) -> None:
-        """Start the forwarder in the background. A failure only shows in its `state`."""
-        self._background.spawn(self._run_forwarder())
+        """Start the forwarder in the background. Trouble with its process only shows in its `state`."""
+        self._background.start("running Hyperswarm", self._run_forwarder)
 
     def rerouted(self) -> None:
         self._addresses_changed.set()
@@ -79,11 +81,9 @@ class HyperswarmEndpoint(Multiplexer):
     async def _run_forwarder(self) -> None:
         """Replace the forwarder after a change of network, because it would be slow to learn its new NAT."""
         while True:
-            running = asyncio.create_task(self.forwarder.run())
-            try:
-                await fatal_network_change(self._addresses_changed, self._connections)
-            finally:
-                await cancel_and_wait(running)
+            change = fatal_network_change(self._addresses_changed, self._connections)
+            async with racing(self.forwarder.run(), change) as (running, changed):
+                (running if running.done() else changed).result()
 
     def _transmit(self, flight: Sequence[Datagram]) -> None:
         self.forwarder.send_all(flight)

@@ -28,6 +28,7 @@ from meshnode.net.transport.interface import Tunnel
 from meshnode.net.udp.datagram_socket import Datagram
 from meshnode.util.child_processes import start_process
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.supervisor import report_success
 
 _SCRIPT = Path(__file__).with_name("forwarder.cjs")
 _HEADER = struct.Struct(">BIH")  # kind, tunnel number, payload length
@@ -106,9 +107,7 @@ class Forwarder:
                 self.state = "the Node.js process stopped answering, and will be restarted"
             except (OSError, NotImplementedError) as error:  # some loops have no subprocesses
                 self.state = f"Node.js cannot be run: {error!r}"
-            except Exception:  # a bug must not end the transport
-                log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="Hyperswarm")
-                self.state = "the Node.js process will be restarted after an internal error"
+            report_success()
             if time.monotonic() - begun > _LAST_RESTART_S:
                 delay_s, logged = _FIRST_RESTART_S, ""
             if self.state != logged:
@@ -150,6 +149,7 @@ class Forwarder:
             if not data:
                 raise TransportError("the Node.js process ended, and will be restarted")
             unread = self._handle_frames_untrusted(unread + data)
+            report_success()
             await asyncio.sleep(0)  # `read` does not yield while it has data
 
     def _handle_frames_untrusted(self, data: bytes) -> bytes:

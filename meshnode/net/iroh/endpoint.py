@@ -6,11 +6,11 @@ iroh authenticates endpoint ids. Each side then starts its control stream with a
 from __future__ import annotations
 
 import asyncio
-import logging
 import struct
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import iroh
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -28,20 +28,21 @@ from meshnode.net.transport.binding import authenticate_binding_untrusted, spki_
 from meshnode.net.transport.config import ALPN_SYNC, IrohOptions
 from meshnode.net.transport.link import Link
 from meshnode.net.transport.network_change import fatal_network_change
-from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import BackgroundTasks, cancel_and_wait
+from meshnode.util.supervisor import BackgroundTasks, Supervisor, report_success
+from meshnode.util.tasks import cancel_and_wait
 
 _GREETING = struct.Struct(">32sH")  # the process's instance id, and the length of the binding that follows
 
-logger = logging.getLogger("meshnode.net")
 _CLOSE_S = 1.0  # how long iroh may take to send its last packets
 
 
 class IrohEndpoint:
     """Call `listen` first. Accepted connections become links of the authenticator."""
 
-    def __init__(self, options: IrohOptions, authenticator: Authenticator, mesh_id: bytes, key: SiteKey) -> None:
-        self.socket = IrohSocket(options, authenticator.config.alpns, self._admit_untrusted)
+    def __init__(
+        self, options: IrohOptions, authenticator: Authenticator, mesh_id: bytes, key: SiteKey, supervisor: Supervisor
+    ) -> None:
+        self.socket = IrohSocket(options, authenticator.config.alpns, self._admit_untrusted, supervisor)
         self._authenticator = authenticator
         self._mesh_id = mesh_id
         self._spki = _spki_of(self.socket.id)
@@ -51,12 +52,12 @@ class IrohEndpoint:
         self._connections: dict[IrohConnection, asyncio.Task[None]] = {}
         self._addresses_changed = asyncio.Event()
         self._rebinding = asyncio.Lock()
-        self._background = BackgroundTasks()
+        self._background = BackgroundTasks(supervisor)
 
     async def listen(self) -> None:
         await self.socket.open()
         if self.socket.relays:  # rebinding only serves to reach the relay sooner
-            self._background.spawn(self._rebind_after_network_changes())
+            self._background.start("binding iroh", self._rebind_after_network_changes)
 
     @property
     def port(self) -> int:
@@ -106,13 +107,12 @@ class IrohEndpoint:
         After a time offline, iroh would otherwise wait up to half a minute before it tries its relay again.
         """
         while True:
-            await fatal_network_change(self._addresses_changed, self._connections)
+            if self.socket.is_accepting:  # otherwise the last attempt has failed
+                report_success()
+                await fatal_network_change(self._addresses_changed, self._connections)
             async with self._rebinding:
                 await self._unbind(lambda connection: connection.abandon("the network changed"))
-                try:
-                    await self.socket.open()
-                except TransportError as error:  # the next change tries again
-                    log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="binding iroh", reason=str(error))
+                await self.socket.open()
 
     # --- Handshakes.
 
@@ -172,7 +172,11 @@ class IrohSocket:
     """Holds iroh's sockets and relay connections while it is open, and passes on incoming connection attempts."""
 
     def __init__(
-        self, options: IrohOptions, alpns: Sequence[str], on_incoming: Callable[[iroh.Incoming], Awaitable[None]]
+        self,
+        options: IrohOptions,
+        alpns: Sequence[str],
+        on_incoming: Callable[[iroh.Incoming], Awaitable[None]],
+        supervisor: Supervisor,
     ) -> None:
         self.id = iroh.SecretKey.from_bytes(options.secret).public().to_bytes()
         self.port = options.port
@@ -180,6 +184,7 @@ class IrohSocket:
         self._options = options
         self._alpns = alpns
         self._on_incoming = on_incoming
+        self._supervisor = supervisor
         self._raw: iroh.Endpoint | None = None
         self._accepting: asyncio.Task[None] | None = None
 
@@ -187,7 +192,11 @@ class IrohSocket:
         """Bind, preferably to the previous port. Raises TransportError."""
         self._raw = await bind(replace(self._options, port=self.port), self._alpns)
         self.port = int(self._raw.bound_sockets()[0].rpartition(":")[2])
-        self._accepting = asyncio.create_task(self._accept_all(self._raw))
+        self._accepting = self._supervisor.start("accepting iroh connections", partial(self._accept_all, self._raw))
+
+    @property
+    def is_accepting(self) -> bool:
+        return self._accepting is not None
 
     async def stop_accepting(self) -> None:
         accepting, self._accepting = self._accepting, None
@@ -234,6 +243,7 @@ class IrohSocket:
             raise TransportError(describe(error)) from None
 
     async def _accept_all(self, raw: iroh.Endpoint) -> None:
+        report_success()  # no connection may ever come to prove it
         while (incoming := await raw.accept_next()) is not None:
             with suppress(iroh.IrohError):  # the dialer has already given up
                 await self._on_incoming(incoming)

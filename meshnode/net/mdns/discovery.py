@@ -31,6 +31,7 @@ from meshnode.net.mdns.announcement_cache import (
 )
 from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import AnnouncedService, ResolvedInstance, Responder
+from meshnode.util.supervisor import Supervisor, describe, report_success
 from meshnode.util.tasks import ChangeNotifier
 
 ONLY_LOOPBACK = "only loopback can multicast: only nodes on this machine can be discovered"
@@ -85,6 +86,7 @@ class Discovery:
         responder: Callable[[Paths, Callable[[str, bool], None], int], Responder] = Responder,
         pace: DiscoveryTiming | None = None,
         own: tuple[bytes, bytes] | None = None,
+        supervisor: Supervisor | None = None,
     ) -> None:
         self._working, self._problem = False, STARTING
         self._is_isolated = False  # no network is up, or this node does not receive its own announcement
@@ -104,6 +106,7 @@ class Discovery:
         self._scanned = False
         self._responder: Responder | None = None
         self._paths: Paths | None = None
+        self._supervisor = supervisor or Supervisor()
         self._task: asyncio.Task[None] | None = None
         self._resolving: dict[str, asyncio.Task[None]] = {}
         self._wakeup = asyncio.Event()
@@ -118,7 +121,7 @@ class Discovery:
 
     def start(self) -> None:
         """Start in the background. Problems are reported in `state` and as notices."""
-        self._task = asyncio.create_task(self._run(), name="discovery")
+        self._task = self._supervisor.start("finding devices on the local network", self._run)
 
     async def stop(self) -> None:
         """Withdraw the announcement and close the sockets. Idempotent."""
@@ -194,20 +197,24 @@ class Discovery:
         )
         return [own_announcement, *self._cache.seen()]
 
-    # --- supervision
+    # --- running
 
     async def _run(self) -> None:
+        """Run responders. A network that is unusable is no failure, and a change of it ends the wait early."""
         while True:
             try:
                 await self._run_responder()
-            except Exception as error:  # report and retry everything, including bugs in zeroconf
-                expected = isinstance(error, (OSError, TransportError))
-                self._set_state(False, str(error) if expected else f"{type(error).__name__}: {error}")
+            except (OSError, TransportError) as error:
+                self._set_state(False, str(error))
+                report_success()
                 self._failures += 1
                 backoff_s = min(self._timing.retry_cap_s, self._timing.retry_s * 2 ** min(self._failures - 1, 16))
                 if self._blocked.reasons:
                     backoff_s = min(backoff_s, self._timing.rescan_s)  # notice a move to an allowed network promptly
                 await self._wait(backoff_s * (0.5 + self._random() / 2))
+            except Exception as error:
+                self._set_state(False, describe(error))
+                raise
 
     async def _wait(self, seconds: float) -> None:
         await ChangeNotifier.wait(self._wakeup, seconds)
@@ -273,6 +280,7 @@ class Discovery:
             if self._service is not None and clock() - self_check_started >= self._timing.self_check_s:
                 self._report_self_check(responder, paths)
                 self._browse_wanted |= not self._received_own  # repeat a failed check soon
+            report_success()
 
     async def _scan_network(self) -> BlockedInterfaces:
         before, found = self.selection, self._scan()

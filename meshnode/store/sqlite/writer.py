@@ -8,7 +8,7 @@ lane.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from functools import partial
 from threading import RLock
@@ -140,10 +140,22 @@ class Writer:
         job = self._take(joining=False)
         if job is None:
             return  # the job was cancelled or ran in an earlier group commit
-        if job.joinable:
-            self._commit_group(job, iter(partial(self._take, joining=True), None))
-        else:
-            job.run()
+        taken = [job]
+
+        def joining() -> Iterator[Job]:
+            while (other := self._take(joining=True)) is not None:
+                taken.append(other)
+                yield other
+
+        try:
+            if job.joinable:
+                self._commit_group(job, joining())
+            else:
+                job.run()
+        except BaseException as error:  # outside any job's work; their callers must not wait forever
+            for each in taken:
+                if not each.future.done():
+                    each.future.set_exception(error)
 
     def _take(self, *, joining: bool) -> Job | None:
         """Start the next job that is not cancelled. With `joining`, take it only if it can share a commit."""

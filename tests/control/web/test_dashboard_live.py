@@ -26,6 +26,7 @@ from meshnode.control.web.live import (
 from meshnode.control.web.page_context import CachedQuery
 from meshnode.control.web.throughput import Rate, Throughput
 from meshnode.errors import BusyError
+from meshnode.util import supervisor
 from meshnode.util.tasks import ChangeNotifier
 
 
@@ -219,7 +220,8 @@ async def test_stream_renews_its_session_and_ends_when_it_expires(monkeypatch: p
 
 def test_failed_source_is_resubscribed(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node was busy for a moment: open pages must keep updating."""
-    monkeypatch.setattr(live, "RESUBSCRIBE_S", 0.01)
+    monkeypatch.setattr(supervisor, "FIRST_RETRY_S", 0.01)
+    monkeypatch.setattr(live, "SUBSCRIBED_S", 0.01)
 
     class Busy(MeshInMemory):
         failures = 2
@@ -234,7 +236,7 @@ def test_failed_source_is_resubscribed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         hub = Hub(node := Busy(), asyncio.Event())
         async with hub.watching(), asyncio.timeout(60):
-            while node.failures or hub.seen[RefreshTrigger.CHANGES] < 3:  # two failures, then one change
+            while node.failures or hub.seen[RefreshTrigger.CHANGES] < 2:  # the change, and the catch-up
                 await ChangeNotifier.wait(hub.notifier.listen(), 0.05)
 
     asyncio.run(scenario())
