@@ -141,6 +141,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.errors import DamagedError as DamagedError
     from meshnode.errors import FileFormatError as FileFormatError
     from meshnode.errors import IdentityError as IdentityError
+    from meshnode.errors import InternalError as InternalError
     from meshnode.errors import InviteError as InviteError
     from meshnode.errors import LockedError as LockedError
     from meshnode.errors import MembershipError as MembershipError
@@ -226,8 +227,8 @@ _MODULES = {
     "control.attached.app": "Attached attach",
     "errors": (
         "BackupError BehindError BundleError BusyError ClosedError ConfigError DamagedError FileFormatError "
-        "IdentityError InviteError LockedError MembershipError MeshError NoRoomError NotAllowedError NotFoundError "
-        "PairingError RegistrationError RowError StoreError TransportError UsageError"
+        "IdentityError InternalError InviteError LockedError MembershipError MeshError NoRoomError NotAllowedError "
+        "NotFoundError PairingError RegistrationError RowError StoreError TransportError UsageError"
     ),
     "features.backup.backup": "backup",
     "features.backup.restore": "restore",

@@ -68,6 +68,10 @@ class MeshError(Exception):
             self.text = str(text)
 
 
+class InternalError(MeshError):
+    """A call met an unexpected exception, such as a MemoryError or a bug, which is logged and is the `__cause__`."""
+
+
 class UsageError(MeshError):
     """An argument, flag, name or call sequence is invalid."""
 

@@ -10,6 +10,7 @@ from typing import Any, TypeVar, cast
 import msgspec
 
 from meshnode.errors import MeshError
+from meshnode.util.public_errors import BOUNDARY, public_result, with_own_callbacks
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -46,10 +47,12 @@ def operation(
         declared = Operation(declaration, service, raises, reads, waits, endless)
 
         def stream(self: Any, *args: Any, **kwargs: Any) -> Any:
-            return self._handler(declared)(*args, **kwargs)
+            with BOUNDARY:
+                return public_result(self._handler(declared)(*args, **kwargs))
 
         async def call(self: Any, *args: Any, **kwargs: Any) -> Any:
-            return await self._handler(declared)(*args, **kwargs)
+            with BOUNDARY:
+                return await self._handler(declared)(*args, **with_own_callbacks(kwargs))
 
         method = wraps(declaration)(stream if declared.streams else call)
         vars(method)["operation"] = declared

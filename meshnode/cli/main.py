@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, NoReturn
 from meshnode import __version__
 from meshnode.cli.arguments import NODE_OPTION, Run, add_global_options, configure
 from meshnode.cli.registry import COMMANDS
-from meshnode.errors import MembershipError, MeshError, UsageError, reason_of
+from meshnode.errors import InternalError, MembershipError, MeshError, UsageError, reason_of
 
 if TYPE_CHECKING:
     from _typeshed import SupportsWrite
@@ -79,6 +79,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             code = connect.run(code)
         sys.stdout.flush()
         return int(code or 0)
+    except InternalError as error:
+        return _report_unexpected(error.__cause__, words) if error.__cause__ else _report_error(error, FAILED)
     except MembershipError as error:
         return _report_error(error, FAILED)  # a permission failure, not a bad command line
     except UsageError as error:
@@ -91,11 +93,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # avoids a second error at exit
         return FAILED
     except Exception as error:
-        if isinstance(error, UnicodeEncodeError) and (wrong := _first_invalid_utf8(words)) is not None:
-            return _report_error(UsageError(f"{wrong} is not UTF-8; names and text must be valid UTF-8"), MISUSED)
-        if os.environ.get(DEBUG_VARIABLE):
-            raise
-        return _report_error(MeshError(f"{_one_line(error)} (set {DEBUG_VARIABLE}=1 for a traceback)"), FAILED)
+        return _report_unexpected(error, words)
+
+
+def _report_unexpected(error: BaseException, words: list[str]) -> int:
+    if isinstance(error, UnicodeEncodeError) and (wrong := _first_invalid_utf8(words)) is not None:
+        return _report_error(UsageError(f"{wrong} is not UTF-8; names and text must be valid UTF-8"), MISUSED)
+    if os.environ.get(DEBUG_VARIABLE):
+        raise error
+    return _report_error(MeshError(f"{_one_line(error)} (set {DEBUG_VARIABLE}=1 for a traceback)"), FAILED)
 
 
 def _select_app(options: argparse.Namespace) -> None:
@@ -181,7 +187,7 @@ def _first_invalid_utf8(words: Sequence[str]) -> str | None:
     return next((word for word in words if any("\ud800" <= each <= "\udfff" for each in word)), None)
 
 
-def _one_line(error: Exception) -> str:
+def _one_line(error: BaseException) -> str:
     if isinstance(error, OSError):
         return ": ".join(filter(None, (str(error.filename or ""), reason_of(error))))
     return f"internal error: {type(error).__name__}: {error}"

@@ -11,7 +11,7 @@ from starlette.responses import Response, StreamingResponse
 
 from meshnode.api.json_values import to_json
 from meshnode.control.requests import RefusedError, encode_error, http_status
-from meshnode.errors import MeshError, TransportError
+from meshnode.errors import InternalError, MeshError, TransportError
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import cancel_and_wait, racing
 
@@ -79,8 +79,8 @@ def _line(value: Any) -> bytes:
 
 
 def _public_error(error: Exception) -> MeshError:
-    """Return a MeshError unchanged. Log any other error and hide its details from the client."""
-    if isinstance(error, MeshError):
-        return error
-    log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=error, work="a control request")
-    return MeshError(INTERNAL)
+    """Return the error for the client, to whom the details of an unexpected one are not shown."""
+    if not isinstance(error, MeshError):
+        log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=error, work="a control request")
+        return MeshError(INTERNAL)
+    return MeshError(INTERNAL, text=error.text) if isinstance(error, InternalError) else error

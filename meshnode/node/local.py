@@ -32,6 +32,7 @@ from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage
 from meshnode.store.tables import adopted_files
+from meshnode.util.public_errors import public
 from meshnode.util.supervisor import Supervisor
 
 
@@ -58,6 +59,7 @@ class LocalNode(Operations, TableAccess):
     def _supervisor(self) -> Supervisor:
         return self._runtime.supervisor
 
+    @public
     async def adopt(self, *tables: str, own_numbers: bool = False, table_class: str | None = None) -> list[str]:
         """Replicate plain SQL writes to these tables of the node's database, or to all. Return the tables' names.
 
@@ -69,6 +71,7 @@ class LocalNode(Operations, TableAccess):
         self.refuse_ended()
         return await self._services.adoption.adopt(*tables, own_numbers=own_numbers, table_class=table_class)
 
+    @public
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
         """Wait until this node and `peer` (default: every member) have all of each other's changes.
 
@@ -80,6 +83,7 @@ class LocalNode(Operations, TableAccess):
         """
         return await self._services.waiting.wait_synced(peer, timeout_s)
 
+    @public
     async def add_attachment(
         self,
         source: str | os.PathLike[str] | bytes | BinaryIO | Iterable[bytes] | AsyncIterable[bytes],
@@ -96,6 +100,7 @@ class LocalNode(Operations, TableAccess):
         """
         return await self._services.attachments.add_attachment(source, name, progress)
 
+    @public
     async def write_rows(self, writes: Sequence[RequestedWrite]) -> Receipt:
         """Apply writes prepared by a `Table` or `Transaction` atomically."""
         async with with_bases(writes, self._sources) as completed:

@@ -59,6 +59,7 @@ from meshnode.store.delivery.site_names import store_own_name
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.paths import database_path, path_of
+from meshnode.util.public_errors import public_methods
 from meshnode.util.supervisor import Work, report_success
 from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 
@@ -69,6 +70,7 @@ if TYPE_CHECKING:
 _CLEANUP, _COMPACTION = "cleaning up the database", "compacting old history"  # `finish_upkeep` takes these over
 
 
+@public_methods
 class Node(LocalNode):
     """A running node: `async with Node.open(folder) as node:`.
 

@@ -20,6 +20,7 @@ from meshnode.node.callbacks import Deliver, Subscription, make_dispatcher
 from meshnode.node.callbacks import ErrorCallback as ErrorCallback
 from meshnode.store.tables import queries
 from meshnode.util.loop_thread import LoopThread
+from meshnode.util.public_errors import public
 
 T = TypeVar("T")
 N = TypeVar("N", bound=AccessHost)
@@ -75,6 +76,7 @@ class Threaded(Generic[N]):
         self._loop.check_open()
         return BlockingIterator(self._loop, items(self._node), at_once, endless=endless)
 
+    @public
     def seq(self) -> int:
         """Return the current position in the change feed. `changes(since=…)` resumes from it without a gap."""
         return self.run(lambda node: node.storage.read(queries.last_change))

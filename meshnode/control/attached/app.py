@@ -47,12 +47,14 @@ from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
+from meshnode.util.public_errors import public_methods
 from meshnode.util.supervisor import BackgroundTasks
 from meshnode.util.tasks import ChangeNotifier
 
 TIMEOUT_S: Final = 10.0  # how long to wait for a node that is down or restarting
 
 
+@public_methods
 class Attached(TableAccess):
     """An app attached to this device's node: `async with attach("notes.db", schema="notes") as app:`.
 

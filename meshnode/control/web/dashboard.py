@@ -44,7 +44,7 @@ from meshnode.control.web.page_context import (
 )
 from meshnode.control.web.pages import PAGES
 from meshnode.control.web.rendering import Assets, Renderer, named_home
-from meshnode.errors import ConfigError, MeshError
+from meshnode.errors import ConfigError, InternalError, MeshError
 from meshnode.features.status.summary import problem_label, problems
 from meshnode.home.app_home import platform_home
 from meshnode.runtime.storage import wall_ms
@@ -211,7 +211,7 @@ def _theme(request: Request) -> str:
 
 async def _error_page(web: Web, request: Request, error: Exception) -> Response:
     text, status = INTERNAL, 500
-    if isinstance(error, MeshError):
+    if isinstance(error, MeshError) and not isinstance(error, InternalError):
         return action_response(web, request, error, kind="bad", status=http_status(type(error)))
     if isinstance(error, HTTPException):
         text, status = "Page not found." if error.status_code == 404 else error.detail, error.status_code

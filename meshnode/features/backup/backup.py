@@ -28,8 +28,10 @@ from meshnode.model.site import short_text, site_text
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.paths import file_size, path_of
 from meshnode.util.private_files import open_file
+from meshnode.util.public_errors import public
 
 
+@public
 def backup(
     file: str | os.PathLike[str],
     home: Home | str | os.PathLike[str] | None = None,

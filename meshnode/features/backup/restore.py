@@ -40,8 +40,10 @@ from meshnode.store.tables import adopted_files, application_files, whole_files
 from meshnode.store.tables.application_files import ApplicationFile
 from meshnode.store.tables.whole_files import WholeFile
 from meshnode.util.paths import database_path, path_of
+from meshnode.util.public_errors import public
 
 
+@public
 def restore(
     file: str | os.PathLike[str],
     home: Home | str | os.PathLike[str] | None = None,

@@ -16,6 +16,7 @@ from meshnode.model.blobs import Blob
 from meshnode.runtime.storage import Storage
 from meshnode.store.blobs import content, settings
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.public_errors import mark_own
 
 if TYPE_CHECKING:  # read-only commands do not load the engine
     from meshnode.engine.core.context import Context
@@ -83,7 +84,7 @@ def _append(context: Context, tx: Tx, *, at: tuple[int, int], data: bytes) -> by
 
 async def _chunks(source: Stream) -> AsyncIterator[bytes]:
     buffer = bytearray()
-    async for piece in _pieces(source):
+    async for piece in _own_pieces(source):
         if not isinstance(piece, bytes | bytearray | memoryview):
             raise UsageError(f"an attachment's content must be bytes, not {type(piece).__name__}")
         rest = memoryview(piece).cast("B")
@@ -94,6 +95,15 @@ async def _chunks(source: Stream) -> AsyncIterator[bytes]:
         buffer += rest
     if buffer:
         yield bytes(buffer)
+
+
+async def _own_pieces(source: Stream) -> AsyncIterator[object]:
+    try:
+        async for piece in _pieces(source):
+            yield piece
+    except Exception as error:
+        mark_own(error)
+        raise
 
 
 async def _pieces(source: Stream) -> AsyncIterator[object]:

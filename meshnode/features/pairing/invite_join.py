@@ -39,6 +39,7 @@ from meshnode.net.transports import Transports
 from meshnode.net.udp.datagram_socket import bind
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home, join_view
 from meshnode.runtime.storage import wall_ms
+from meshnode.util.public_errors import public
 from meshnode.util.tasks import ChangeNotifier, run_in_thread_shielded
 
 AGAIN_S = 0.5  # delay before retrying an undecided handshake
@@ -50,6 +51,7 @@ ROUND_S = 1.0  # interval between attempts on one address
 DIAL_S = 4.0  # timeout per address
 
 
+@public
 async def join(
     home: Home | str | os.PathLike[str],
     invite: str,

@@ -30,6 +30,7 @@ from meshnode.model.event import Scalar
 from meshnode.model.tokens import is_internal
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.queries import Row, presentable, presentable_column
+from meshnode.util.public_errors import mark_own
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -71,7 +72,7 @@ class Page(NamedTuple):
     def rows(self, misfit: MismatchHandler | None = None) -> Iterator[Any]:
         """Build typed rows. One that does not fit raises RowError in its turn, or is passed to `misfit` and skipped."""
         if len(self.cells) > 1 and not self._may_need_own_defaults():
-            with suppress(ValueError, TypeError, RowError):  # building them singly finds the row and reports it
+            with suppress(Exception):  # building them singly finds the row and reports it
                 return iter(self._seen(self.row_type.build_all(self.names, self.cells)))
         return self._rows_singly(misfit)
 
@@ -310,6 +311,10 @@ class RowType(Generic[T]):
             key = {name: presentable(cells[name]) for name in key_names if name in cells}
             # If a query leaves out the column, no later event can supply the value.
             raise RowError(self.table, column, why, key) from (None if column and column not in cells else error)
+        except Exception as error:
+            if not (column or isinstance(error, MemoryError)):  # the row class has raised it
+                mark_own(error)
+            raise
 
     def build_all(self, names: Sequence[str], rows: Sequence[Sequence[Any]]) -> list[T]:
         """Build rows a column at a time, which is quicker. An error does not say which row has caused it."""

@@ -19,6 +19,7 @@ from meshnode.features.tables.transaction import Transaction
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.home.database_file import DatabaseFile
 from meshnode.store.tables import queries
+from meshnode.util.public_errors import public
 
 
 class AccessHost(table.TableHost, live_query.QueryHost, Protocol):
@@ -54,6 +55,7 @@ class TableAccess(ABC):
         """
         return Table(self, name, row)
 
+    @public
     def live(
         self: AccessHost,
         sql: str,
@@ -75,6 +77,7 @@ class TableAccess(ABC):
         """
         return live_rows(self, sql, params, row, misfit)
 
+    @public
     async def query(
         self: AccessHost,
         sql: str,
@@ -89,6 +92,7 @@ class TableAccess(ABC):
         """
         return await query_rows(self, sql, params, row, misfit)
 
+    @public
     async def until(
         self: AccessHost,
         sql: str,
@@ -105,14 +109,17 @@ class TableAccess(ABC):
         """
         return await rows_until(self, sql, params, row, when, timeout_s)
 
+    @public
     async def seq(self: AccessHost) -> int:
         """Return the latest change's sequence number. Take it before a read, and pass it to `changes` to miss none."""
         return await self.storage.read(queries.last_change)
 
+    @public
     def changes(self, *, since: int | None = None, table: str | None = None) -> AsyncIterator[ChangeView]:
         """Yield changes after `since`, or from now on. If `since` is no longer retained, yield every row first."""
         return self._feed.changes(since=since, table=table)
 
+    @public
     def change_pages(
         self, *, since: int | None, table: str | None, with_rows: bool = False
     ) -> AsyncIterator[ChangePage]:

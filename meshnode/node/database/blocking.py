@@ -13,6 +13,7 @@ from meshnode.features.tables.live_query import Params
 from meshnode.features.tables.row_types import DICT, RowT
 from meshnode.node.callbacks import ErrorCallback, Subscription
 from meshnode.node.threaded import BlockingIterator, Threaded
+from meshnode.util.public_errors import public
 
 if TYPE_CHECKING:  # it loads adoption
     from meshnode.node.database.database import Database
@@ -62,6 +63,7 @@ class BlockingDatabase:
         changes = self._database.changes()  # now, so that no write is missed while the subscription starts
         return self._node.subscribe(lambda _: changes, callback, failed)
 
+    @public
     def query(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> list[RowT]:
         """Run a SELECT on the file and return its rows."""
         return self._database._file.readers.query(sql, params, row)

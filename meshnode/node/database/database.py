@@ -20,6 +20,7 @@ from meshnode.node.database.own_file import OwnFile
 from meshnode.node.database.readers import checked_query
 from meshnode.node.local import LocalNode
 from meshnode.store.sqlite.database import BUSY_MS
+from meshnode.util.public_errors import mark_own, public
 from meshnode.util.sqlite_uri import sqlite_uri
 
 
@@ -82,6 +83,7 @@ class Database:
             await block.end()
         block.warn()
 
+    @public
     def changes(self) -> AsyncIterator[frozenset[str]]:
         """Yield the names of the synced tables that change from now on, here or elsewhere, once the file has the rows.
 
@@ -95,6 +97,7 @@ class Database:
         """Call `callback` on the event loop with each item of `changes`."""
         return subscribe_on_loop(self.changes(), callback, failed)
 
+    @public
     async def query(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> list[RowT]:
         """Run a SELECT on the file, with the rules of `Node.query`. Only a date function can take a datetime."""
         is_over = False
@@ -103,11 +106,13 @@ class Database:
         finally:
             is_over = True  # stops a cancelled query
 
+    @public
     def live(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> AsyncIterator[list[RowT]]:
         """Yield the result of a SELECT on the file now and whenever it changes, with the rules of `Node.live`."""
         checked_query(sql, params, row)
         return live_rows(self._file, sql, params, row)
 
+    @public
     async def save(self, table: str, row: object, *, base: object) -> None:
         """Save an editor's row in one commit, without overwriting what has changed since it read the row as `base`.
 
@@ -116,7 +121,11 @@ class Database:
         or else the other becomes a conflict. So does another device's delete, while a row that this device has deleted
         comes back. Raises NotFoundError if there was no such row, and sqlite3's errors.
         """
-        await editing.save(self._file, self.connect, self._services.tables.write_rows, table, row, base)
+        try:
+            await editing.save(self._file, self.connect, self._services.tables.write_rows, table, row, base)
+        except sqlite3.Error as error:  # as if the application had written the UPDATE
+            mark_own(error)
+            raise
 
     @property
     def can_undo(self) -> bool:
@@ -128,6 +137,7 @@ class Database:
         """Whether `redo` has a commit to try. This does not wait for the node."""
         return undo.has_step(self._file, redo=True)
 
+    @public
     async def undo(self) -> RevertReport:
         """Revert the last commit that is not undone yet, wholly and nothing more. Other devices' changes are kept.
 
@@ -137,6 +147,7 @@ class Database:
         """
         return await undo.revert_step(self._file, self._services, redo=False)
 
+    @public
     async def redo(self) -> RevertReport:
         """Repeat the commit that was undone last, unless there has been another since. Raises as `undo` does."""
         return await undo.revert_step(self._file, self._services, redo=True)

@@ -19,6 +19,7 @@ from meshnode.model.schema_records import MAX_REVISION
 from meshnode.node.database.own_file import OwnFile
 from meshnode.store.sqlite.database import BUSY_MS
 from meshnode.store.tables.adopted_files import FileOptions
+from meshnode.util.public_errors import public
 
 T = TypeVar("T")
 
@@ -46,6 +47,7 @@ class MigrationBlock:
         self._misspelled: list[TableWarning] = []
         self._profile_mistake = ""
 
+    @public
     async def begin(self) -> None:
         """Sign the earlier edits, and stop the file's rounds. Call `end` even if this raises."""
         file = self._file
@@ -71,6 +73,7 @@ class MigrationBlock:
                 with suppress(sqlite3.Error):  # it belongs to another thread
                     connection.rollback()
 
+    @public
     async def end(self) -> None:
         """Resume the rounds, which sign a completed migration, and pause the file after a failed one."""
         if self._file.shared.block is not self:  # it has not begun

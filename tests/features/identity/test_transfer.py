@@ -14,7 +14,7 @@ from support.command import meshnode, run_code
 from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, until
 
 from meshnode import Home, Node, join
-from meshnode.errors import IdentityError, MeshError, NotFoundError, StoreError, UsageError
+from meshnode.errors import IdentityError, InternalError, MeshError, NotFoundError, StoreError, UsageError
 from meshnode.features.identity import transfer
 from meshnode.features.identity.transfer import export_device, import_device
 from meshnode.home.key_file import is_protected
@@ -331,7 +331,7 @@ async def test_a_kill_during_export_cleanup_leaves_the_device_in_one_place(
 
     with monkeypatch.context() as patched:
         patched.setattr(Path, "unlink", unlink)
-        with pytest.raises(RuntimeError, match="killed"):
+        with pytest.raises(InternalError, match="killed"):
             await titles(old)
     assert await titles(old) == ["kept", "new"]
 
