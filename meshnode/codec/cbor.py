@@ -155,6 +155,8 @@ def load_untrusted(data: bytes) -> Any:
             allow_duplicate_keys=False,
         )
     except (cbor2.CBORDecodeError, ValueError, TypeError, OverflowError, RecursionError) as error:
+        if isinstance(error.__cause__, MemoryError):  # which says nothing about the data
+            raise error.__cause__ from None
         raise CodecError(f"invalid or unsupported CBOR: {str(error)[:_MAX_ERROR_CHARACTERS]}") from None
 
 

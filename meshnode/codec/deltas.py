@@ -21,5 +21,7 @@ def decode(delta: bytes, source: bytes, most_bytes: int) -> bytes | None:
         if not 0 <= zstandard.frame_content_size(delta) <= most_bytes:
             return None
         return zstandard.ZstdDecompressor(dict_data=dictionary).decompress(delta)
-    except zstandard.ZstdError:
+    except zstandard.ZstdError as error:
+        if "not enough memory" in str(error):  # which says nothing about the delta
+            raise MemoryError from error
         return None

@@ -10,6 +10,7 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 
 from meshnode import RowError, UsageError
+from meshnode.codec.encoders import json_encoder
 from meshnode.memory.snapshots import GROUND_TRUTH_PREFIX, MEMORY_PREFIX, GroundTruth, Memory, Snapshot
 
 S = TypeVar("S", bound=Snapshot, covariant=True)
@@ -95,7 +96,7 @@ def with_namespaced_sources(truth: GroundTruth, origin: str) -> GroundTruth:
 def _column_value(name: str, value: Any) -> Any:
     """Encode a snapshot's field for its column, canonically, so that equal content gives equal rows."""
     if name in _JSON_COLUMNS:
-        return msgspec.json.encode(value, order="sorted").decode()
+        return json_encoder(order="sorted")(value).decode()
     if isinstance(value, datetime):
         return value.astimezone(UTC).isoformat(timespec="microseconds")
     return msgspec.to_builtins(value)

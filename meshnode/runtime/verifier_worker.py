@@ -12,6 +12,7 @@ from typing import Any, BinaryIO, Final, TypeAlias
 
 import msgspec
 
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.model.blobs import from_extension, to_extension
 from meshnode.model.event import Event, open_events_untrusted
 from meshnode.model.hlc import Hlc
@@ -37,7 +38,7 @@ class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
 
 def encode(message: VerifyRequest | list[_EventFields | None]) -> bytes:
     """Encode a request or response with its length prefix."""
-    body = msgspec.msgpack.encode(message, enc_hook=to_extension)
+    body = msgpack_encoder(enc_hook=to_extension)(message)
     return len(body).to_bytes(HEAD_BYTES) + body
 
 

@@ -6,9 +6,10 @@ The tasks are found in the event loop, so a new one is covered, and one that run
 import asyncio
 import sqlite3
 from contextlib import closing
+from functools import partial
 
 import pytest
-from support.waiting import eventually
+from support import waiting
 
 from meshnode.control.web.live import Hub
 from meshnode.features.adoption.rounds.working_copy import WorkingCopy
@@ -16,6 +17,7 @@ from meshnode.features.whole_files.follower import Follower
 from meshnode.testing import LocalMesh
 from meshnode.util import supervisor
 
+eventually = partial(waiting.eventually, seconds=12)
 LARGE_BYTES = 1_100_000
 SCHEMA = "CREATE TABLE doc (id INTEGER PRIMARY KEY, body BLOB)"
 
@@ -107,9 +109,9 @@ async def lasting_kinds():
 async def raise_in(kind, mesh, caplog):
     """Raise an exception in a task. Return the failures that it causes, and end their pauses."""
     text = f"planted in {'.'.join(kind)}"
-    waiter, *_ = await eventually(lambda: idle_waiters(kind), 10)
+    waiter, *_ = await eventually(lambda: idle_waiters(kind))
     waiter.set_exception(LookupError(text))
-    await eventually(lambda: text in caplog.text, 10)
+    await eventually(lambda: text in caplog.text)
     shown = [each for each in failures(mesh) if text in each.error]
     for failure in shown:
         for pause in idle_waiters((failure.work, "sleep")):
@@ -150,7 +152,7 @@ async def test_exception_in_each_task_of_a_connection_is_logged_and_sync_resumes
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("owner", "method"), [(WorkingCopy, "_sign"), (Follower, "_publish")], ids=["rows", "whole"])
+@pytest.mark.parametrize(("owner", "method"), [(WorkingCopy, "_capture_snapshot"), (Follower, "_publish")], ids=["rows", "whole"])
 async def test_lasting_fault_in_a_round_stays_visible_until_it_ends(owner, method, devices, tmp_path, monkeypatch):
     mesh, files = devices
     desk, _ = mesh

@@ -20,6 +20,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from meshnode.codec import cbor
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.engine.conflicts.records import Conflict, Effect, EventConflict, RowConflict
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.limits import CONFLICT_VALUE_BYTES, CONFLICTS, CONFLICTS_PER_SITE
@@ -53,7 +54,7 @@ _PATTERN: Final = f"""printf(
     iif(our_value = their_value, hex(substr(our_value, 1, 1)), NULL),
     iif(detail IS NULL, NULL, iif(column_name IS NULL, hex(substr(detail, 1, 14)), no)))"""
 _RESOLVED_KEPT: Final = 10_000  # changes after which a resolved conflict with a `Detail` is deleted
-encode_detail: Final = msgspec.msgpack.Encoder(enc_hook=bytes).encode
+encode_detail: Final = msgpack_encoder(enc_hook=bytes)
 
 
 def add(tx: Tx, conflict: Conflict) -> bool:

@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.msgpack import Decoder, decode, encode
 
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.features.app_files import app_file, ledgers, setup
 from meshnode.features.app_files.app_file import Key, Note, NoteId
 from meshnode.features.app_files.tables import AppTable, Values
@@ -50,6 +51,8 @@ _NOTE: Final = "coalesce((SELECT seq FROM main.meshnode_notes WHERE seq = ? AND 
 _START: Final = f"max({_NOTE}, coalesce((SELECT last FROM main.meshnode_commits ORDER BY after DESC LIMIT 1), 0))"  # noqa: S608
 _COUNT: Final = f"SELECT count(*), max(seq), +at FROM main.meshnode_notes WHERE seq > {_START}"  # noqa: S608
 _BOUNDARIES: Final = "meshnode_commits AS c JOIN meshnode_notes AS n ON (seq, n.at) = (last, c.at) WHERE last > ?"
+
+_encode_rows = msgpack_encoder(enc_hook=bytes)
 
 
 class Part(NamedTuple):
@@ -114,7 +117,7 @@ class Recorder:
             db.execute(sql, (captured[0], *captured))
         if self.stale:  # the editor had not seen all that the file showed
             record_shown(db, None)
-        boundary = after, last, last_at, self._schema, encode(self.stale) if self.stale else None, encode(images)
+        boundary = after, last, last_at, self._schema, encode(self.stale) if self.stale else None, _encode_rows(images)
         db.execute("REPLACE INTO main.meshnode_commits VALUES (?, ?, ?, ?, ?, ?)", boundary)
         if changes != 1:
             restore_changes(db, changes)
@@ -159,7 +162,7 @@ def record_seeds(db: sqlite3.Connection, table: AppTable) -> None:
         if (size := size + _size(values)) > IMAGE_BYTES:
             break
         images[table.number, key] = values
-    seeds = _SEEDS - table.number, encode(images, enc_hook=bytes)
+    seeds = _SEEDS - table.number, _encode_rows(images)
     db.execute("REPLACE INTO meshnode_commits (after, images) VALUES (?, ?)", seeds)
 
 

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.codec import cbor
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.engine.apply.rebuild import key_values
 from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
@@ -75,7 +76,7 @@ def collect(context: Context, tx: Tx, advance: Callable[[int], None]) -> int:
         table = _TableWinners(context, tx, entry)
         for key_bytes, events in groupby(history, itemgetter(0)):
             for each in table.of_row(key_bytes, (event[1:] for event in events)):
-                columns = msgspec.msgpack.encode(each.columns, enc_hook=to_extension)
+                columns = msgpack_encoder(enc_hook=to_extension)(each.columns)
                 values = (each.rank, each.table_no, each.key_bytes, columns, each.log_state)
                 tx.execute("INSERT INTO temp.meshnode_winners VALUES (?, ?, ?, ?, ?)", values)
     tx.execute("DROP TABLE temp.meshnode_history")

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from meshnode.codec import cbor
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.merge.rows import clock_groups
 from meshnode.model.hlc import RANK_BYTES, Rank
@@ -220,4 +221,4 @@ def _key_reader(replicated_table: ReplicatedTable) -> Callable[[bytes], Any]:
     return read_short_text
 
 
-_encode = msgspec.msgpack.Encoder().encode
+_encode = msgpack_encoder()

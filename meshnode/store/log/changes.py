@@ -24,6 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.codec import deltas
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import CHANGES_KEPT, KIB, PAYLOAD_COLUMNS
 from meshnode.model.blobs import from_extension, to_extension
@@ -83,7 +84,7 @@ class RowEffect(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
         return self.op not in HIDES and not self.gone
 
 
-_encode = msgspec.msgpack.Encoder(enc_hook=to_extension).encode
+_encode = msgpack_encoder(enc_hook=to_extension)
 _decode = msgspec.msgpack.Decoder(RowEffect, ext_hook=from_extension).decode
 _decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=from_extension).decode
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.store.sqlite import layouts
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.layouts import REFERENCE_BYTES, TAG
@@ -48,7 +49,7 @@ def decode_text(_code: int, data: memoryview) -> UnreadableText:
     return UnreadableText(data)
 
 
-encode: Final = msgspec.msgpack.Encoder(enc_hook=_encode_text).encode
+encode: Final = msgpack_encoder(enc_hook=_encode_text)
 _decode_full = msgspec.msgpack.Decoder(list[Any], ext_hook=decode_text).decode
 _decode_short = msgspec.msgpack.Decoder(_Short, ext_hook=decode_text).decode
 _decode_layout = lru_cache(maxsize=256)(msgspec.msgpack.Decoder(_Layout).decode)

@@ -10,11 +10,12 @@ from typing import Any
 
 import msgspec
 
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.blobs import from_extension, to_extension
 from meshnode.store.sqlite.database import Tx
 
-_encode = msgspec.msgpack.Encoder(enc_hook=to_extension).encode
+_encode = msgpack_encoder(enc_hook=to_extension)
 _decode = msgspec.msgpack.Decoder(tuple[bytes, dict[str, Any]], ext_hook=from_extension).decode
 
 

@@ -26,9 +26,8 @@ from itertools import accumulate
 from operator import or_
 from typing import Any, Final
 
-import msgspec
-
 from meshnode.codec.digest import blake3_256
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.features.adoption.authoring.comparison import Comparison
@@ -51,7 +50,7 @@ from meshnode.store.tables import token_keys, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 
 _DIGEST_BYTES: Final = 8
-_encode = msgspec.msgpack.Encoder(enc_hook=repr).encode
+_encode = msgpack_encoder(enc_hook=repr)
 
 
 class _Side:

@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 
 from msgspec import msgpack
 
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.features.app_files import app_file
 from meshnode.features.app_files.app_file import FileRow, Key
 from meshnode.features.app_files.migration_record import MigrationRecord
@@ -31,7 +32,7 @@ def keep_images(
     size = sum(map(len, record.images.get(table.name, ())))
     for row in app_file.all_rows(db, table) if table.name in created else noted:
         if row.values is not None:
-            image = msgpack.encode(row.values, enc_hook=bytes)
+            image = msgpack_encoder(enc_hook=bytes)(row.values)
             if (size := size + len(image)) > _IMAGE_BYTES:
                 return
             record.images.setdefault(table.name, []).append(image)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.features.adoption.state.base_rows import BaseRow, Unsigned
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.shown_parents import FindParent
@@ -13,7 +12,7 @@ from meshnode.features.adoption.state.workspace import Workspace
 from meshnode.features.app_files.tables import Values, differing
 from meshnode.store.tables import token_keys
 
-_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
+_encode = msgpack_encoder(enc_hook=bytes)
 
 
 def mesh_key(workspace: Workspace, table: BoundTable, values: Values, find_parent: FindParent | None = None) -> Values:

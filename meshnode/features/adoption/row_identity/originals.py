@@ -14,6 +14,7 @@ import msgspec
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.features.adoption.state import references
 from meshnode.features.adoption.state.bindings import BoundTable
 from meshnode.features.adoption.state.workspace import Workspace
@@ -36,7 +37,7 @@ _RANDOM_TEXT: Final = re.compile(
     r"|[0-7][0-9A-Z]{25}"  # a ULID
     r"|(?=.*\d)(?=.*[a-z])(?=.*[A-Z])[\w-]{20,}"  # base64url
 )
-_encode = msgspec.msgpack.Encoder(enc_hook=repr).encode
+_encode = msgpack_encoder(enc_hook=repr)
 
 
 class Original(msgspec.Struct, frozen=True, array_like=True):
