@@ -44,10 +44,10 @@ class LogEvent(StrEnum):
     COLUMN_TYPE = "column-type"  # WARNING: a table was given a type that SQLite treats as numeric: table, reason
     ROW_SKIPPED = "row-skipped"  # WARNING: a live query or change feed met a row without a required value: reason
     UPGRADING = "upgrading"  # WARNING: a long database migration is running: work, percent
-    WORK_WAITS = "work-waits"  # WARNING: a background task could not continue: work, reason
+    WORK_WAITS = "work-waits"  # WARNING: a background task could not continue: work, database, reason
     DATAGRAM_UNREADABLE = "datagram-unreadable"  # DEBUG: an invalid datagram from any source
     TRANSPORT_FAULT = "transport-fault"  # WARNING: a local QUIC failure closed a connection: work
-    FAULT = "fault"  # ERROR: a bug ended the named task only: work
+    FAULT = "fault"  # ERROR: an unexpected exception in a background task or a call: work, database
     LIBRARY = "library"  # a message from a dependency: source, text
 
 

@@ -113,6 +113,10 @@ async def raise_in(kind, mesh, caplog):
     waiter.set_exception(LookupError(text))
     await eventually(lambda: text in caplog.text)
     shown = [each for each in failures(mesh) if text in each.error]
+    if shown:
+        statuses = [await anext(node.follow_status()) for node in mesh]
+        problems = [each for status in statuses if status.state == "needs attention" for each in status.problems]
+        assert any(each.code == "task-failed" and text in each.detail for each in problems), kind
     for failure in shown:
         for pause in idle_waiters((failure.work, "sleep")):
             pause.set_result(None)
@@ -152,7 +156,9 @@ async def test_exception_in_each_task_of_a_connection_is_logged_and_sync_resumes
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("owner", "method"), [(WorkingCopy, "_capture_snapshot"), (Follower, "_publish")], ids=["rows", "whole"])
+@pytest.mark.parametrize(
+    ("owner", "method"), [(WorkingCopy, "_capture_snapshot"), (Follower, "_publish")], ids=["rows", "whole"]
+)
 async def test_lasting_fault_in_a_round_stays_visible_until_it_ends(owner, method, devices, tmp_path, monkeypatch):
     mesh, files = devices
     desk, _ = mesh

@@ -452,7 +452,10 @@ class SessionDriver:
             self._timer.set(asyncio.get_running_loop().time() + max(0.0, (due - self._now_ms()) / 1000))
 
     def _tick(self) -> None:
-        self._execute(self.session.timer(self._now_ms()))
+        try:
+            self._execute(self.session.timer(self._now_ms()))
+        except Exception:  # the timer would not be set again
+            self._close_after_fault()
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         start_tracked(self._guarded(work), self._tasks)
@@ -471,8 +474,11 @@ class SessionDriver:
             self._local_error = self._local_error or str(error)
             self.link.close(CloseCode.INTERNAL, "internal error")
         except Exception:
-            log_event(logger, logging.ERROR, LogEvent.LINK_FAULT, trace=True, peer=short_text(self.peer))
-            self.link.close(CloseCode.INTERNAL, "internal error")
+            self._close_after_fault()
+
+    def _close_after_fault(self) -> None:
+        log_event(logger, logging.ERROR, LogEvent.LINK_FAULT, trace=True, peer=short_text(self.peer))
+        self.link.close(CloseCode.INTERNAL, "internal error")
 
 
 def updated_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
