@@ -106,7 +106,8 @@ class Run:
         return has_happened
 
     async def interrupted_round(self, step, command):
-        seen, to_thread, save = set(), asyncio.to_thread, state.save
+        loop = asyncio.get_running_loop()
+        seen, run_in_executor, save = set(), loop.run_in_executor, state.save
 
         def on_call(frame, kind, function):
             if kind != "c_call" or function.__name__ not in CALLS:
@@ -122,10 +123,10 @@ class Run:
                         raise Crash
                     self.application.do(command)
 
-        def observed(work, *arguments, **options):
+        def observed(work, *arguments):
             sys.setprofile(on_call)
             try:
-                return work(*arguments, **options)
+                return work(*arguments)
             finally:
                 sys.setprofile(None)
 
@@ -135,7 +136,7 @@ class Run:
 
         (its_follower,) = self.b.node._services.whole_files._followers.values()
         with (
-            patch("asyncio.to_thread", lambda *arguments, **options: to_thread(observed, *arguments, **options)),
+            patch.object(loop, "run_in_executor", lambda executor, *call: run_in_executor(executor, observed, *call)),
             patch.object(state, "save", save_unless_crashed),
             suppress(Crash),
         ):
