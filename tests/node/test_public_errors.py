@@ -9,7 +9,7 @@ import pytest
 from meshnode import InternalError
 from meshnode.features.status.service import StatusService
 from meshnode.store.sqlite.database import Tx
-from meshnode.testing import BlockingLocalMesh, LocalMesh
+from meshnode.testing import BlockingLocalMesh
 
 pytestmark = pytest.mark.slow
 
@@ -74,15 +74,12 @@ def test_unexpected_exception_becomes_an_internal_error(node, monkeypatch, caplo
     assert "MemoryError" in caplog.text
 
 
-async def test_subscription_is_told_of_an_unexpected_exception(monkeypatch):
-    async def follow_status(_self):
-        yield {}["missing"]
-
-    monkeypatch.setattr(StatusService, "follow_status", follow_status)
-    async with LocalMesh("desk") as mesh:
-        (node,) = mesh
-        with pytest.raises(InternalError, match="KeyError"):
-            await anext(node.follow_status())
+def test_status_indicator_outlasts_an_unexpected_exception(node, monkeypatch):
+    with node.follow_status() as statuses:
+        with monkeypatch.context() as patch:
+            patch.setattr(StatusService, "status", refuse)
+            assert [each.code for each in next(statuses).problems] == ["task-failed"]
+        assert next(statuses).state == "up to date"
 
 
 def test_exceptions_of_the_application_stay_its_own(node, tmp_path):

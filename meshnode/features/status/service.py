@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from meshnode.api import states
 from meshnode.api.views.common import FailureView, PeerView, Status
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.reconcile import VerifyReport
 from meshnode.api.views.replication import SyncStatus
+from meshnode.errors import MeshError
 from meshnode.features.adoption import status as by_rows
 from meshnode.features.conflicts.card_count import CardCounter
 from meshnode.features.replication.mesh import Mesh
@@ -27,9 +29,11 @@ from meshnode.features.status.rules import Effect
 from meshnode.features.status.summary import in_brief, with_states
 from meshnode.features.status.verdicts import verdicts
 from meshnode.home.lock import unreachable_node
+from meshnode.model.problems import Problem
 from meshnode.model.transports import TRANSPORT_HYPERSWARM
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
+from meshnode.util.supervisor import describe, log_failure
 
 if TYPE_CHECKING:
     from meshnode.features.settings.effective_config import EffectiveConfig
@@ -37,6 +41,7 @@ if TYPE_CHECKING:
 _REST_S: Final = 0.1  # the shortest pause between two readings for a subscriber
 _REST_FACTOR: Final = 20  # a longer one keeps a subscriber to a twentieth of the reader's time
 _LONGEST_REST_S: Final = 2.0
+_UNKNOWN: Final = "Something went wrong while checking the state of sync, which will be tried again"
 _IDLE_S: Final = 30.0  # time alone can change the status, as when a join request expires
 
 
@@ -78,12 +83,25 @@ class StatusService:
         runtime, last = self._runtime, None
         while not runtime.closed:
             changed, began = runtime.storage.changed.listen(), time.monotonic()
-            current = in_brief(await self.status())
+            current = await self._brief_status(last)
             rest_s = max(_REST_S, _REST_FACTOR * (time.monotonic() - began))
             if current != last:
                 yield (last := current)
             await asyncio.sleep(min(rest_s, _LONGEST_REST_S))
-            await runtime.storage.changed.wait(changed, runtime.poll_s or _IDLE_S)
+            if current.text != _UNKNOWN:
+                await runtime.storage.changed.wait(changed, runtime.poll_s or _IDLE_S)
+
+    async def _brief_status(self, last: SyncStatus | None) -> SyncStatus:
+        """Return an unexpected exception as a problem, since an indicator whose subscription ends stays as it was."""
+        try:
+            return in_brief(await self.status())
+        except MeshError:
+            raise
+        except Exception as error:
+            if last is None or last.text != _UNKNOWN:
+                log_failure("reading the status", error)
+            problem = Problem("task-failed", _UNKNOWN, detail=describe(error))
+            return SyncStatus(state=states.NEEDS_ATTENTION, text=_UNKNOWN, problems=[problem])
 
     async def _counting_cards(self, status: Status) -> Status:
         if not status.conflicts.certain + status.conflicts.possible:
