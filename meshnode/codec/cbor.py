@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import mmap
 from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import Any, Final, NoReturn, TypeAlias
@@ -17,6 +18,7 @@ Value: TypeAlias = "bool | int | float | str | bytes | list[Any] | dict[Any, Any
 
 _UNSIGNED_END: Final = 2**64
 _MAX_ERROR_CHARACTERS: Final = 120  # cbor2's error messages may quote a key of any size, so they are cut to this length
+_LARGE_BYTES: Final = 64 * 1024
 _ATOMS: Final = frozenset({str, bytes, bool, type(None)})
 _KEY_VALUES: Final = frozenset({str, bytes, int})
 
@@ -95,6 +97,23 @@ def _sorted(value: Any, depth: int) -> Any:
     return value
 
 
+def _content_size(value: Any) -> int:
+    """Return the total length of the strings in a validated value."""
+    kind = type(value)
+    if kind is bytes or kind is str:
+        return len(value)
+    return sum(map(_content_size, value.values() if kind is dict else value)) if kind is dict or kind is list else 0
+
+
+def _require_memory(size: int) -> None:
+    """Raise MemoryError unless cbor2 has room for data of this size, since it aborts the process if it has not."""
+    if size > _LARGE_BYTES:
+        try:
+            mmap.mmap(-1, 4 * size).close()  # a buffer that doubles, and the result
+        except OSError:
+            raise MemoryError from None
+
+
 def dump(value: Value, *, floats: bool) -> bytes:
     """Encode a validated, sorted value. `floats` selects the slower encoder, which shortens floats."""
     try:
@@ -104,7 +123,7 @@ def dump(value: Value, *, floats: bool) -> bytes:
 
 
 dump_scalar: Final = partial(cbor2.dumps, canonical=True)
-"""Encodes a validated number, boolean, byte string or null."""
+"""Encodes a validated number, boolean or null."""
 
 
 def text(value: str) -> bytes:
@@ -114,6 +133,10 @@ def text(value: str) -> bytes:
     except UnicodeEncodeError:
         raise CodecError("cannot encode text that contains a lone surrogate") from None
     return head(0x60, len(data)) + data
+
+
+def byte_string(value: bytes) -> bytes:
+    return head(0x40, len(value)) + value
 
 
 def integer(value: int) -> bytes:
@@ -146,6 +169,7 @@ def load_untrusted(data: bytes) -> Any:
     This does not check that the encoding is deterministic. The caller must check types and key order, and compare the
     input with `dump`.
     """
+    _require_memory(len(data))
     try:
         return cbor2.loads(
             data,
@@ -190,7 +214,9 @@ def encode(value: Value) -> bytes:
                 _checked(item, 1)
             return dump({key: value[key] for key in _ordered_keys(value)}, floats=False)
         ordered = _sorted(value, 0)
-        return dump(ordered, floats=_checked(ordered, 0))
+        has_floats = _checked(ordered, 0)
+        _require_memory(_content_size(ordered))
+        return dump(ordered, floats=has_floats)
     except UnicodeEncodeError:
         raise CodecError("cannot encode text that contains a lone surrogate") from None
 

@@ -417,5 +417,5 @@ def _encode_map(given: Mapping[str, Any], *, is_key: bool) -> tuple[dict[str, An
             raise MalformedError(f"key column {name!r}: a key must be an integer, text or a byte string")
         if not (math.isfinite(value) if kind is float else kind in _PLAIN):
             raise MalformedError(f"column {name!r}: a value must be null, bool, integer, finite float, text or bytes")
-        pieces += encoded_name, cbor.dump_scalar(value)
+        pieces += encoded_name, cbor.byte_string(value) if kind is bytes else cbor.dump_scalar(value)
     return ordered, b"".join(pieces)

@@ -67,8 +67,8 @@ class DatabaseWatch:
         self._resume = loop.call_later(_DEBOUNCE_S, self._report_activity)
 
     def _report_activity(self) -> None:
+        asyncio.get_running_loop().add_reader(self._descriptor, self._debounce)  # first, in case reading fails
         events = os.read(self._descriptor, _READ_BYTES)
-        asyncio.get_running_loop().add_reader(self._descriptor, self._debounce)
         if os.fsencode(self._path.name) in events:  # each names its file, and the WAL's name starts with this one
             self._on_activity()
 

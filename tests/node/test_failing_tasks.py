@@ -69,7 +69,7 @@ async def check_sync(mesh, files, folder):
             return db.execute("SELECT * FROM doc").fetchall()
 
     await send_blob(files)
-    await mesh.wait_synced()
+    await mesh.wait_synced(timeout_s=15)
     assert whole_rows()
     await eventually(lambda: not failures(mesh))
 

@@ -54,7 +54,7 @@ MB = 1_000_000
 
 
 @pytest.mark.parametrize(
-    ("way", "spare_bytes", "value_bytes"), [("file", 60 * MB, 20 * MB), ("typed", 15 * MB, 10 * MB)]
+    ("way", "spare_bytes", "value_bytes"), [("file", 60 * MB, 40 * MB), ("typed", 300_000, 200_000)]
 )
 def test_program_survives_and_sync_resumes(way, spare_bytes, value_bytes):
     done = subprocess.run(
@@ -66,3 +66,19 @@ def test_program_survives_and_sync_resumes(way, spare_bytes, value_bytes):
         check=False,
     )
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("call", ["cbor.encode(value)", "cbor.decode_untrusted(data)", "msgpack_encoder()(value)"])
+def test_codecs_raise_instead_of_crashing(call):
+    program = f"""
+import resource
+from meshnode.codec import cbor
+from meshnode.codec.encoders import msgpack_encoder
+value = [bytes(5_000_000)] * 4
+data = cbor.array(list(map(cbor.byte_string, value)))
+used_bytes = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()
+resource.setrlimit(resource.RLIMIT_AS, (used_bytes + 2_000_000, resource.RLIM_INFINITY))
+{call}
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr.splitlines()[-1]) == (1, "MemoryError")

@@ -26,6 +26,7 @@ from meshnode.runtime.storage import Storage
 from meshnode.store.blobs import content
 from meshnode.store.blobs.content import Problem, StoredBlob
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.supervisor import report_success
 from meshnode.util.tasks import ChangeNotifier, run_together
 from meshnode.wire.blob_frames import Get, part_size
 
@@ -92,6 +93,8 @@ class Downloader:
 
     async def _request(self) -> None:
         while True:
+            if not self._downloads and not self._may_request():
+                report_success()
             await self._changed.until(self._may_request)
             queue = self._queue  # if a new queue replaces it meanwhile, that has the blobs in their proper place
             blobs = self._take_blobs(queue)
@@ -176,6 +179,7 @@ class Downloader:
             for part in group:
                 self._received_bytes -= len(part.data)
                 self._add_pending(part.blob, -1)
+            report_success()
             self._changed.notify()
 
     def _take_group(self) -> list[Part]:

@@ -167,3 +167,14 @@ def test_group_commit_never_overtakes_an_unjoinable_job(stepped: Stepped) -> Non
     writer.submit(lambda: "c", OWN, joinable=True)
     stepped.run()
     assert groups == [["a", "b"], ["alone"], ["c"]]
+
+
+def test_a_group_commit_that_fails_outside_its_jobs_answers_them_all(stepped: Stepped) -> None:
+    def commit_group(_first, waiting):
+        list(waiting)
+        raise MemoryError
+
+    writer = Writer(stepped, commit_group)
+    futures = [writer.submit(int, joinable=True) for _ in range(3)]
+    stepped.step()
+    assert [type(each.exception(0)) for each in futures] == [MemoryError] * 3
