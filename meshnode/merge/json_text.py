@@ -9,6 +9,7 @@ from typing import Any, Final, NoReturn
 
 import msgspec
 
+from meshnode.codec.encoders import json_encoder
 from meshnode.limits import MERGE_JSON_ITEMS
 from meshnode.merge.differences import UnmergeableError
 
@@ -30,7 +31,7 @@ class _Number:
         return hash(float(self.text))
 
 
-_encode: Final = msgspec.json.Encoder(enc_hook=lambda number: msgspec.Raw(number.text)).encode
+_encode: Final = json_encoder(enc_hook=lambda number: msgspec.Raw(number.text))
 
 
 def merge_set(ancestor: str, edit: str, winner: str) -> str:

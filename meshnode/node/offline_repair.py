@@ -11,8 +11,10 @@ from meshnode.home.directory import Home
 from meshnode.home.lock import acquire_lock
 from meshnode.node.local import open_local
 from meshnode.util.paths import path_of
+from meshnode.util.public_errors import public
 
 
+@public
 def repair(home: Home | str | os.PathLike[str], *, invite: str = "") -> CheckReport:
     """Repair a closed node, and rebuild its damaged databases. This blocks, so call it off the event loop.
 

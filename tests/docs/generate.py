@@ -236,7 +236,8 @@ def describe_function(function):
     # The source gives the same signature on every Python version; the repr of a default does not.
     source = textwrap.dedent(inspect.getsource(function))
     definition = ast.parse(source).body[0]
-    start = definition.lineno - 1 if hasattr(function, "operation") else 0
+    is_internal = hasattr(function, "operation") or "public" in map(ast.unparse, definition.decorator_list)
+    start = definition.lineno - 1 if is_internal else 0  # leaves out the decorator
     header = source.splitlines()[start : definition.body[0].lineno - 1]
     # A mixin annotates `self` with an internal type, which means nothing to the reader.
     signature = re.sub(r" *#.*|(?<=\bself): \w+", "", "\n".join(header))

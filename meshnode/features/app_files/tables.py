@@ -13,9 +13,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final, TypeAlias
 
-import msgspec
-
 from meshnode.codec.digest import blake3_256
+from meshnode.codec.encoders import msgpack_encoder
 from meshnode.features.app_files.paths import Paths
 from meshnode.model.collations import BUILT_IN, Collation, Compare, comparable_text, fold_case, simplest_equal
 from meshnode.model.profiles import OnClash
@@ -31,7 +30,7 @@ Values: TypeAlias = dict[str, Any]
 MERGED: Final = parent_name([":merged"])
 """The cell that lists the values which a merged row has passed on."""
 _CLAIM_BYTES: Final = 48  # a longer claim is hashed
-_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
+_encode = msgpack_encoder(enc_hook=bytes)
 _BLANKS: Final = {Affinity.TEXT: "", Affinity.BLOB: b""}
 
 _LARGE: Final = 10**9  # a time in seconds, or a random number
