@@ -30,7 +30,7 @@ from operator import countOf, or_
 import msgspec
 from msgspec.structs import replace
 
-from meshnode.engine.apply.local_changes import API_VIEW, CURRENT, DELETED, EVERYTHING, LocalChange, View
+from meshnode.engine.apply.local_changes import API_VIEW, CURRENT, DELETED, EVERYTHING, WINNER, LocalChange, View
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.derivation import claimed_column, id_of
 from meshnode.engine.core.ancestry_periods import OwnRange, periods
@@ -419,6 +419,8 @@ def _seen_writes(heads: RowHeads, column: str | None, view: View) -> list[Write]
     winner = heads.winner(column)
     if column in view.stale:  # the author saw an outdated value, or saw the row as deleted
         shown = view.stale[column]
+        if shown is WINNER:
+            return [winner] if winner else []
         if shown is DELETED:
             return [each for each in heads.heads(column) if each.kind is Kind.DELETE]
         replaced = (each for each in heads.history(column) if each is not winner)

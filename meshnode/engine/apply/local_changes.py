@@ -30,6 +30,8 @@ DELETED: Final = object()
 """Stands for the value of a stale column if the author saw the row as deleted."""
 UNSEEN: Final = object()
 """Stands for the value of a stale column if the write is to replace no other."""
+WINNER: Final = object()
+"""Stands for the value of a stale column if the author saw that, but not the delete that it has outlived."""
 
 
 class AllExcept(msgspec.Struct, frozen=True):
@@ -48,7 +50,7 @@ class View(msgspec.Struct, frozen=True):
     """What the author of a write had seen of its row, and what else the write says to other devices."""
 
     read: Container[str] = ()  # the columns whose current value it had seen, unless they are `stale`
-    # The columns in which it had another version: a write (`Shown`), a value, DELETED or UNSEEN.
+    # The columns in which it had another version: a write (`Shown`), a value, DELETED, UNSEEN or WINNER.
     stale: Mapping[str, Any] = {}
     settles: frozenset[bytes] = frozenset()  # the IDs of the conflicts that it decides; a row shows none of them
     merges: frozenset[bytes] = frozenset()  # in a write-back, the IDs of the conflicts whose edits it has applied

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Receipt, Values, parse_table
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_changes import EVERYTHING, UNSEEN, LocalChange, View, starting_from
+from meshnode.engine.apply.local_changes import EVERYTHING, UNSEEN, WINNER, LocalChange, View, starting_from
 from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
@@ -71,7 +71,7 @@ class Intent(Enum):
 class SavedObjects(NamedTuple):
     """The caller's own objects behind a write, whose identity tells what it has read."""
 
-    row: object  # None in a patch
+    row: object  # None in a patch or a delete
     fields: Mapping[str, object]  # the values before their conversion, by column
     base: object = None
     shared: Container[str] = ()  # the columns in which the base has the same collection or nested object
@@ -206,8 +206,8 @@ def check_patches(tx: Tx, schema: str, writes: Sequence[RequestedWrite]) -> None
     # Skip tables in which this transaction may insert the row again before patching it.
     inserted = {write.table for write in writes if write.intent in (Intent.UPSERT, Intent.PUT)}
     for write in writes:
-        # With a base, a patch of a deleted row may become a conflict instead. Dict rows (no fields) are never hidden.
-        is_plain_patch = write.intent is Intent.PATCH and write.base is None
+        # After a read, a patch of a deleted row may become a conflict instead. Dict rows (no fields) are never hidden.
+        is_plain_patch = write.intent is Intent.PATCH and write.base is None and not write.seen
         if is_plain_patch and write.row_type and write.row_type.fields and write.table not in inserted:
             table = queries.Table(tx, schema, write.table)
             key = named_key(table.destination, write.key)
@@ -272,7 +272,8 @@ class _Plan:
             self._rule_edits.overwrite(row_id, change.columns)
         if write.intent is Intent.DELETE:
             self._rows[row_id] = _Planned(None)
-            return [change]
+            view = before.row and self._view_since_read(write, table, key, before.row)
+            return [replace(change, view=view)]
         if (completed := write.keeping_unknown(before.row)) is not write:
             write, columns = completed, _split_key(destination, completed)[1]
         if write.base is not None and self._is_insert(write, table, change, row_id, before):
@@ -282,7 +283,7 @@ class _Plan:
         if write.base is not None:
             return self._plan_edit(write, table, change, row_id, before)
         if before.row is None and write.intent is Intent.PATCH:
-            raise _no_row_to_patch(destination.text, key)
+            return self._patch_of_missing_row(write, table, change, row_id, before)
         # An insert, or an upsert over what an offline edit has left of a deleted row.
         if before.row is None or (before.deleted_state is not None and write.intent is Intent.UPSERT):
             columns = {**_written_cells(before.row), **columns}
@@ -296,10 +297,23 @@ class _Plan:
             if not columns:
                 return []
         self._rows[row_id] = before.with_columns(columns)
-        change = replace(change, columns=columns, view=self._view_of_patch(write, table, key, before.row))
+        change = replace(change, columns=columns, view=self._view_since_read(write, table, key, before.row))
         return _with_defaults(change, destination, before.row, write)
 
-    def _view_of_patch(
+    def _patch_of_missing_row(
+        self, write: RequestedWrite, table: queries.Table, change: LocalChange, row_id: RowId, before: _Planned
+    ) -> list[LocalChange]:
+        """Plan a conflict if another device has deleted the row since the caller read it. Otherwise raise."""
+        edit = replace(write, base=write.seen, seen={})
+        stored = table.find(change.key)
+        was_deleted = stored is not None and stored.state.tombstone is not None
+        is_conflict = write.seen and was_deleted and not self._is_insert(edit, table, change, row_id, before)
+        changes = self._plan_edit(edit, table, change, row_id, before) if is_conflict else []
+        if not changes:
+            raise _no_row_to_patch(table.destination.text, change.key)
+        return changes
+
+    def _view_since_read(
         self, write: RequestedWrite, table: queries.Table, key: Mapping[str, Any], planned: queries.Row
     ) -> View | None:
         """Return a view that lacks the values which have arrived since the caller's last read, or None if none has."""
@@ -387,6 +401,8 @@ class _Plan:
             seen = {**write.seen, **base, **stale}
             stale |= self._collect_unseen(write, table, stored, before.row or stored.row, overwritten, seen)
             stale |= dict.fromkeys(stale.keys() & write.seen.keys(), UNSEEN)  # no rule may merge from a guess
+        if is_deleted:  # further typing in a cell must not end its conflict with the delete
+            stale = dict.fromkeys(columns, WINNER) | stale
         # This makes the write wait for the merge, so that the caller reads back both its edit and the missed one.
         self._context.pending.stale_edits += not rule_columns.isdisjoint(stale)
         # The `view` says what the caller had seen. A base shows only the winners, so the edit ends no conflict.

@@ -6,7 +6,7 @@
 | Is a copy of one that was read, as from `replace` | The values of the latest saved copy, or else of the read  |
 | Was built anew, and the program has seen its row  | No base, and the most similar version as `seen`           |
 | Was built anew, and the program has not           | Nothing: it is an assignment                              |
-| Is only some values, as in a patch                | No base, and the values that were last read as `seen`     |
+| Is missing, as in a patch or a delete             | No base, and the values that were last read as `seen`     |
 | Names a base                                      | That, as it was before the program edited it in place     |
 
 A base lets a save leave out the unchanged columns, so it needs proof. A copy has that: it shares objects, such as the
@@ -58,6 +58,8 @@ def _complete(
     write: RequestedWrite, objects: SavedObjects, sources: Sequence[Source], saved: list[Version]
 ) -> RequestedWrite:
     """Return a write with its base, and add the versions that it leaves behind to `saved`."""
+    if write.intent is Intent.DELETE:
+        return _complete_delete(write, sources)
     if write.intent is Intent.PATCH:
         return _complete_patch(write, objects, sources, saved)
     versions = SEEN_ROWS.find(sources, objects.row, write.columns)
@@ -75,7 +77,7 @@ def _complete_patch(
     write: RequestedWrite, objects: SavedObjects, sources: Sequence[Source], saved: list[Version]
 ) -> RequestedWrite:
     """Do the same for a patch. It is remembered because the program may make the same edit in a row that it saves."""
-    key = write.key if isinstance(write.key, Mapping) else dict.fromkeys(SEEN_ROWS.key_names(sources[0]), write.key)
+    key = _named_key(write, sources)
     if objects.base is None:
         write = replace(write, seen=_last_seen(SEEN_ROWS.find(sources, None, key), write.columns))
     else:
@@ -83,6 +85,24 @@ def _complete_patch(
     saved.append(version := SEEN_ROWS.add_saved(sources[0], object(), {**write.columns, **key}, None))
     version.patch = objects.fields
     return replace(write, objects=None)
+
+
+def _complete_delete(write: RequestedWrite, sources: Sequence[Source]) -> RequestedWrite:
+    assert write.row_type is not None
+    versions = SEEN_ROWS.find(sources, None, _named_key(write, sources))
+    columns = {name for each in versions for name in _names(each)}
+    if write.row_type.fields:  # the row may have been read as another type
+        columns &= {field.column for field in write.row_type.fields}
+    return replace(write, seen=_last_seen(versions, columns), objects=None)
+
+
+def _named_key(write: RequestedWrite, sources: Sequence[Source]) -> Mapping[str, Scalar]:
+    return write.key if isinstance(write.key, Mapping) else dict.fromkeys(SEEN_ROWS.key_names(sources[0]), write.key)
+
+
+def _names(version: Version) -> Collection[str]:
+    """Return the columns that were read or saved."""
+    return version.reading.page.names if version.reading and version.saved is None else version.saved or ()
 
 
 def _own_version(versions: Sequence[Version], row: object) -> Version | None:
@@ -121,7 +141,7 @@ def _last_seen(versions: Sequence[Version], columns: Collection[str]) -> dict[st
     """Return the latest value that the program has seen in each column, or nothing if it has never read the row."""
     seen: dict[str, Scalar] = {}
     for version in versions if any(each.reading for each in versions) else ():
-        known = version.reading.page.names if version.reading and version.saved is None else version.saved or ()
+        known = _names(version)
         if names := [name for name in columns if name in known and name not in seen]:
             values = _stored_values(version)
             seen |= {name: values.get(name) for name in names}

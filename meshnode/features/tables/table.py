@@ -206,6 +206,8 @@ class Table(Generic[T]):
     async def patch(self, key: Key, /, **columns: Any) -> Receipt:
         """Set the given columns of a row; None sets null. Raises NotFoundError if the row does not exist.
 
+        If another device has deleted the row since you read it, the edit is kept as a conflict instead.
+
         If `base=` is a row, it is the one that you started from, as in `upsert`. Otherwise it names a column.
         """
         return await self._host.write_rows([self.patching(key, columns)])
@@ -222,7 +224,10 @@ class Table(Generic[T]):
         await self.upsert(row, base=base)
 
     async def delete(self, key: Key, /) -> Receipt:
-        """Delete a row. Raises NotFoundError if it does not exist."""
+        """Delete a row. Raises NotFoundError if it does not exist.
+
+        Another device's edit that has arrived since you last read the row is kept as a conflict.
+        """
         return await self._host.write_rows([self.deleting(key)])
 
     async def delete_where(self, where: Where | Mapping[str, Any], /) -> Receipt:
@@ -347,7 +352,8 @@ class Table(Generic[T]):
 
     def deleting(self, key: Key) -> RequestedWrite:
         """Build the write for `delete` without applying it."""
-        return RequestedWrite(self.schema, self.plain_name, Intent.DELETE, {}, stored_key(self.name, key))
+        write = RequestedWrite(self.schema, self.plain_name, Intent.DELETE, {}, stored_key(self.name, key))
+        return replace(write, row_type=self.row_type, objects=SavedObjects(None, {}))
 
     def deleting_where(self, where: Where | Mapping[str, Any]) -> RequestedWrite:
         """Build the write for `delete_where` without applying it."""

@@ -242,6 +242,43 @@ def test_typing_in_a_deleted_row_brings_it_back(desk, by_other, conflicts):
     assert desk.outcome() == (note, conflicts)
 
 
+def lost_sides(desk):
+    """Return the bodies that the note's conflicts with a delete keep, on each device."""
+    desk.mesh.wait_synced()
+    found = [[each for each in node.conflicts() if each.key == {"id": desk.key}] for node in desk.mesh]
+    values = [[side.value for each in listed for side in (each.ours, each.theirs)] for listed in found]
+    return [[value["body"] for value in each if value] for each in values]
+
+
+@pytest.mark.parametrize("has_base", [False, True])
+def test_a_patch_of_a_row_that_was_deleted_since_it_was_read_is_kept(desk, has_base):
+    note = desk.notes.get(desk.key)
+    desk.remotely()
+    for body in "Call Ann now", "Call Ann today":
+        desk.notes.patch(desk.key, body=body, **({"base": note} if has_base else {}))
+    assert lost_sides(desk) == [["Call Ann today"]] * 2
+
+
+@pytest.mark.parametrize("case", ["unread", "deleted here", "no edit"])
+def test_any_other_patch_of_a_deleted_row_raises(desk, case):
+    if case != "unread":
+        desk.notes.get(desk.key)
+    desk.notes.delete(desk.key) if case == "deleted here" else desk.remotely()
+    with pytest.raises(NotFoundError):
+        desk.notes.patch(desk.key, body="Call Ann" if case == "no edit" else "Call Bob")
+
+
+@pytest.mark.parametrize(("reads_again", "kept"), [(False, ["Call Ann at 5"]), (True, [])])
+def test_a_delete_lists_the_edit_that_arrived_since_the_row_was_read(desk, reads_again, kept):
+    desk.notes.get(desk.key)
+    desk.notes.patch(desk.key, done=True)
+    desk.remotely(body="Call Ann at 5", views=1)
+    if reads_again:
+        desk.notes.get(desk.key)
+    desk.node.table("notes", Frozen).delete(desk.key)  # a type that lacks `views`
+    assert (lost_sides(desk), desk.theirs.get(desk.key)) == ([kept] * 2, None)
+
+
 def test_a_save_that_has_failed_can_be_repeated(desk):
     note = desk.notes.get(desk.key)
     note.views += 1
