@@ -23,7 +23,6 @@ from meshnode.features.adoption import status
 from meshnode.features.adoption.adopting import backups, lifecycle, moved_files, preview, store_move
 from meshnode.features.adoption.adopting.lifecycle import Request
 from meshnode.features.adoption.profiles import catalog
-from meshnode.features.adoption.rounds import blob_writes
 from meshnode.features.adoption.rounds.follower import Follower, LoopHost, SharedState
 from meshnode.features.adoption.rounds.working_copy import Step
 from meshnode.features.adoption.state.session import Session
@@ -280,11 +279,8 @@ class AdoptionService:
 
     async def note_blob_writes(self) -> None:
         for follower in list(self._followers.values()):
-            session = follower.copy.session
-            # `node.database`'s connections note their own blobs, so its files are searched only in the background.
-            if blob_writes.tables_of(session) and not session.options.own:
-                await follower.settle(time.monotonic() + FLUSH_S)
-                await follower.note_blob_writes()
+            await follower.settle(time.monotonic() + FLUSH_S)
+            await follower.note_blob_writes()
 
     async def flush_tables(self, tables: Iterable[tuple[str, str]]) -> None:
         """Sync the files with the store around a write to these tables, each given as its schema and name."""

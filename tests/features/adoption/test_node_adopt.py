@@ -57,13 +57,18 @@ async def adopted_pair(folder: Path, ports: list[int], there: str = "") -> tuple
     return homes, apps
 
 
-@pytest.mark.parametrize("waits", [True, False])
-async def test_a_blob_that_is_filled_in_place_syncs(tmp_path: Path, waits: bool) -> None:
+@pytest.mark.parametrize(
+    ("waits", "declared", "profile"),
+    [(True, "BLOB", None), (False, "BLOB", None), (True, "", None), (True, "TEXT", None), (True, "BLOB", "trac")],
+)
+async def test_a_blob_that_is_filled_in_place_syncs(
+    tmp_path: Path, waits: bool, declared: str, profile: str | None
+) -> None:
     async with LocalMesh("desk", "lap") as mesh:
         apps = [tmp_path / "desk.db", tmp_path / "lap.db"]
         for node, app in zip(mesh, apps, strict=True):
-            shell(app, "CREATE TABLE scans (id INTEGER PRIMARY KEY, image BLOB)")
-            await node.adopt_file(app, whole=False)
+            shell(app, f"CREATE TABLE scans (id INTEGER PRIMARY KEY, image {declared})")
+            await node.adopt_file(app, whole=False, profile=profile)
         shell(apps[0], "INSERT INTO scans VALUES (1, zeroblob(4))")
         await mesh.wait_synced()
         with closing(sqlite3.connect(apps[0])) as db, db.blobopen("scans", "image", 1) as blob:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from support.own_database import ENTRIES, LEGS, held_back, insert, memos, sql, until
+from support.own_database import ENTRIES, LEGS, held_back, insert, memos, sql
 
 from meshnode import UsageError
 
@@ -105,7 +105,8 @@ def test_a_write_through_a_plain_connections_blob_reaches_other_devices(mesh, de
     mesh.wait_synced()
     with closing(sqlite3.connect(files[0].path)) as plain, plain.blobopen("scans", "image", 1) as blob:
         blob.write(b"scan")
-    until(lambda: sql(files[1], "SELECT image FROM scans") == [(b"scan",)])
+    mesh.wait_synced()
+    assert sql(files[1], "SELECT image FROM scans") == [(b"scan",)]
 
 
 def test_a_write_through_a_blob_syncs_in_an_attached_file(desk, connection, tmp_path):
