@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from operator import length_hint
+from unittest.mock import patch
 
 import meshnode
 from meshnode.errors import BusyError, MembershipError, NoRoomError, NotFoundError, UsageError
+from meshnode.features.adoption.adopting import lifecycle
 from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
 from meshnode.limits import MIB
@@ -436,7 +438,8 @@ async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
     if device.is_released:
         await _adopt_again(mesh, device)
     elif await _is_current(device):
-        await device.node.release_file()
+        with patch.object(lifecycle, "check_nothing_hidden"):  # as if the user had dismissed the conflicts
+            await device.node.release_file()
         device.is_released = mesh.had_accident = True
         mesh.history.unwatched[device.name] = mesh.rows(device)
         mesh.did(device, "releases")
