@@ -70,6 +70,8 @@ async def two_devices(folder, device_type):
 
 async def adopt(a, b, *, used=False):
     """Adopt both files with only their roots, and the answer that a used file needs. Return the first result."""
+    for folder in (*a.root_folders.values(), *b.root_folders.values()):
+        os.makedirs(folder, exist_ok=True)
     adopted = await a.node.adopt_file(a.file, roots=a.root_folders)
     await sync(a, b)
     second = await b.node.adopt_file(b.file, roots=b.root_folders, existing="merge" if used else None)

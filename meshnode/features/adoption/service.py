@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
@@ -126,6 +127,9 @@ class AdoptionService:
             roots={name: absolute_as_written(folder, "roots") for name, folder in (roots or {}).items()},
             declared=declared,
         )
+        for name, folder in (request.roots or {}).items():
+            if not await asyncio.to_thread(os.path.isdir, folder):  # its application may delete rows without a file
+                raise UsageError(f"the root {quoted(name)} is not a folder: correct, create or mount {folder}")
         path = path_of(file, "file").absolute()
         if self._runtime.storage.file.key is not None:
             raise UsageError(
@@ -166,6 +170,8 @@ class AdoptionService:
                     f"{path} was not released, because its last changes could not be read: {step.problem}. To release "
                     "it without them, move it away first"
                 )
+            if await asyncio.to_thread(path.exists):
+                await self._runtime.storage.read(partial(lifecycle.check_nothing_hidden, path=path, file_no=known.no))
             await self._stop_following(known.no)
             try:
                 known = await self._find(path)  # as the last round has left it

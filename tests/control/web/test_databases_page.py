@@ -72,9 +72,17 @@ def check_layout(page):
     assert violations(page) == []
 
 
+def share_music(desk, folder):
+    """Share a library whose root is the folder `music`, and create the other device's, `media`."""
+    for name in ("music", "media"):
+        (folder / name).mkdir()
+    path = write(folder / "desk.db", MUSIC + BLUE.replace("/music", f"{folder}/music"))
+    share(desk, path, profile=folder / "player.toml", roots={"music": f"{folder}/music"})
+
+
 def test_a_new_device_finds_adopts_and_releases_a_database(desk, lap, page, tmp_path):
     (tmp_path / "player.toml").write_text(PROFILE)
-    share(desk, write(tmp_path / "desk.db", MUSIC + BLUE), profile=tmp_path / "player.toml", roots={"music": "/music"})
+    share_music(desk, tmp_path)
     path = write(tmp_path / "<i>lap.db", MUSIC + RED)
     page.get_by_role("link", name="Add here").click()
     expect(page.locator("#available")).to_contain_text("desk syncs the player database with the tables albums and")
@@ -90,7 +98,7 @@ def test_a_new_device_finds_adopts_and_releases_a_database(desk, lap, page, tmp_
     assert path.read_bytes() == before
     check_layout(page)
 
-    page.get_by_label("folder for music").fill("/media")
+    page.get_by_label("folder for music").fill(f"{tmp_path}/media")
     page.get_by_label("New:").check()
     page.get_by_role("button", name="Adopt").click()
     card = page.get_by_role("region", name=str(path))
@@ -99,28 +107,28 @@ def test_a_new_device_finds_adopts_and_releases_a_database(desk, lap, page, tmp_
     expect(page.locator("#available, #preview, main i")).to_have_count(0)
     assert not overflows(page)
     card.get_by_role("link", name="Review setup").click()
-    expect(page.get_by_label("folder for music")).to_have_value("/media")
+    expect(page.get_by_label("folder for music")).to_have_value(f"{tmp_path}/media")
 
     card.get_by_text("Release…").click()
     card.get_by_role("button", name="Stop syncing").click()
     expect(page.locator("#said")).to_contain_text("Released")
     expect(card).to_have_count(0)
     assert read(path, "SELECT name FROM sqlite_master WHERE name LIKE 'meshnode%'") == []
-    assert read(path, SONGS) == [("Blue", "/media/blue")]
+    assert read(path, SONGS) == [("Blue", f"{tmp_path}/media/blue")]
 
 
 def test_the_question_about_a_roots_folder(desk, lap, page, tmp_path):
     (tmp_path / "player.toml").write_text(PROFILE)
-    share(desk, write(tmp_path / "desk.db", MUSIC + BLUE), profile=tmp_path / "player.toml", roots={"music": "/music"})
+    share_music(desk, tmp_path)
     path = write(tmp_path / "lap.db", MUSIC)
     assert lap.do(lap.node.adopt_file(path)).question == "folder"
     page.goto(lap.origin + "/databases")
-    page.get_by_label("folder for music").fill("/media")
+    page.get_by_label("folder for music").fill(f"{tmp_path}/media")
     check_layout(page)
     assert read(path, SONGS) == []
     page.get_by_role("button", name="Continue").click()
     expect(page.locator(".database .badge")).to_have_text("up to date")
-    assert read(path, SONGS) == [("Blue", "/media/blue")]
+    assert read(path, SONGS) == [("Blue", f"{tmp_path}/media/blue")]
 
 
 def test_questions_about_existing_rows_and_references(desk, lap, page, tmp_path):

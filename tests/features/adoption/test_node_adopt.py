@@ -18,7 +18,7 @@ from support.verbs import call, done
 from support.waiting import eventually
 
 from meshnode import Home, Node, join
-from meshnode.errors import RegistrationError, StoreError
+from meshnode.errors import RegistrationError, StoreError, UsageError
 from meshnode.features.adoption.rounds.follower import LoopHost
 from meshnode.testing import LocalMesh
 
@@ -78,6 +78,26 @@ async def test_a_blob_that_is_filled_in_place_syncs(
         else:
             await eventually(lambda: rows(apps[1], "SELECT image FROM scans") == [(b"scan",)])
         assert rows(apps[1], "SELECT image FROM scans") == [(b"scan",)]
+
+
+async def test_release_is_refused_while_a_row_is_hidden(tmp_path: Path) -> None:
+    async with LocalMesh("desk", "lap") as mesh:
+        apps = [tmp_path / "desk.db", tmp_path / "lap.db"]
+        for node, app in zip(mesh, apps, strict=True):
+            shell(app, "CREATE TABLE people (id INTEGER PRIMARY KEY, name TEXT UNIQUE, phone)")
+            await node.adopt_file(app, whole=False)
+        await mesh.wait_synced()
+        await mesh.partition()
+        for phone, app in enumerate(apps):
+            shell(app, f"INSERT INTO people (name, phone) VALUES ('Ann', 'no. {phone}')")
+        await mesh.heal()
+        await mesh.wait_synced()
+        _, lap = mesh
+        with pytest.raises(UsageError, match="1 row"):
+            await lap.release_file()
+        (conflict,) = await lap.conflicts()
+        await lap.acknowledge_conflict(conflict.id)
+        assert (await lap.release_file()).tables == ["people"]
 
 
 async def test_two_plain_sql_applications_sync(tmp_path: Path) -> None:

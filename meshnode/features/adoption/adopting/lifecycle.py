@@ -47,9 +47,11 @@ from meshnode.home.config import Config
 from meshnode.home.database_file import is_encrypted
 from meshnode.home.directory import Home
 from meshnode.limits import ID_BLOCK, SMALLEST_ID_BLOCK
+from meshnode.model.conflict import Status
 from meshnode.model.declarations import Declarations
 from meshnode.model.formatting import pluralize
 from meshnode.model.policy import TableClass
+from meshnode.model.problems import Problem, Remedy
 from meshnode.model.profiles import ANY, Access, Ids, Profile, TableProfile, overlay
 from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite import meta, migrations
@@ -255,6 +257,16 @@ def _has_mark(db: sqlite3.Connection, catalog: Catalog, released: AdoptedFile) -
     """Return whether the file still has the random mark that it got when it was released."""
     is_migrated = setup.schema_checksum(catalog, released.options.created) != released.state.released_schema
     return setup.has_mark(db, released.state.released_mark, is_migrated=is_migrated)
+
+
+def check_nothing_hidden(tx: Tx, path: Path, file_no: int) -> None:
+    """Raise UsageError if an open conflict keeps a row out of the file. After a release, nothing would list it."""
+    tables = bindings.read_bindings(tx, file_no)
+    sql = "SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE active AND status = ?"
+    count = sum(table_no in tables for table_no, _ in tx.execute(sql, (Status.OPEN.value,)))
+    if count:
+        text = f"{path} was not released, because conflicts keep {pluralize(count, 'row')} out of it"
+        raise UsageError(Problem("hidden-rows", text, Remedy("conflicts", after="and resolve or dismiss them first")))
 
 
 def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
