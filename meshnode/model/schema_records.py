@@ -133,6 +133,14 @@ class Firing(msgspec.Struct, frozen=True, omit_defaults=True):
         return any(name in self.on_update for name in columns)
 
 
+class Outline(msgspec.Struct, frozen=True, array_like=True):
+    """The schema of a file that records no version, and when it last changed."""
+
+    digest: bytes  # of the names of its tables, columns, indexes, triggers and views
+    from_ms: int = 0  # the signer's events from this time
+    until_ms: int = 0  # up to this one were captured with the change; both are 0 if there has been none
+
+
 class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     """How an adopted file has a table."""
 
@@ -151,6 +159,7 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     key_collations: tuple[tuple[str, str], ...] = ()  # by column, except BINARY; a reference may use any equal text
     starters: bytes = b""  # the rows that the signer's migrations have inserted (protocol §21.8)
     firing: Firing | None = None
+    outline: Outline | None = None  # in one of the file's tables
 
 
 class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -436,6 +445,7 @@ def _check_file(file: FileTable) -> None:
     _require(file.profile is None or 0 <= file.profile.at_ms <= MAX_REVISION, "a time must fit in 63 bits")
     if file.creation is not None:
         _check_creation(file.creation, file.name)
+    _require(file.outline is None or len(file.outline.digest) <= DIGEST_BYTES, "a digest has at most 32 bytes")
     if file.firing is not None:
         _check_names((*file.firing.tables, *file.firing.on_update))
     for unique in file.uniques:

@@ -14,7 +14,7 @@ from meshnode.features.definitions.versions import AppVersion, Order, Period, Ve
 from meshnode.model.conflict import same_value
 from meshnode.model.event import Cell
 from meshnode.model.hlc import ZERO, Rank, hlc_of_rank, split_clock
-from meshnode.model.schema_records import ColumnDefinition, FileTable, TableDefinition
+from meshnode.model.schema_records import ColumnDefinition, FileTable, Outline, TableDefinition
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Queryable
@@ -139,6 +139,7 @@ class MeshSchema:
         self.tables: dict[tuple[str, str], MeshTable] = {}  # by schema and replicated name
         self.with_profile: list[tuple[bytes, TableDefinition]] = []  # and their signers
         self._renamed: dict[str, dict[str, str]] = {}
+        self.outlines: dict[tuple[bytes, int], Outline] = {}  # the latest of each file, by its site and number
         for site, definition in schema_records.definitions(tx):
             schema = definition.schema
             name = plain_name(definition.table)
@@ -146,6 +147,9 @@ class MeshSchema:
             self.tables.setdefault((schema, definition.table), MeshTable(self.versions)).add(site, definition)
             if file is not None and file.profile is not None:
                 self.with_profile.append((site, definition))
+            if file is not None and file.outline is not None:  # a dropped table's definition may have an earlier one
+                known = self.outlines.get((site, file.file), file.outline)
+                self.outlines[site, file.file] = max(file.outline, known, key=lambda each: each.until_ms)
             # A table that the application has renamed keeps replicating under its first name.
             if file is not None and not definition.removed and file.name not in (name, f"{schema}.{name}"):
                 self._renamed.setdefault(schema, {})[file.name] = name

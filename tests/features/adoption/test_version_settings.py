@@ -102,6 +102,41 @@ def test_a_schema_change_runs_on_both_devices(tmp_path, shape, script, is_late):
     assert agreed([a, b], "SELECT price FROM notes") == [(4,), (7,)]
 
 
+@shapes(UNNAMED)
+@pytest.mark.parametrize("stopped", [False, True])
+@pytest.mark.parametrize(
+    "script",
+    [
+        "CREATE INDEX by_price ON notes (price)",
+        "CREATE VIEW dear AS SELECT * FROM notes WHERE price > 5",
+        "ALTER TABLE notes DROP COLUMN old",
+        "DROP TABLE drafts",
+    ],
+)
+def test_a_migration_that_adds_no_column_runs_on_both_devices(tmp_path, shape, script, stopped):
+    schema = f"{NOTES}; ALTER TABLE notes ADD old; CREATE TABLE drafts (id INTEGER PRIMARY KEY); {shape.create}"
+    a, b = adopted(tmp_path, schema, shape.write.format(1))
+    before = b.query(shape.read)
+    a.time.now_ms += 600_000
+    a.do(f"BEGIN; {script}; {shape.write.format(2)}; COMMIT")
+    if stopped:
+        a.time.now_ms += 600_000
+        a.restart()
+    sync(a, b, strict=False)
+    assert b.query(shape.read) == before != a.query(shape.read)
+    migrate(b, script, 2, record=shape.write)
+    a.do("INSERT INTO notes (price) VALUES (4)")
+    assert agreed([a, b], "SELECT price FROM notes") == [(4,)]
+
+
+def test_a_number_that_rises_while_a_device_catches_up_with_an_index_does_not_wait(tmp_path):
+    shape, index = UNNAMED["other row"], "CREATE INDEX by_price ON notes (price)"
+    a, b = installed(tmp_path, shape)
+    migrate(b, index, record="")
+    migrate(a, index, 2, record=shape.write)
+    assert agreed([a, b], shape.read) == [("2",)]
+
+
 @shapes(NAMED, UNNAMED)
 def test_values_that_change_with_the_schema_are_converted_once(tmp_path, shape):
     a, b = installed(tmp_path, shape)

@@ -23,6 +23,7 @@ from meshnode.model.schema_records import (
     FileTable,
     FileVersion,
     ForeignKey,
+    Outline,
     TableDefinition,
     VersionChange,
 )
@@ -71,9 +72,11 @@ def end_migration(workspace: Workspace, written_ms: int) -> None:
         publish(workspace.context, workspace.tx, change)
 
 
-def announce_tables(workspace: Workspace, options: FileOptions, creations: Mapping[str, Creation]) -> None:
+def announce_tables(
+    workspace: Workspace, options: FileOptions, creations: Mapping[str, Creation], outline: Outline | None
+) -> None:
     """Publish the definitions of the file's tables, or their removal. `publish` skips those that have not changed."""
-    carrier = _profile_carrier(workspace, options)  # only one definition includes the profile
+    carrier = _profile_carrier(workspace, options)  # only one definition includes the profile and the outline
     for no, binding in read_bindings(workspace.tx, workspace.file_no).items():
         # A binding remains after its table is gone.
         if no not in workspace.tables:
@@ -86,6 +89,7 @@ def announce_tables(workspace: Workspace, options: FileOptions, creations: Mappi
             assert definition.file is not None
             profile = published_form(options.chosen) if no == carrier else None
             file = replace(definition.file, profile=profile, creation=creations.get(binding.name))
+            file = replace(file, outline=outline) if no == carrier else file
             publish(workspace.context, workspace.tx, replace(definition, file=file))
         else:  # a table of `table add`, which the file only shows
             table = workspace.tables[no]

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from meshnode.codec.digest import blake3_256
 from meshnode.features.adoption.migrations import announce, migration_input, removed, renames, sources
 from meshnode.features.adoption.profiles.selection import declare_merge_rules
 from meshnode.features.adoption.row_identity.originals import UsersData
@@ -33,9 +34,9 @@ from meshnode.features.app_files.tables import AppTable, same_value
 from meshnode.features.definitions.versions import AppVersion
 from meshnode.limits import NAME_BYTES
 from meshnode.model.policy import TableClass
-from meshnode.model.schema_records import VersionChange
+from meshnode.model.schema_records import Outline, VersionChange
 from meshnode.store.tables import file_rows, migration_marks
-from meshnode.store.tables.adopted_files import FileState, Queue
+from meshnode.store.tables.adopted_files import FileOptions, FileState, Queue
 from meshnode.store.tables.definition import quote
 
 RECENT_MS: Final = 2000  # a migration may commit its writes this long before it records the version
@@ -45,6 +46,11 @@ _REWRITTEN_ROWS: Final = 2  # outside a block, one changed row among several is 
 _VERSIONS_KEPT: Final = 16
 _PAGE_ROWS: Final = 256
 _BLANK: Final = ("", 0, b"")
+_DIGEST_BYTES: Final = 8
+_SCHEMA_OBJECTS: Final = (  # the columns of a virtual table, which has no root page, may need the application's code
+    "SELECT name, tbl_name, type = 'table' AND rootpage FROM main.sqlite_master"
+    " WHERE name NOT GLOB 'sqlite_*' AND name NOT GLOB 'meshnode_*'"
+)
 
 
 def version_delay_s(session: Session, db: sqlite3.Connection) -> float:
@@ -89,6 +95,8 @@ class Migration:
         self._has_users_rows = any(not session.bindings[no].former_key for no in matched)
         # These names may be published, so leave out those that are too long.
         self._table_names = [name for name in schema.application_tables(db) if 0 < len(name.encode()) <= NAME_BYTES]
+        is_blank = version is not None and AppVersion.of(version).is_blank
+        self._schema_digest = _digest_of_names(db, session.options) if is_blank else None
 
     def study(self) -> None:
         """Find what the new columns hold, and in a program's own file what has been `removed`."""
@@ -138,12 +146,22 @@ class Migration:
         had = migration_input.find(workspace, state) if is_declared and self.converts else None
         announce.announce_version(workspace, replace(change, declared=is_declared, moves=moves, input=had))
         declare_merge_rules(workspace, session.options, state)
-        announce.announce_tables(workspace, session.options, session.creations)
+        announce.announce_tables(workspace, session.options, session.creations, self._outline(workspace))
         if version is not None and self.converts:
             for table in session.tables:  # the migration could not convert the rows that the file hides
                 unconverted.record_hidden(workspace, table, AppVersion.of(version))
         state.table_names = self._table_names
         state.version = version
+
+    def _outline(self, workspace: Workspace) -> Outline | None:
+        """Describe the schema of a file without a version. Members judge by it whether a rising number is one."""
+        if self._schema_digest is None:
+            return None
+        known = workspace.mesh.outlines.get((workspace.context.site, workspace.file_no), Outline(self._schema_digest))
+        if known.digest == self._schema_digest:
+            return known
+        clock_ms = workspace.context.clock.physical
+        return Outline(self._schema_digest, min(clock_ms, workspace.now_ms), max(clock_ms, workspace.now_ms))
 
     def _changed_tables(self, workspace: Workspace, state: FileState) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Return the tables to announce as created, and the previously announced ones that have been dropped.
@@ -192,6 +210,15 @@ class Migration:
         filler = _find_filler(self._db, table.app, name, known, is_fresh=self.is_watched)
         default = table.checks.defaults.get(name)
         return default if filler is None and limits.fits_definition(default) else filler
+
+
+def _digest_of_names(db: sqlite3.Connection, options: FileOptions) -> bytes:
+    """Hash the names in the application's schema. Its SQL text would differ between a new file and a migrated one."""
+    names = set()
+    for name, table, is_table in db.execute(_SCHEMA_OBJECTS).fetchall():
+        if isinstance(table, str) and table not in options.created and not options.profile.is_local(table):
+            names.add(repr((name, sorted(schema.column_names(db, table)) if is_table else [])))
+    return blake3_256("".join(sorted(names)).encode())[:_DIGEST_BYTES]
 
 
 def _has_updates(workspace: Workspace, table_no: int) -> bool:

@@ -3,8 +3,8 @@
 The application would skip its migration if the version rose, and repeat one if it fell. There are two rules:
 
 - A version that `version_settings` has found by its name belongs to the file. No checkout changes it.
-- Under any other name, it shows in what a migration does: a device gets a table or column, and raises a number in a
-  table of settings. If this file has no version, that device then counts as ahead until this file has them too.
+- Under any other name, it shows in what a migration does: a device changes its schema, and raises a number in a
+  table of settings. If this file has no version, that device then counts as ahead until this file has that schema.
 
 The second rule is a guess, and only delays changes.
 """
@@ -26,7 +26,7 @@ from meshnode.features.app_files.version_settings import SETTINGS_COLUMNS, SETTI
 from meshnode.features.definitions.versions import AppVersion
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank
-from meshnode.model.schema_records import FileVersion, VersionSetting
+from meshnode.model.schema_records import FileVersion, Outline, VersionSetting
 from meshnode.store.tables import row_states
 
 _RECORDING_MS: Final = 60_000  # an application records its version this soon after changing the schema
@@ -77,17 +77,30 @@ class VersionRows:
     @cached_property
     def _sites_ahead(self) -> set[bytes]:
         version = self._workspace.version
-        if version is None or not version.is_blank or not (changed_ms := self._schema_changes()):
+        if version is None or not version.is_blank:
             return set()
+        changed_ms, outlines = self._schema_changes(), self._changed_outlines()
         sites = set()
-        for table in self._workspace.tables.values():
+        for table in self._workspace.tables.values() if changed_ms or outlines else ():
             defined = self._workspace.mesh.table(table.schema, table.name)
-            for rank in (each for each in self._raised_numbers(table) if each[SITE_OF_RANK] in changed_ms):
-                is_close = abs(store_rows.written_ms(rank) - changed_ms[rank[SITE_OF_RANK]]) <= _RECORDING_MS
+            for rank in self._raised_numbers(table):
+                site, written_ms = rank[SITE_OF_RANK], store_rows.written_ms(rank)
+                for outline in (outlines[each] for each in defined.files if each[0] == site and each in outlines):
+                    if outline.from_ms - _RECORDING_MS <= written_ms <= outline.until_ms + _RECORDING_MS:
+                        sites.add(site)
+                if site not in changed_ms:
+                    continue
+                is_close = abs(written_ms - changed_ms[site]) <= _RECORDING_MS
                 # A stopped node publishes the change long after the write, but captures the two together.
                 if is_close or defined.came_with_migration(rank) or defined.created_with(rank):
-                    sites.add(rank[SITE_OF_RANK])
+                    sites.add(site)
         return sites
+
+    def _changed_outlines(self) -> dict[tuple[bytes, int], Outline]:
+        """Return the outlines of the members' files whose schema has changed, and differs from this one's."""
+        outlines = self._workspace.mesh.outlines
+        own = outlines.get((self._workspace.context.site, self._workspace.file_no))
+        return {file: each for file, each in outlines.items() if own and each.until_ms and each.digest != own.digest}
 
     def _schema_changes(self) -> dict[bytes, int]:
         """Return when each device last published something that this file lacks: a table, a column or a version."""
