@@ -86,7 +86,7 @@ async def test_the_row_is_absent_everywhere_until_the_conflict_is_resolved(tmp_p
         change = await anext(b.table("notes", Note).changes(since=since))
         assert (change.key, change.exists, change.row) == ({"id": "k"}, False, None)
         with pytest.raises(NotFoundError):
-            await b.table("notes", Note).patch("k", body="1 l")
+            await b.table("notes", Note).patch("l", body="1 l")  # which it has never read
 
         await b.table("notes", Pinnable).create(key="id")  # replaces the editor's definition
         await mesh.sync()
