@@ -21,7 +21,6 @@ from meshnode.api.views.common import PeerView, Status
 from meshnode.api.views.metrics import COUNTER, GAUGE, MetricView, histogram, labelled, single
 from meshnode.engine.delivery.peer_filter import TableFilter
 from meshnode.errors import CorruptStateError
-from meshnode.features.conflicts.conflict_queries import count_open
 from meshnode.features.mismatches.report import find_mismatches
 from meshnode.features.replication.peer_status import MeshSnapshot, peer_views
 from meshnode.home.network_settings import SOFTWARE
@@ -62,6 +61,7 @@ def state_metrics(status: Status) -> list[MetricView]:
     return [
         labelled("meshnode_state", GAUGE, "1 for the state that the status shows.", ["state"], of_node),
         labelled("meshnode_files", GAUGE, "Adopted files in each state.", ["state"], of_files),
+        single("meshnode_open_conflicts", GAUGE, "Unresolved conflicts, counted by cards.", status.conflicts.cards),
     ]
 
 
@@ -84,9 +84,6 @@ def _store_metrics(mesh: MeshSnapshot, database: Path) -> Iterator[MetricView]:
     yield single("meshnode_rows", GAUGE, f"Visible rows, counted up to {queries.ROWS_COUNTED}.", sum(rows))
     notices = queries.notice_count(tx)
     yield single("meshnode_stored_notices", GAUGE, "Stored notices, one per kind, site and table.", notices)
-    certain, possible = count_open(tx)
-    counts: Numbers = {("certain",): certain, ("possible",): possible}
-    yield labelled("meshnode_open_conflicts", GAUGE, "Unresolved conflicts.", ["certainty"], counts)
     sizes: Numbers = {("main",): float(file_size(database)), ("wal",): float(file_size(Path(f"{database}-wal")))}
     yield labelled("meshnode_database_bytes", GAUGE, "Size of the database's files.", ["file"], sizes)
 

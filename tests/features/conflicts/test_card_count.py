@@ -65,6 +65,8 @@ def test_a_card_with_more_conflicts_than_a_page_counts_once(mesh, capsys):
     assert (counts.certain, counts.cards) == (1100, 1)
     with desk.follow_status() as states:
         assert next(states).conflicts == 1
+    (gauge,) = (each for each in desk.metrics() if each.name == "meshnode_open_conflicts")
+    assert [each.value for each in gauge.samples] == [1]
     desk.close()
     for command, line in ("status", "1 unresolved conflict:"), ("conflicts", "1 open conflict in all."):
         main(["--home", str(desk.home.path), command])
