@@ -808,7 +808,7 @@ class Operations:
         Raises UsageError if its mesh has other members, unless `leave_members` confirms that they stay behind, and if
         it has rows and `merge` is false. It also raises UsageError if the device lacks large values or attachments of
         its rows, unless `leave_content` confirms that those stay behind. `name` renames the device. `timeout_s` limits
-        the search for the inviter.
+        the search for the inviter. If the inviter must approve this device, the call waits until the invite expires.
         """
 
     @operation("joining", raises=(PairingError, MembershipError, BusyError), waits=True)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container, Sequence
-from decimal import Decimal
+from decimal import Decimal, localcontext
 from typing import Final, NamedTuple
 
 from meshnode.merge.differences import UnmergeableError
@@ -27,6 +27,7 @@ from meshnode.model.ancestry import NOTHING, Ranges, reading_of
 from meshnode.model.event import Cell
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
+from meshnode.util.decimals import EXACT
 
 _DECIMAL: Final = re.compile(r"-?(0|[1-9][0-9]{0,27})(\.[0-9]{1,28})?")
 _JSON_WITH_NUMBER: Final = re.compile(r"\s*(?=[{\[]).*?[:,\[]\s*-?[0-9]", re.DOTALL)
@@ -191,7 +192,8 @@ def _add_difference(total: Cell, before: Cell, after: Cell) -> Cell:
     if not all(map(is_number, numbers)):
         return None
     if str in map(type, numbers):
-        return f"{Decimal(str(total)) + Decimal(str(after)) - Decimal(str(before)):f}"
+        with localcontext(EXACT):
+            return f"{Decimal(str(total)) + Decimal(str(after)) - Decimal(str(before)):f}"
     try:
         return merged_value(MergeRule.SUM, before, after, total)
     except UnmergeableError:

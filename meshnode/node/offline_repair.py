@@ -10,6 +10,7 @@ from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
 from meshnode.home.lock import acquire_lock
 from meshnode.node.local import open_local
+from meshnode.util.loop_thread import new_loop
 from meshnode.util.paths import path_of
 from meshnode.util.public_errors import public
 
@@ -27,4 +28,5 @@ def repair(home: Home | str | os.PathLike[str], *, invite: str = "") -> CheckRep
         with await acquire_lock(device.lock_path, "check"):
             return await repair_home(device, lambda: open_local(device, writing=True), invite=invite)
 
-    return asyncio.run(run())
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        return runner.run(run())

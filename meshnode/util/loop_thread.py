@@ -10,6 +10,7 @@ import asyncio
 import concurrent.futures
 import concurrent.futures.thread  # registers its exit hook, which must precede `_at_exit`
 import os
+import sys
 import threading
 import time
 import weakref
@@ -28,13 +29,20 @@ CLOSED = "this node was closed: open its home again to continue"
 EXIT_S = 10.0  # how long interpreter shutdown waits for a node to close
 
 
+def new_loop() -> asyncio.AbstractEventLoop:
+    """Return a standard event loop. The program's policy may supply one that runs only on the thread of its GUI."""
+    if sys.platform == "win32":
+        return asyncio.ProactorEventLoop()
+    return asyncio.SelectorEventLoop()
+
+
 class LoopThread:
     """Runs coroutines until `close`, which runs `on_close` before stopping. Thread-safe."""
 
     def __init__(self, name: str) -> None:
         self.on_close: Callable[[], Coroutine[Any, Any, None]] | None = None
         self._process = os.getpid()
-        self._loop = asyncio.new_event_loop()
+        self._loop = new_loop()
         self._lock = threading.Lock()
         self._closing = False
         self._ended = threading.Event()
@@ -117,7 +125,6 @@ class LoopThread:
             self._loop.stop()
 
     def _run(self) -> None:
-        asyncio.set_event_loop(self._loop)
         try:
             self._run_until_stopped()
             self._loop.run_until_complete(_cancel_other_tasks())

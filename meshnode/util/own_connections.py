@@ -6,7 +6,6 @@ It does not adapt an adapter's result, so the node wraps the values concerned, a
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Iterable
 from functools import cache
 from operator import attrgetter
@@ -88,7 +87,7 @@ def connection_class(sqlite: ModuleType) -> type[Any]:
     return Connection
 
 
-def connect(target: str | Path, sqlite: ModuleType = sqlite3, **options: Any) -> Any:
+def connect(target: str | Path, sqlite: ModuleType, **options: Any) -> Any:
     """Open a connection as the module does. A `factory` must be derived from `connection_class`."""
     if not options.get("uri") and target not in ("", ":memory:"):  # only a URI can opt out of a shared cache
         target, options["uri"] = sqlite_uri(Path(target), "rwc"), True

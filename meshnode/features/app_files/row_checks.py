@@ -123,7 +123,9 @@ class RowChecks:
     @cached_property
     def _scratch(self) -> sqlite3.Connection:
         """An empty copy of the table in memory, with stubs for the functions and collations that this SQLite lacks."""
-        db = own_connections.connect(":memory:", isolation_level=None, check_same_thread=False)
+        db: sqlite3.Connection = own_connections.connect(
+            ":memory:", sqlite3, isolation_level=None, check_same_thread=False
+        )
         db.text_factory = read_text
         define_collations(db, self._table.stand_ins)
         for name in newer_sqlite.misread_functions(db, self._table.sql):

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from meshnode.model.sql_tokens import Token, closing_index, scan, split_tokens, text_of, tokenize, unquoted
 from meshnode.store.sqlite.database import Queryable
+from meshnode.util import own_connections
 
 _CACHED: Final = 1024  # statements, which every checkout reads again
 _CONFLICT_CLAUSE: Final = 3  # tokens in `ON CONFLICT IGNORE`
@@ -269,7 +270,7 @@ def _raises(sql: str) -> list[tuple[str, int, int]]:
 
 def _is_expression(sql: str) -> bool:
     """Ask SQLite whether a text has the syntax of one expression, whatever its names mean."""
-    with closing(sqlite3.connect(":memory:")) as db:
+    with closing(own_connections.connect(":memory:", sqlite3)) as db:
         try:
             db.execute(f"CREATE VIEW v AS SELECT ({sql})")
         except sqlite3.OperationalError:

@@ -44,7 +44,7 @@ def _may_hold(copy: Path, table: str, key: Values) -> bool:
     where = " AND ".join(f"t.{quote(column)} = ?" for column in key)
     select = f"SELECT 1 FROM {quote(table)} AS t WHERE {where}"  # noqa: S608
     try:
-        with closing(own_connections.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)) as connection:
+        with closing(own_connections.connect(sqlite_uri(copy, "ro", immutable=True), sqlite3, uri=True)) as connection:
             return connection.execute(select, list(key.values())).fetchone() is not None
     except sqlite3.Error as error:
         return "no such table" not in str(error)

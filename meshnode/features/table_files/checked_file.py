@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import marshal
+import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from typing import BinaryIO, Final
@@ -213,7 +214,7 @@ class SeenKeys:
     """Keeps key digests in a temporary database, which SQLite moves to disk when it grows. Not thread-safe."""
 
     def __init__(self) -> None:
-        self._database = own_connections.connect("", check_same_thread=False)
+        self._database = own_connections.connect("", sqlite3, check_same_thread=False)
         self._database.execute("PRAGMA cache_size = -32768")
         self._database.execute("CREATE TABLE seen (digest BLOB PRIMARY KEY, line INTEGER) WITHOUT ROWID")
 

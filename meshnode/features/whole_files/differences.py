@@ -110,7 +110,7 @@ class Comparison:
         if stored.content.files[file_no].size <= PLAIN_BYTES:
             image = self._read(stored, file_no)
             image[pages.JOURNAL_MODE] = b"\1\1"  # a database in memory cannot be in WAL mode
-            db = stack.enter_context(closing(own_connections.connect(":memory:")))
+            db: sqlite3.Connection = stack.enter_context(closing(own_connections.connect(":memory:", sqlite3)))
             db.deserialize(image)
         elif self.folder is None:
             raise OverflowError

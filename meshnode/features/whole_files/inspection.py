@@ -30,7 +30,7 @@ _QUEUE_NAME: Final = re.compile("dirty|dirtied|queue|pending", re.IGNORECASE)
 
 def open_copy(copy: Path) -> closing[sqlite3.Connection]:
     """Open a database that nothing else uses."""
-    db = own_connections.connect(sqlite_uri(copy, "ro", immutable=True), uri=True)
+    db = own_connections.connect(sqlite_uri(copy, "ro", immutable=True), sqlite3, uri=True)
     db.text_factory = read_text
     return closing(db)
 

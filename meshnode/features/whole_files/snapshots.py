@@ -229,7 +229,7 @@ def _copy_with_wal(handle: Handle, copy: Path, progress: Progress) -> None:
     with app_file.transaction(db):
         cookie = app_file.schema_version(db)  # also pins the snapshot, or every commit would restart the copy
         page_size = db.execute("PRAGMA page_size").fetchone()[0]
-        with closing(own_connections.connect(copy)) as target:
+        with closing(own_connections.connect(copy, sqlite3)) as target:
             target.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
             db.backup(
                 target,

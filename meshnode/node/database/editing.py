@@ -30,6 +30,7 @@ from meshnode.node.database.connection import Connection
 from meshnode.node.database.own_file import OwnFile
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import quote
+from meshnode.util import own_connections
 
 WriteRows: TypeAlias = Callable[[Sequence[RequestedWrite]], Awaitable[object]]
 
@@ -178,10 +179,13 @@ def _update(db: Connection, edit: _Edit, key: Key, rules: Mapping[str, MergeRule
     table, read, edits = edit.table, edit.read, edit.cells
     where = f"WHERE {table.key_condition}"
     cells, stale = dict(edits), {}
+    unadapted = own_connections.binder_of(sqlite3).unadapted  # for values that are in their stored form
     for column in (name for name in edits if name in table.columns and rules.get(name) is not MergeRule.LATEST):
         # SQL applies sqlite3's adapters and the column's affinity.
         sql = f"SELECT ?, ?, {quote(column)}, {quote(column)} IS ? COLLATE BINARY FROM {table.quoted} {where}"  # noqa: S608
-        ((ancestor, ours, theirs, is_unchanged),) = db.execute(sql, (read[column], edits[column], read[column], *key))
+        ((ancestor, ours, theirs, is_unchanged),) = db.execute(
+            sql, (read[column], edits[column], read[column], *unadapted(key))
+        )
         if is_unchanged:
             continue
         if column in edit.maybe_reread:  # a rule would count the other edit twice
@@ -189,11 +193,11 @@ def _update(db: Connection, edit: _Edit, key: Key, rules: Mapping[str, MergeRule
         can_merge = column in rules and column not in edit.maybe_reread
         merged = merge_values(rules[column], ancestor, ours, theirs) if can_merge else CONFLICT
         if merged is not CONFLICT:
-            cells[column] = merged
+            (cells[column],) = unadapted([merged])
         elif ours != theirs or (may_count(ours) and column not in edit.maybe_reread):  # equal changes may both count
             stale[column] = ancestor
     assignments = ", ".join(f"{quote(column)} = ?" for column in cells)
-    db.execute(f"UPDATE {table.quoted} SET {assignments} {where}", (*cells.values(), *key))  # noqa: S608
+    db.execute(f"UPDATE {table.quoted} SET {assignments} {where}", (*cells.values(), *unadapted(key)))  # noqa: S608
     return {(table.number, table.key_in_mesh(key)): stale} if stale else {}
 
 

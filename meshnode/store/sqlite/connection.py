@@ -102,7 +102,7 @@ def connect(sqlite: ModuleType, target: str, key: bytes | None, *, adapts: bool 
     """
     if problem := version_problem(sqlite.sqlite_version_info):
         raise StoreError(f"{problem}: {UPGRADE_SQLITE}")
-    factory = sqlite.Connection if adapts else own_connections.connection_class(sqlite)
+    factory: Any = sqlite.Connection if adapts else own_connections.connection_class(sqlite)
     if key is None:
         return flush_fully(own_connections.connect(target, sqlite, factory=factory, **options))
     connection = own_connections.connect(target, sqlite, factory=_tracked_connection_class(factory), **options)

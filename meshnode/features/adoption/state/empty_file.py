@@ -29,7 +29,9 @@ def or_substitute(session: Session, db: sqlite3.Connection) -> Iterator[sqlite3.
         return
     if not session.access.is_alone:
         setup.use_wal(db)  # now, because that fails while the application is writing
-    with closing(own_connections.connect(":memory:", isolation_level=None, check_same_thread=False)) as substitute:
+    with closing(
+        own_connections.connect(":memory:", sqlite3, isolation_level=None, check_same_thread=False)
+    ) as substitute:
         if session.state.is_empty:  # otherwise the file is new or was deleted, and the round gives it a position
             _create_tables(session, substitute)
         try:
