@@ -21,11 +21,13 @@ from meshnode.features.tables.where import Where
 from meshnode.node.callbacks import Subscription
 from meshnode.node.threaded import BlockingIterator, ErrorCallback, N, Threaded
 from meshnode.store.sqlite.database import Tx
+from meshnode.util.public_errors import BOUNDARY, public, public_methods
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 
+@public_methods
 class BlockingTables(Threaded[N], Generic[N]):
     def table(self, name: str, row: type[RowT] = DICT) -> BlockingTable[RowT]:
         """Return a handle to a table. `row` is a dataclass, msgspec.Struct or pydantic model; the default is dict."""
@@ -35,7 +37,7 @@ class BlockingTables(Threaded[N], Generic[N]):
         self, sql: str, params: Params = (), *, row: type[RowT] = DICT, misfit: MismatchHandler | None = None
     ) -> BlockingIterator[list[RowT]]:
         """Iterate over the results of a SELECT: the current one, then a new one whenever it changes."""
-        return self.follow(lambda node: live_rows(node, sql, params, row, misfit), endless=True)
+        return self.follow(lambda node: public(live_rows)(node, sql, params, row, misfit), endless=True)
 
     def query(
         self, sql: str, params: Params = (), *, row: type[RowT] = DICT, misfit: MismatchHandler | None = None
@@ -71,9 +73,10 @@ class BlockingTables(Threaded[N], Generic[N]):
         failed: ErrorCallback | None = None,
     ) -> Subscription[list[RowT]]:
         """Call `callback` with the result of a SELECT, now and whenever it changes. Errors go to `failed`."""
-        return self.subscribe(lambda node: live_rows(node, sql, params, row, misfit), callback, failed)
+        return self.subscribe(lambda node: public(live_rows)(node, sql, params, row, misfit), callback, failed)
 
 
+@public_methods
 class BlockingTable(Generic[T]):
     """A replicated table for code without asyncio. See `Table` for arguments and errors."""
 
@@ -235,7 +238,8 @@ class BlockingRows(BlockingIterator[T]):
             return next(self._rows)
         except BaseException:
             self.cancel()
-            raise
+            with BOUNDARY:
+                raise
 
     def cancel(self) -> None:
         self._rows = iter(())

@@ -32,6 +32,7 @@ from meshnode.store.tables import queries
 from meshnode.store.tables.affinity import affinity_of
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.renames import latest_names
+from meshnode.util.public_errors import public_methods
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -70,6 +71,7 @@ class TableHost(Protocol):
     ) -> AsyncIterator[list[tuple[ChangeView, RowView | None]]]: ...
 
 
+@public_methods
 class Table(Generic[T]):
     """A replicated table whose rows are a dataclass, a msgspec.Struct, a pydantic model or dicts.
 
