@@ -206,22 +206,23 @@ def test_a_column_cannot_lose_its_root(tmp_path):
         a.adopt("")
 
 
-async def test_only_the_command_advises_its_flag_for_a_root_without_a_folder(tmp_path):
+async def library_and_home(tmp_path):
     path, profile, home = tmp_path / "app.db", tmp_path / "app.toml", tmp_path / "home"
     with closing(sqlite3.connect(path)) as db:
         db.execute("CREATE TABLE songs (id INTEGER PRIMARY KEY, file TEXT)")
     profile.write_text('name = "app"\ntables.songs.paths.file = "music"\n')
     await meshnode("init", home=home)
+    return path, profile, home
+
+
+async def test_only_the_command_advises_its_flag_for_a_root_without_a_folder(tmp_path):
+    path, profile, home = await library_and_home(tmp_path)
     result = await meshnode("adopt", str(path), "--profile", str(profile), "--dry-run", "--output", "json", home=home)
     assert ["--root music=DIR" in each for each in (result.out, result.err)] == [False, True]
 
 
 async def test_a_root_that_is_no_folder_is_refused(tmp_path):
-    path, profile, home = tmp_path / "app.db", tmp_path / "app.toml", tmp_path / "home"
-    with closing(sqlite3.connect(path)) as db:
-        db.execute("CREATE TABLE songs (id INTEGER PRIMARY KEY, file TEXT)")
-    profile.write_text('name = "app"\ntables.songs.paths.file = "music"\n')
-    await meshnode("init", home=home)
+    path, profile, home = await library_and_home(tmp_path)
     before = path.read_bytes()
     result = await meshnode("adopt", str(path), "--profile", str(profile), f"--root=music={tmp_path}/Muisc", home=home)
     assert ("Muisc" in result.err, "not a folder" in result.err, path.read_bytes()) == (True, True, before)
