@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -41,9 +42,14 @@ from meshnode.store.tables import merge_queue, shapes, unsigned_columns
 MERGING: Final = "concurrent edits are being merged"
 
 
-def read_peers(mesh: MeshSnapshot, home: Home) -> list[PeerView]:
+def read_peers(mesh: MeshSnapshot, home: Home, unfinished: Mapping[str, str]) -> list[PeerView]:
     facts = _read_sync_facts(mesh, home, row_queries.table_views(mesh.tx, count_rows=False))
-    return with_states(facts, mesh.now_ms).peers
+    return with_states(with_unfinished(facts, unfinished), mesh.now_ms).peers
+
+
+def with_unfinished(facts: Status, unfinished: Mapping[str, str]) -> Status:
+    """Add why each file is not known to be current, given by path."""
+    return replace(facts, files=[replace(each, unfinished=unfinished.get(each.database, "")) for each in facts.files])
 
 
 def _read_sync_facts(mesh: MeshSnapshot, home: Home, tables: list[TableView]) -> Status:

@@ -24,7 +24,7 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status import database_states
 from meshnode.features.status.advice import with_advice
 from meshnode.features.status.metrics import live_metrics, state_metrics, stored_metrics
-from meshnode.features.status.overview import read_peers, read_status
+from meshnode.features.status.overview import read_peers, read_status, with_unfinished
 from meshnode.features.status.rules import Effect
 from meshnode.features.status.summary import in_brief, with_states
 from meshnode.features.status.verdicts import verdicts
@@ -60,8 +60,7 @@ class StatusService:
     async def status_with(self, unfinished: Mapping[str, str]) -> Status:
         """Return the status, given why each file is not known to be current, by path."""
         facts = await self._counting_cards(await self._read_status())
-        files = [msgspec.structs.replace(each, unfinished=unfinished.get(each.database, "")) for each in facts.files]
-        status = with_states(msgspec.structs.replace(facts, files=files), wall_ms())
+        status = with_states(with_unfinished(facts, unfinished), wall_ms())
         files = [with_advice(file, status, wall_ms()) if file.whole else file for file in status.files]
         return msgspec.structs.replace(status, files=files)
 
@@ -73,7 +72,9 @@ class StatusService:
         return await runtime.storage.read(lambda tx: by_rows.unfinished_work(tx, runtime.home.path))
 
     async def peers(self) -> list[PeerView]:
-        return await self._mesh.read(partial(read_peers, home=self._runtime.home))
+        runtime = self._runtime
+        unfinished = await runtime.files.unfinished() if runtime.running else {}  # otherwise every peer is offline
+        return await self._mesh.read(partial(read_peers, home=runtime.home, unfinished=unfinished))
 
     async def compare_files(self, report: VerifyReport) -> VerifyReport:
         """Add the adopted files to a comparison of two stores."""

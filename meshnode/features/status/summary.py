@@ -87,6 +87,8 @@ def _with_peer_state(peer: PeerView, found: Sequence[Verdict]) -> PeerView:
     if peer.retired:
         return replace(peer, state=states.RETIRED)
     first = next((each for each in found if each.peer is peer and each.rule.label), None)
+    if first is None and (peer.linked or peer.relay):
+        return _with_own_state(peer, found)
     state = first.rule.label if first else states.UP_TO_DATE
     if state in (states.STALLED, states.TABLES_DIFFER) and first:
         return replace(peer, state=state, detail=first.problem.detail)
@@ -94,6 +96,16 @@ def _with_peer_state(peer: PeerView, found: Sequence[Verdict]) -> PeerView:
     if not (peer.linked or peer.relay):
         return replace(peer, state=states.OFFLINE, detail=detail)
     return replace(peer, state=states.SYNCING if state == states.WAITING else state, detail=detail)
+
+
+def _with_own_state(peer: PeerView, found: Sequence[Verdict]) -> PeerView:
+    """Judge a peer that has confirmed all that was sent. It still lacks what this device has not been able to send."""
+    own = (each for each in found if each.copy and each.peer is None)
+    held = next((each for each in own if each.rule.effect & (Effect.UNSENT | Effect.UNEQUAL)), None)
+    if held is None:
+        return replace(peer, state=states.UP_TO_DATE, detail="")
+    state = states.INCOMPLETE if held.rule.label == states.INCOMPLETE else states.SYNCING
+    return replace(peer, state=state, detail=held.problem.text)
 
 
 def sentence(found: Sequence[Verdict]) -> str:

@@ -227,6 +227,8 @@ def test_all_indicators_agree_on_every_combination_of_evidence():
             assert lap.state in (GOOD, "offline"), facts
         if is_change_missing(status):
             assert (is_good, waited.complete) == (False, False), facts
+        if view.problem or view.unfinished or view.left_behind == "rows":
+            assert lap.state != GOOD, facts
         if waited.complete:
             assert sent.complete, facts
         if lap.linked:
