@@ -21,7 +21,7 @@ from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, FRONTIER_SITES
 from meshnode.model.hlc import ZERO, Hlc, future_limit
 from meshnode.model.scope import Scope
 from meshnode.store.blobs import holders
-from meshnode.store.delivery import frontier, inbound, outbound_stream, peers
+from meshnode.store.delivery import frontier, inbound, outbound_stream, peer_watermarks, peers
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, history_gaps, notices
 from meshnode.store.log.history_gaps import Gap
@@ -74,6 +74,7 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     """Store an accepted hello, and adjust to the peer's features and clock. Call this before staging frames for it."""
     row = peers.PeerRow(hello.site, hello.name, hello.software, context.env.wall_ms(), clock_offset_ms)
     peers.save_hello(tx, row, Scope(tuple(hello.scope)))
+    _save_announced(context, tx, hello, row.last_seen_ms)
     has_blobs = FEATURE_BLOBS in hello.features
     holders.set_supported(tx, context.sites.number(tx, hello.site), hello.hlc.physical, supported=has_blobs)
     if has_blobs:
@@ -99,6 +100,13 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
         Concurrency(context, tx).note_peer_has_ours(hello.max_hlc.get(context.site, ZERO))
     except CorruptStateError as error:  # unreadable conflict evidence must not close the connection
         context.record_notice(tx, "unreadable-state", hello.site, str(error))
+
+
+def _save_announced(context: Context, tx: Tx, hello: Hello, now_ms: int) -> None:
+    """Keep what the peer has, so that the status still misses it if the connection ends before it has arrived."""
+    members = (site for site in hello.max_hlc if context.membership.key_of(site) is not None)
+    newest = {context.sites.number(tx, site): hello.max_hlc[site] for site in members}
+    peer_watermarks.save_announced(tx, context.sites.number(tx, hello.site), newest, now_ms)
 
 
 def outstanding_requests(context: Context, peer: bytes, path: str) -> tuple[bytes, ...]:

@@ -20,6 +20,7 @@ from meshnode.model.membership import Membership
 from meshnode.model.policy import DAY_MS
 from meshnode.model.progress_report import GroupProgress, Report
 from meshnode.model.scope import Scope
+from meshnode.store.delivery.backlog import sites_ahead
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.stream_state import GroupName, PeerWatermark
 
@@ -84,6 +85,13 @@ class ReportReader:
                 if mark > ZERO and not theirs.held:  # held events have arrived there, but are not applied
                     watermarks[site, *table] = PeerWatermark(mark, stored.received_ms)
         return ReportedLag(behind, ahead, watermarks, frozenset(full_tables))
+
+    def names_missing_event(self, stored: StoredReport) -> bool:
+        """Return whether a report has an author's event that is newer than all here. That is cheap if it has none."""
+        report, newest = stored.signed.content, dict[bytes, Hlc]()
+        for group in report.groups:
+            newest[group.site] = max(newest.get(group.site, ZERO), group.newest)
+        return bool(sites_ahead(self._tx, newest) and self.lag(stored).ahead)
 
     def _count_unconfirmed(self, ours: GroupProgress, theirs: GroupProgress, days: float) -> int:
         """Count our events that the member may lack: 0 only if its report confirms them all."""

@@ -20,6 +20,7 @@ from meshnode.errors import CorruptStateError
 from meshnode.features.blobs.outgoing import count_unconfirmed
 from meshnode.features.progress.report_lag import ReportReader
 from meshnode.features.progress.report_store import StoredReport
+from meshnode.limits import QUIET_WATERMARKS_MS
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Member, Membership
 from meshnode.model.policy import TableClass
@@ -102,7 +103,7 @@ class MeshSnapshot:
         return self.state_of(site).offered or PeerFilter(peers.scope_of(self.tx, site))
 
     def report_of(self, site: bytes) -> StoredReport | None:
-        """Return another active member's progress report. For a connected member only its acks count."""
+        """Return another active member's progress report. For a connected member its acks count instead."""
         if site == self.own or self.state_of(site).linked or self.membership.retired(site) is not None:
             return None
         return self.reports.get(site)
@@ -310,19 +311,28 @@ def _count_missing_here(mesh: MeshSnapshot, site: bytes) -> int:
     event that its hello announced, or an unfinished backlog or catch-up, makes it at least 1.
     """
     state = mesh.state_of(site)
-    announced = {} if state.newest is None else {site: state.newest}
+    announced = {} if state.linked else peer_watermarks.announced_by(mesh.tx, site)
+    announced |= {} if state.newest is None else {site: state.newest}
     reported = state.watermarks or mesh.peer_watermarks[site]
     newer = {group: mark.hlc for group, mark in reported.items() if mark.hlc > mesh.applied.get(group, ZERO)}
-    missing = groups_ahead(mesh.tx, newer, mesh.accepts_history) + len(sites_ahead(mesh.tx, announced))
+    missing = groups_ahead(mesh.tx, newer, mesh.accepts_history) + bool(sites_ahead(mesh.tx, announced))
     if not missing and state.awaits_backlog:
         # Its newest events are in our log, but may have overtaken older ones. Only our watermarks rule out a gap.
         complete_to = max((hlc for (author, _, _), hlc in mesh.applied.items() if author == site), default=ZERO)
         has_newer_watermark = any(mesh.accepts_history(schema, table) for _, schema, table in newer)
         if has_newer_watermark or (state.newest or ZERO) > complete_to:
             missing = 1
-    if not missing and catch_ups.receiving(mesh.tx, site) is not None:
+    if not missing and (catch_ups.receiving(mesh.tx, site) is not None or _has_just_reported_more(mesh, site)):
         missing = 1
     return missing + groups_rejected(mesh.tx, site)
+
+
+def _has_just_reported_more(mesh: MeshSnapshot, site: bytes) -> bool:
+    """Return whether a connected peer's progress report is ahead of its delayed watermarks (protocol §14.6)."""
+    stored = mesh.reports.get(site) if mesh.state_of(site).linked else None
+    if stored is None or mesh.now_ms - stored.received_ms > QUIET_WATERMARKS_MS:
+        return False
+    return mesh.reports.names_missing_event(stored)
 
 
 class PeerGroups(msgspec.Struct, frozen=True):

@@ -1,16 +1,20 @@
 """Store the watermarks that peers report, so that status can show them while a peer is offline (SSP/1 §14.2).
 
 No local cursor or watermark depends on them. A group that a peer has not reported counts as not applied there.
+
+A peer's first report on a connection comes only after its backlog. Until it replaces them, the newest clock of each
+author in the peer's hello is stored too, under the table name `ALL_TABLES`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from meshnode.model.hlc import Hlc
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
+from meshnode.wire.frames import ALL_TABLES
 from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 
@@ -22,6 +26,20 @@ class PeerWatermarkRow(NamedTuple):
 
 
 def of_peer(tx: Tx, peer: bytes) -> dict[GroupName, PeerWatermark]:
+    return {group: mark for group, mark in _read(tx, peer).items() if group[1:] != ALL_TABLES}
+
+
+def announced_by(tx: Tx, peer: bytes) -> dict[bytes, Hlc]:
+    """Return the newest clock of each author in a peer's last hello, unless its watermarks have arrived since."""
+    return {group[0]: mark.hlc for group, mark in _read(tx, peer).items() if group[1:] == ALL_TABLES}
+
+
+def save_announced(tx: Tx, peer_no: int, newest: Mapping[int, Hlc], now_ms: int) -> None:
+    """Store the clocks in a hello, by the author's number."""
+    save(tx, peer_no, (PeerWatermarkRow(no, *ALL_TABLES, PeerWatermark(hlc, now_ms)) for no, hlc in newest.items()))
+
+
+def _read(tx: Tx, peer: bytes) -> dict[GroupName, PeerWatermark]:
     found = tx.execute(
         "SELECT s.site, t.schema, t.name, t.physical, t.logical, t.told_ms FROM meshnode_told AS t"
         " JOIN meshnode_sites AS p ON p.no = t.peer_no JOIN meshnode_sites AS s ON s.no = t.site_no WHERE p.site = ?",
