@@ -156,14 +156,14 @@ class Run:
     async def settle(self, earlier_note):
         """Check what has become of the second device's files, and bring both devices to one version."""
         a, b, file = self.a, self.b, await file_of(self.b)
-        self.outcomes[file.state] += 1
+        self.outcomes[file.own_state] += 1
         published = await self.version_of(b)
-        if file.state == "paused":
+        if file.own_state == "paused":
             assert (self.scenario.event, file.cause.code) == ("crash-and-commit", "mixed-files"), file.problem
             await b.adopt(existing="replace")
         else:
             assert published == contents(b.paths), "a commit is in no version"
-        if file.state == "conflict":
+        if file.own_state == "conflict":
             assert "commit" in str(EVENTS[self.scenario.event]), "a conflict has no cause"
             await b.node.resolve_conflict("main", prefer="a")
         await self.deliver(b, a)
