@@ -40,6 +40,8 @@ class Device:
         self.node: Node
         self.program: Program | None = None  # the application, if it embeds the node and uses `node.database`
         self.on_ready: Callable[[], None] = lambda: None  # called whenever the node has started and has its tables
+        self.before_start: Callable[[Device], None] = lambda _: None
+        self.after_stop: Callable[[Device], None] = lambda _: None
         self.migration_windows = MigrationWindows(sandbox.loop.time)
         self._is_installed = False
         self._background: list[asyncio.Task[None]] = []
@@ -57,6 +59,7 @@ class Device:
     async def start(self, invite: str = "") -> None:
         if not self.is_running:
             self._sandbox.date_files()
+            self.before_start(self)
             self.node = await Node.open(self.home, invite=invite, freeze=False).__aenter__()
             self.is_running = True
             self.migration_windows.node_starts()
@@ -82,6 +85,7 @@ class Device:
             if self.program:
                 self.program.stop()
             await self.node.close()
+            self.after_stop(self)
 
     async def crash(self) -> None:
         """Kill the node: what it writes and sends from this moment on has no effect."""

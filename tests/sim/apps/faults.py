@@ -26,12 +26,15 @@ from meshnode.features.app_files import checkout_schema, writer
 from meshnode.features.app_files.row_checks import RowChecks
 from meshnode.features.app_files.tables import Rule
 from meshnode.features.conflicts import resolution as cell_resolution
+from meshnode.features.replication import peer_status
+from meshnode.features.status import evidence
 from meshnode.merge import rules
 from meshnode.merge.heads import RowHeads
 from meshnode.model import event
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Hlc
 from meshnode.store.delivery import peers
+from meshnode.store.delivery.backlog import Backlog
 from meshnode.store.tables.pending_rows import RowId
 
 Patch = AbstractContextManager[object]
@@ -228,3 +231,23 @@ def columns_count_as_converted() -> Patch:
 def background_task_raises() -> Patch:
     """Saving a peer's address fails, which is only logged."""
     return patch.object(peers, "save_address", side_effect=ValueError)
+
+
+def unread_commits_ignored() -> Patch:
+    """The status does not ask whether the file has commits that the node has yet to read."""
+    return patch.object(AdoptionService, "unfinished", return_value={})
+
+
+def backlog_ignored() -> Patch:
+    """Every peer counts as having confirmed all events."""
+    return patch.object(peer_status, "backlog", return_value=Backlog())
+
+
+def reports_ignored() -> Patch:
+    """The status does not count the events that a peer is known to have."""
+    return patch.object(peer_status, "_count_missing_here", return_value=0)
+
+
+def unwritten_rows_ignored() -> Patch:
+    """A change counts as shown once it is in the store."""
+    return _around(evidence, "_own_file", lambda original, *args: replace(original(*args), has_unwritten_rows=False))

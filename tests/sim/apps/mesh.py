@@ -6,13 +6,14 @@ import asyncio
 import re
 import sqlite3
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import combinations, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from meshnode.api.views.common import Status
 from meshnode.api.views.conflicts import ConflictView
 from meshnode.errors import BusyError
 from meshnode.home.directory import Home
@@ -77,6 +78,8 @@ class Mesh:
         self.compacted_s = 0.0  # when a device last compacted on request
         self.resumed_s: list[float] = []  # when the devices woke from a sleep of over a day
         self.step_times_ms: list[int] = []
+        self.after_step: Callable[[Device], Awaitable[None]] | None = None  # gets the device that has acted
+        self.ask_status: Callable[[Device], Awaitable[Status]] = lambda device: device.node.status()
         self._commits: list[tuple[Device, float, list[Write]]] = []  # the application's, with their times
         self._by_port = {device.port: device for device in self.devices}
         sandbox.network.reaches = self._reaches

@@ -62,7 +62,9 @@ ACCIDENT_FEATURES: Final = {
     "retirement": {"retire": 1},
     "upgrade": {"upgrade": 3},  # of two devices, one starts with a release that has no ancestry
 }
-FEATURES: Final = EVERYDAY_FEATURES | PROGRAM_FEATURES | ACCIDENT_FEATURES
+# Each "up to date" is checked. Asking for the status hastens a capture, so half of the runs do without.
+STATUS_FEATURES: Final[dict[str, dict[str, int]]] = {"status": {}}
+FEATURES: Final = EVERYDAY_FEATURES | PROGRAM_FEATURES | ACCIDENT_FEATURES | STATUS_FEATURES
 """A run has about a third of its tier's features, so that each pair meets often and no run is too disturbed."""
 
 RARE: Final = ("typed", "turns")  # half as likely as the others, because they exclude so much
@@ -133,7 +135,7 @@ def _features(chance: Chance, tier: str) -> list[str]:
             features = [each for each in features if each not in excluded]
     if tier == EVERYDAY:
         features += _program_features(chance.branch("program"), features)
-    return features
+    return features + chance.branch("status").some(list(STATUS_FEATURES), 0.5)
 
 
 def _program_features(chance: Chance, others: Sequence[str]) -> list[str]:

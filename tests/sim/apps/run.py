@@ -14,6 +14,7 @@ from pathlib import Path
 from sim.apps import actions
 from sim.apps.checkers import CHECKERS
 from sim.apps.earlier_release import earlier_releases
+from sim.apps.good_states import checking_states
 from sim.apps.mesh import Finding, Mesh
 from sim.apps.observer import Observer
 from sim.apps.oracle import Failed, check
@@ -55,7 +56,9 @@ async def random_steps(mesh: Mesh, on_step: Callable[[int], None] = lambda _numb
         mesh.history.step = number
         mesh.step_times_ms.append(mesh.now_ms)
         await asyncio.sleep(0.002 + chance.spread(chance.pick((0.005, 0.1))))
-        await getattr(actions, action)(mesh, chance.pick(mesh.members), chance)
+        await getattr(actions, action)(mesh, device := chance.pick(mesh.members), chance)
+        if mesh.after_step:
+            await mesh.after_step(device)
         if mesh.has("turns"):
             await actions.end_turn(mesh, action)
         if mesh.findings:
@@ -68,7 +71,7 @@ def run(plan: Plan, script: Script = random_steps, tell: Callable[[str], None] |
     with memory_folder() as folder, remembered_signatures(), sandbox.entered(), closing(sandbox.loop) as loop:
         mesh = Mesh(plan, sandbox, Path(folder), tell)
         observing = Observer(mesh).watching() if mesh.has("observer") else nullcontext()
-        with logged_errors(mesh), earlier_releases(mesh), observing:
+        with logged_errors(mesh), earlier_releases(mesh), observing, checking_states(mesh):
             loop.run_until_complete(_run(mesh, script))
     return Outcome(plan, mesh.findings, mesh.happened)
 

@@ -7,9 +7,9 @@ has a conflict and only grows: once one cell shows a transaction, all its other 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from sim.apps.device import Device
 from sim.chance import Chance
@@ -158,6 +158,13 @@ class Tasks:
     def missing(self, shown: list[Task]) -> Iterator[tuple[Transaction, list[str]]]:
         """Like `torn`, but also yield the transactions that are not shown at all."""
         return self._incomplete(self._transactions, shown)
+
+    def shows(self, shown: Mapping[str, Task], key: str, cells: Mapping[str, Any] | None) -> bool:
+        """Return whether a read has these cells or later ones. `cells` is None for a delete."""
+        if key not in shown:
+            return key in self._deleted
+        numbers = ((getattr(shown[key], name) or 0, (cells or {}).get(name) or 0) for name in DEVICE_COLUMNS)
+        return cells is not None and all(now >= written for now, written in numbers)
 
     def insert_of(self, key: str) -> Transaction:
         return self._transactions[self._origins[key].transaction]

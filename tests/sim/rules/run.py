@@ -6,6 +6,7 @@ import traceback
 from contextlib import closing
 from pathlib import Path
 
+from sim.apps.good_states import checking_states
 from sim.apps.mesh import Finding
 from sim.apps.plan import Plan
 from sim.apps.run import Outcome, logged_errors
@@ -32,7 +33,7 @@ def play(plan: Plan, script, tell=None) -> Outcome:
     sandbox = Sandbox(plan)
     with memory_folder() as folder, remembered_signatures(), sandbox.entered(), closing(sandbox.loop) as loop:
         mesh = RuleMesh(plan, sandbox, Path(folder), tell)
-        with logged_errors(mesh):
+        with logged_errors(mesh), checking_states(mesh):
             loop.run_until_complete(main())
     return Outcome(plan, mesh.findings, mesh.happened)
 

@@ -27,6 +27,7 @@ FEATURES = {
     "large": {},
     "relay": {},
     "adopted": {},
+    "status": {},  # each "up to date" is checked
 }
 
 
@@ -59,7 +60,9 @@ async def random_steps(mesh: RuleMesh) -> None:
         chance = Chance(mesh.plan.seed, f"step {number}")
         mesh.history.step = number
         await asyncio.sleep(0.002 + chance.spread(chance.pick((0.005, 0.1))))
-        await (own.get(name) or getattr(actions, name))(mesh, chance.pick(mesh.members), chance)
+        await (own.get(name) or getattr(actions, name))(mesh, device := chance.pick(mesh.members), chance)
+        if mesh.after_step:
+            await mesh.after_step(device)
 
 
 def _keys(mesh):

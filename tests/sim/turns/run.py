@@ -21,6 +21,7 @@ from support.whole_files import BALLAST, SCHEMA, Unit, contents, eventually, not
 from meshnode.features.whole_files import follower, handles, replacement, snapshots, state, version_table
 from meshnode.testing import LocalMesh
 from meshnode.util import file_use
+from sim.turns.good_states import check_good_states
 
 # What the application does at the step, and after the round
 EVENTS = {
@@ -89,13 +90,19 @@ class Run:
         if self.scenario.work == "replace":
             await a.write(f"before-{step}")
             await self.deliver(a, b)
+            delivered = notes(a.path)
         else:
             application.do(f"commit before-{step}" + (", close" if self.scenario.work == "read" else ""))
+            delivered = []
+        await self.check_states(b, a, delivered)
         during, after = EVENTS[self.scenario.event]
         has_happened = await self.interrupted_round(step, during and during.format(note))
         await self.version_of(b)
+        await self.check_states(b, a, delivered)
         application.do(after.format(note))
+        await self.check_states(b, a, delivered)
         await b.round()
+        await self.check_states(b, a, delivered)
         refusals = {each for each in application.replies.values() if each != "ok"}
         may_be_locked = self.scenario.work == "replace" and not self.scenario.has_leases
         assert refusals <= ({"database is locked"} if may_be_locked else set()), f"the application failed: {refusals}"
@@ -143,6 +150,9 @@ class Run:
             await its_follower.sync()
         return len(seen) >= step
 
+    async def check_states(self, device, other, delivered):
+        self.outcomes["good states"] += await check_good_states(device, other, delivered)
+
     async def version_of(self, device):
         """Check the version that a device's files last had, and return its notes."""
         with tempfile.TemporaryDirectory(dir=self.folder) as folder:
@@ -167,7 +177,9 @@ class Run:
             assert "commit" in str(EVENTS[self.scenario.event]), "a conflict has no cause"
             await b.node.resolve_conflict("main", prefer="a")
         await self.deliver(b, a)
+        await self.check_states(a, b, notes(b.path))
         await a.round()
+        await self.check_states(b, a, notes(a.path))
         assert contents(a.paths) == contents(b.paths), "the devices differ"
         assert earlier_note in notes(b.path), "the earlier change was lost"
         assert all(query(each, "PRAGMA integrity_check") == [("ok",)] for each in b.paths[:2]), "a file is damaged"

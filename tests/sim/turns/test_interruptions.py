@@ -2,7 +2,8 @@
 
 import pytest
 
-from meshnode.features.whole_files import replacement, snapshots, state
+from meshnode.features.whole_files import replacement, snapshots, state, status
+from meshnode.model.notice_kinds import NEWER_VERSION
 from sim.turns.run import Scenario, run
 
 pytestmark = pytest.mark.needs("linux")  # for file leases
@@ -31,11 +32,23 @@ async def test_commits_while_the_node_reads(tmp_path):
     ids=str,
 )
 async def test_every_step(tmp_path, scenario, outcome):
-    assert (await run(scenario, tmp_path))[outcome]
+    outcomes = await run(scenario, tmp_path)
+    assert outcomes[outcome]
+    assert outcomes["good states"]
 
 
 def stamp_after_the_copy(paths, *arguments, take=snapshots.take_unit):
     return take(paths, *arguments)._replace(stamps=snapshots.stamps_of(paths))
+
+
+def ignoring(code, assess=status._assess):
+    """Return a fault that shows a file as up to date despite one kind of problem."""
+
+    def faulty(*arguments):
+        found = assess(*arguments)
+        return status._Assessment("up to date") if found.problem and found.problem.code == code else found
+
+    return status, "_assess", faulty
 
 
 @pytest.mark.parametrize(
@@ -45,8 +58,10 @@ def stamp_after_the_copy(paths, *arguments, take=snapshots.take_unit):
         (HALF, (snapshots, "_check_at_rest", lambda *_: None), "half of a transaction"),
         (RACE, (replacement, "_lock_exclusively", lambda _: None), "a commit was lost"),
         (MIXTURE, (state.Installation, "is_void", lambda *_: True), "a version is a mixture"),
+        (COMMIT, ignoring("unsent"), r"'node', 'file', 'peer'] are up to date with the unsent"),
+        (RACE, ignoring(NEWER_VERSION), r"'node', 'file'] are up to date without the received"),
     ],
-    ids=["late stamp", "no look at the locks", "no lock", "no record of the installation"],
+    ids=["late stamp", "no look at the locks", "no lock", "no record of the installation", "unsent", "lacking"],
 )
 async def test_a_planted_fault_is_found(tmp_path, monkeypatch, scenario, fault, finding):
     monkeypatch.setattr(*fault)
