@@ -221,7 +221,7 @@ def test_a_reader_that_migrates_first_keeps_syncing(migration, is_stopped):
         await reader.start()
         result = await reader.node.wait(timeout_s=300)
         assert result.complete
-        assert ("3 rows that a migration changed" in str(result.warnings)) is is_stopped
+        assert ("reader-waits" in [each.code for each in result.problems]) is is_stopped
         await mesh.execute(a, "UPDATE t0 SET price = 40 WHERE id = 2", "DELETE FROM t0 WHERE id = 3")
         await asyncio.sleep(5)  # or the writes could be part of the migration
         await act(mesh, a, "migrate", "sync")
