@@ -35,10 +35,10 @@ from meshnode.engine.delivery.relay_watermarks import (
     own_newest,
 )
 from meshnode.engine.members.membership import add_records
-from meshnode.model.hlc import ZERO
+from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import ValidationResult, Verdict
-from meshnode.store.delivery import frontier, inbound
+from meshnode.store.delivery import frontier, inbound, peer_watermarks
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, held, relay_positions
 from meshnode.store.sqlite.database import Tx
@@ -278,6 +278,7 @@ def wanted_indexes(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tu
     """
     peer_cache = context.cache(PeerCaches)[stream.key]
     indexes: list[int] = []
+    newest: dict[int, Hlc] = {}  # by author; an offer is sorted by clock
     for index, (site, hlc, short_id) in enumerate(unpack(offer.events)):
         site_no = context.sites.find(tx, site)
         position = None if site_no is None else event_log.position_of(tx, site_no, hlc, short_id)
@@ -286,4 +287,6 @@ def wanted_indexes(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tu
         elif not held.has_receipt(tx, short_id):
             peer_cache.add_id(short_id)
             indexes.append(index)
+            newest |= {} if site_no is None else {site_no: hlc}
+    peer_watermarks.save_announced(tx, stream.no, newest, context.env.wall_ms())
     return tuple(indexes)

@@ -308,11 +308,10 @@ def _count_missing_here(mesh: MeshSnapshot, site: bytes) -> int:
     """Estimate what this node lacks from a peer, mostly in groups. 0 means that nothing is known to be missing.
 
     It counts the groups in which the peer reported newer events, or in which we rejected some of its own. A missing
-    event that its hello announced, or an unfinished backlog or catch-up, makes it at least 1.
+    event that it has announced, or an unfinished backlog or catch-up, makes it at least 1.
     """
     state = mesh.state_of(site)
-    announced = {} if state.linked else peer_watermarks.announced_by(mesh.tx, site)
-    announced |= {} if state.newest is None else {site: state.newest}
+    announced = _announced_by(mesh, site) | ({} if state.newest is None else {site: state.newest})
     reported = state.watermarks or mesh.peer_watermarks[site]
     newer = {group: mark.hlc for group, mark in reported.items() if mark.hlc > mesh.applied.get(group, ZERO)}
     missing = groups_ahead(mesh.tx, newer, mesh.accepts_history) + bool(sites_ahead(mesh.tx, announced))
@@ -327,12 +326,26 @@ def _count_missing_here(mesh: MeshSnapshot, site: bytes) -> int:
     return missing + groups_rejected(mesh.tx, site)
 
 
+def _announced_by(mesh: MeshSnapshot, site: bytes) -> dict[bytes, Hlc]:
+    """Return the newest event of each active author that a peer's hello or offers have named."""
+    return {
+        author: mark.hlc
+        for author, mark in peer_watermarks.announced_by(mesh.tx, site).items()
+        if mesh.membership.retired(author) is None and _precedes_watermarks(mesh, site, mark.told_ms)
+    }
+
+
 def _has_just_reported_more(mesh: MeshSnapshot, site: bytes) -> bool:
-    """Return whether a connected peer's progress report is ahead of its delayed watermarks (protocol §14.6)."""
+    """Return whether a connected peer's progress report names a missing event. `_with_report` reads any other's."""
     stored = mesh.reports.get(site) if mesh.state_of(site).linked else None
-    if stored is None or mesh.now_ms - stored.received_ms > QUIET_WATERMARKS_MS:
+    if stored is None or not _precedes_watermarks(mesh, site, stored.received_ms):
         return False
     return mesh.reports.names_missing_event(stored)
+
+
+def _precedes_watermarks(mesh: MeshSnapshot, site: bytes, told_ms: int) -> bool:
+    """Return whether a peer may have yet to send the watermarks that supersede what it said (protocol §14.6)."""
+    return not mesh.state_of(site).linked or mesh.now_ms - told_ms <= QUIET_WATERMARKS_MS
 
 
 class PeerGroups(msgspec.Struct, frozen=True):

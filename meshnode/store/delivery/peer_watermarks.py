@@ -2,8 +2,8 @@
 
 No local cursor or watermark depends on them. A group that a peer has not reported counts as not applied there.
 
-A peer's first report on a connection comes only after its backlog. Until it replaces them, the newest clock of each
-author in the peer's hello is stored too, under the table name `ALL_TABLES`.
+A peer's hello and its offers name events before its watermarks do. The newest clock of each author among them is stored
+too, under the table name `ALL_TABLES`, until the first report on a connection replaces everything.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ def of_peer(tx: Tx, peer: bytes) -> dict[GroupName, PeerWatermark]:
     return {group: mark for group, mark in _read(tx, peer).items() if group[1:] != ALL_TABLES}
 
 
-def announced_by(tx: Tx, peer: bytes) -> dict[bytes, Hlc]:
-    """Return the newest clock of each author in a peer's last hello, unless its watermarks have arrived since."""
-    return {group[0]: mark.hlc for group, mark in _read(tx, peer).items() if group[1:] == ALL_TABLES}
+def announced_by(tx: Tx, peer: bytes) -> dict[bytes, PeerWatermark]:
+    """Return the newest event of each author that a peer's hello or offers have named."""
+    return {group[0]: mark for group, mark in _read(tx, peer).items() if group[1:] == ALL_TABLES}
 
 
 def save_announced(tx: Tx, peer_no: int, newest: Mapping[int, Hlc], now_ms: int) -> None:
-    """Store the clocks in a hello, by the author's number."""
+    """Store the clocks in a hello or an offer, by the author's number."""
     save(tx, peer_no, (PeerWatermarkRow(no, *ALL_TABLES, PeerWatermark(hlc, now_ms)) for no, hlc in newest.items()))
 
 
@@ -79,7 +79,7 @@ def unknown_groups(tx: Tx, peer_no: int, site_no: int) -> int:
     row = tx.execute(
         "SELECT count(*) FROM meshnode_told AS t LEFT JOIN meshnode_tables AS k"
         " ON k.schema = t.schema AND k.name = t.name AND k.registered = 1"
-        " WHERE t.peer_no = ? AND t.site_no = ? AND k.no IS NULL",
-        (peer_no, site_no),
+        " WHERE t.peer_no = ? AND t.site_no = ? AND k.no IS NULL AND (t.schema, t.name) <> (?, ?)",
+        (peer_no, site_no, *ALL_TABLES),
     ).fetchone()
     return int(row[0])

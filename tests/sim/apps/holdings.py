@@ -9,13 +9,18 @@ from contextlib import closing, contextmanager
 from typing import NamedTuple
 from unittest.mock import patch
 
+from meshnode.engine.core.context import Context
+from meshnode.engine.delivery import inbox
 from meshnode.features.progress import report_store
 from meshnode.home.directory import Home
 from meshnode.model.event import Event, parse_event_untrusted, split_event_untrusted
 from meshnode.model.hlc import Hlc
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.stored_events import load
 from meshnode.sync import session
-from meshnode.wire.frames import Hello, Watermarks
+from meshnode.wire.frames import Hello, Offer, Watermarks
+from meshnode.wire.offer_encoding import unpack
 from sim.apps.device import Device
 
 LOG = "SELECT site, physical, logical, id_prefix, position FROM meshnode_log JOIN meshnode_sites ON no = site_no"
@@ -51,6 +56,7 @@ class Holdings:
     @contextmanager
     def recording(self) -> Iterator[None]:
         handle, decode = session.SyncSession._control_frame_untrusted, session.decode_control_untrusted
+        answer = inbox.wanted_indexes
 
         def on_frame(link: session.SyncSession, cbor: bytes, now_ms: int) -> object:
             effects = handle(link, cbor, now_ms)
@@ -58,9 +64,17 @@ class Holdings:
                 self._reports[self._by_name[link._greeting.name]].update(_in(decode(cbor, link._features), link.peer))
             return effects
 
+        def on_offer(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tuple[int, ...]:
+            (device,) = (each for each in self._by_name.values() if each.home == context.db.path.parent)
+            self._reports[device].update(Report(stream.peer, each.site, each.hlc) for each in unpack(offer.events))
+            return answer(context, tx, stream, offer)
+
         for device in self._by_name.values():
             device.before_start, device.after_stop = self._notice_replaced_store, self._read_closed_store
-        with patch.object(session.SyncSession, "_control_frame_untrusted", on_frame):
+        with (
+            patch.object(session.SyncSession, "_control_frame_untrusted", on_frame),
+            patch.object(inbox, "wanted_indexes", on_offer),
+        ):
             yield
 
     def read(self, device: Device) -> set[EventId]:
@@ -72,7 +86,7 @@ class Holdings:
         return device.is_running or device not in self._open
 
     def reports(self, device: Device) -> set[Report]:
-        """Return what a running device has been told. A relayed report counts once its signature is verified."""
+        """Return what a running device has been told. Offers and progress reports count once they are stored."""
         signed = (each.signed for each in report_store.read_all(store_of(device)).values())
         relayed = {Report(each.site, group.site, group.newest) for each in signed for group in each.content.groups}
         return self._reports[device] | relayed

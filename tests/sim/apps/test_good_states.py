@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from meshnode.engine.delivery import inbox
 from meshnode.sync.session import SyncSession
 from sim.apps import faults
 from sim.apps.good_states import LACKING, UNSENT
@@ -103,6 +104,29 @@ def test_a_peer_is_not_up_to_date_once_its_report_names_a_change_that_it_has_yet
         assert {each.name: each.state for each in (await mesh.ask_status(a)).peers}["c"] == "syncing"
 
     assert play(script, "status", "tasks", "typed", devices=4, schema=TypedSchema()).findings == []
+
+
+def test_a_change_that_was_offered_is_missed_until_it_arrives():
+    async def script(mesh):
+        a, b, _ = mesh.members
+        answer, offered = inbox.wanted_indexes, asyncio.Event()
+
+        def cut_on_offer(*arguments):
+            if wanted := answer(*arguments):
+                mesh.cut(a)
+                offered.set()
+            return wanted
+
+        await asyncio.sleep(200)
+        mesh.cuts.add(frozenset((a, b)))
+        with patch.object(inbox, "wanted_indexes", cut_on_offer):
+            await mesh.tasks.write(b, inserts=1)
+            await offered.wait()
+        for delay_s in (1, 300):  # before and after the connection times out
+            await asyncio.sleep(delay_s)
+            assert (await mesh.ask_status(a)).state == "syncing"
+
+    assert play(script, "status", "tasks", "typed", devices=3, schema=TypedSchema()).findings == []
 
 
 def test_a_peer_is_not_up_to_date_while_a_commit_is_held_here():
