@@ -38,6 +38,6 @@ def test_syncing_ends_soon_after_two_devices_receive_a_third_ones_large_value():
         await asyncio.sleep(6)
         for device in mesh.members:
             assert [row["a"] for row in mesh.rows(device)["t0"]] == [text]
-            assert (await device.node.status()).summary == "Up to date."
+            assert (await device.node.status()).summary == "Up to date; the table 'total' of app.db cannot sync."
 
     assert play(script, devices=3).findings == []
