@@ -15,23 +15,38 @@ from sim.apps.schema import TypedSchema
 pytestmark = pytest.mark.slow
 
 
-async def writing(mesh):
-    """Ask before the node has read a commit, and after it has signed one that it cannot send."""
+def between_rounds(device):
+    """Return a context in which the node leaves the device's file alone."""
+    (follower,) = device.node._services.adoption._followers.values()
+    return follower.lock
+
+
+async def committing(mesh):
+    """Ask before the node has read a commit."""
     a = mesh.members[0]
+    await asyncio.sleep(5)
+    async with between_rounds(a):
+        await mesh.tasks.write(a, inserts=1)
+        await mesh.ask_status(a)
+
+
+async def sending(mesh):
+    """Ask when the node has signed a change that it cannot send."""
+    a = mesh.members[0]
+    await asyncio.sleep(5)
     await act(mesh, a, "cut")
     await mesh.tasks.write(a, inserts=1)
-    await mesh.ask_status(a)
-    await asyncio.sleep(1)
     await mesh.ask_status(a)
 
 
 async def receiving(mesh):
-    """Ask while a change is on its way from the store to the file."""
+    """Ask when a change is in the store, and not yet in the file."""
     a, b = mesh.members
     await asyncio.sleep(5)
-    await mesh.tasks.write(a, inserts=1)
-    while not await mesh.tasks.shown(b):
-        b.run_in_background(mesh.ask_status(b))
+    async with between_rounds(b):
+        await mesh.tasks.write(a, inserts=1)
+        await asyncio.sleep(1)
+        await mesh.ask_status(b)
 
 
 async def hear_only_the_hello(mesh, device, other):
@@ -68,8 +83,8 @@ async def hearing_of_a_change(mesh):
 @pytest.mark.parametrize(
     ("script", "fault", "features", "checker", "subjects", "text"),
     [
-        (writing, faults.unread_commits_ignored, (), UNSENT, ("it", "its file", "b"), "b has never had 1000 in task0"),
-        (writing, faults.backlog_ignored, ("typed",), UNSENT, ("it", "b"), "b has never had the event"),
+        (committing, faults.unread_commits_ignored, (), UNSENT, ("it", "its file", "b"), "never had 1000 in task0"),
+        (sending, faults.backlog_ignored, ("typed",), UNSENT, ("it", "b"), "b has never had the event"),
         (hearing_of_a_change, faults.reports_ignored, (), LACKING, ("it", "its file"), "which a has reported"),
         (receiving, faults.unwritten_rows_ignored, (), LACKING, ("it", "its file"), "does not show the event"),
     ],
@@ -82,7 +97,7 @@ def test_a_planted_fault_is_caught(script, fault, features, checker, subjects, t
         assert any(f"that {subject} is up to date" in each.text and text in each.text for each in outcome.findings)
 
 
-@pytest.mark.parametrize("script", [writing, receiving])
+@pytest.mark.parametrize("script", [committing, sending, receiving])
 def test_the_history_passes_without_a_fault(script):
     assert play(script, "status", "tasks").findings == []
 

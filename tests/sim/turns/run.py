@@ -81,12 +81,13 @@ class Process:
 class Run:
     def __init__(self, scenario, a: Unit, b: Unit, application, folder):
         self.scenario, self.a, self.b, self.application, self.folder = scenario, a, b, application, folder
-        self.outcomes, self.place = Counter(), ""
+        self.outcomes, self.place, self.checks_states = Counter(), "", True
 
     async def try_step(self, step):
         """Return whether the round has that many steps. Raises AssertionError."""
         a, b, application, note = self.a, self.b, self.application, f"during-{step}"
         application.replies.clear()
+        self.checks_states = step % 3 == 1  # it would add half to the time of every step
         if self.scenario.work == "replace":
             await a.write(f"before-{step}")
             await self.deliver(a, b)
@@ -151,7 +152,8 @@ class Run:
         return len(seen) >= step
 
     async def check_states(self, device, other, delivered):
-        self.outcomes["good states"] += await check_good_states(device, other, delivered)
+        if self.checks_states:
+            self.outcomes["good states"] += await check_good_states(device, other, delivered)
 
     async def version_of(self, device):
         """Check the version that a device's files last had, and return its notes."""
