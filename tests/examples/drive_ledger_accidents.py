@@ -89,7 +89,7 @@ def work_while_removed(desk, lap):
     desk.manage("Remove lap")
     lap.spend("removed")
     lap.window.node.set_online(True)
-    until(lambda: lap.window.sync.text() == "This device is retired" and "removed" in lap.memos())
+    until(lambda: lap.window.sync.text().startswith("This device is retired") and "removed" in lap.memos())
     assert desk.memos() == before
     pair(desk, lap)
     both_show(desk, lap, [*before, "removed"])
@@ -107,7 +107,7 @@ def reinstall_keeping_the_database(desk, lap):
     pair(desk, lap, replacing=True)
     until(lambda: lines(lap.window) == expected)
     for status in "3 conflicts", "2 conflicts", "1 conflict":  # the outdated values are kept until the user decides
-        until(lambda status=status: lap.window.sync.text() == status)
+        until(lambda status=status: lap.window.sync.text() == f"{status} to decide")
         assert submit(open_card(lap.window), "Dismiss") is None
     both_show(desk, lap, [line[0] for line in expected])
     assert lines(lap.window) == expected

@@ -172,11 +172,11 @@ def delete_and_undo(desk, lap):
 
 def change_one_transfer_twice(desk, lap):
     lap.node.set_online(False)
-    until(lambda: lap.sync.text() == "Offline")
+    until(lambda: lap.sync.text().startswith("Sync is paused"))
     change_amount(desk, "May", 1250)
     change_amount(lap, "May", 1300)
     lap.node.set_online(True)
-    until(lambda: desk.sync.text() == "1 conflict" and balances(desk)["Rent"] == "1,300.00")
+    until(lambda: desk.sync.text() == "1 conflict to decide" and balances(desk)["Rent"] == "1,300.00")
     screenshot(desk, "window")
     card = open_card(desk)
     screenshot(card, "conflict")

@@ -106,7 +106,10 @@ def test_a_device_on_version_1_gets_the_newer_changes_once_it_is_upgraded(exampl
     reported(new.on_lines, lambda lines: lines == [example.Line("may", DAY, "May", "Bank", "Rent", 500, False)])
     new.set_cleared("may", True)
     new.add_transfer(DAY, "Refund", "Rent", "Bank", 20)
-    assert reported(lap.on_status, lambda status: status.text == "Update this application").state == "needs attention"
+    assert (
+        reported(lap.on_status, lambda status: status.text.startswith("Update this application")).state
+        == "needs attention"
+    )
     assert old.query("SELECT cents FROM leg ORDER BY cents") == [{"cents": -500}, {"cents": 500}]
 
     upgraded = open_ledger(lap)

@@ -33,11 +33,13 @@ def test_status_is_pushed_at_each_change():
         for node in desk, lap:
             node.add_table("notes", {"id": "TEXT"}, {"title": "TEXT"})
             node.put("notes", {"id": "a"}, {"title": node.status().name})
-        assert until(states, "Syncing: waiting for lap (offline)").offline == ["lap"]
+        away = until(states, "lap is off or out of reach. Your changes will be sent when it is back.")
+        assert away.offline == ["lap"]
         mesh.heal()
-        assert until(states, "1 conflict").conflicts == 1
+        assert until(states, "1 conflict to decide").conflicts == 1
         desk.set_online(False)
-        assert until(states, "Offline").state == "needs attention"
+        paused = until(states, "Sync is paused on this device. Changes will be sent when you resume it.")
+        assert paused.state == "needs attention"
 
 
 async def test_an_idle_node_does_not_poll_its_status(monkeypatch):
@@ -72,7 +74,7 @@ def test_a_callback_s_exception_is_shown_and_the_subscription_continues(monkeypa
             desk.on_status(lambda status: {}[status.text])
             assert uncaught.get(timeout=PATIENCE_S).args == ("Only on this device",)
             desk.set_online(False)
-            assert uncaught.get(timeout=PATIENCE_S).args == ("Offline",)
+            assert uncaught.get(timeout=PATIENCE_S).args[0].startswith("Sync is paused")
 
 
 def test_the_end_of_a_subscription_is_shown_unless_it_is_handled(monkeypatch):

@@ -71,7 +71,7 @@ async def test_a_hung_drive_is_reported_and_the_node_stops(two, monkeypatch, own
         async with a.on() as node:
             await node.put("notes", {"id": "n2"}, {"body": "Tea"})
             await eventually(lambda: problem(node))
-            assert "does not answer" in (await node.status()).summary
+            assert "does not answer" in (await node.status()).detail
     finally:
         answer.set()
 

@@ -44,7 +44,7 @@ async def test_changes_are_left_in_the_folder_and_then_received(two, folder):
     assert shown
     assert not any(word in shown for word in (b"MARKER", b"notes", b"device", b"meshnode"))
     async with a.on() as node:
-        assert (await node.status()).summary == "Syncing: changes were left in the folder for device1."
+        assert (await node.status()).summary == "Your changes are in the sync folder. device1 will get them from there."
         assert "left in the folder" in (await node.wait(timeout_s=0)).behind[0].reason
         assert "1 change left in the folder" in str(await node.doctor(["links"]))
         assert await b.visit() == {"n1": "MARKER"}
@@ -316,11 +316,12 @@ async def test_wait_covers_what_is_still_to_be_read(two, folder):
     async with b.on() as node:
         assert not (await node.wait(timeout_s=0)).complete
         await sync(node)
-        assert "from device0" in (await node.wait(timeout_s=0)).reason
+        assert "from device0" in (await node.wait(timeout_s=0)).behind[0].reason
         assert "from device0 are arriving" in (await node.status()).summary
         unmounted = folder.rename(folder.with_name("unmounted"))
         await node._folder.sync()
-        assert "cannot use the sync folder" in (await node.wait(timeout_s=0)).reason
+        assert "Cannot use the sync folder" in (await node.wait(timeout_s=0)).problems[0].text
+        assert not (await node.wait(timeout_s=0)).complete
         unmounted.rename(folder)
     path.write_bytes(data)
     async with b.on() as node:

@@ -99,7 +99,7 @@ async def test_wait_completes_over_three_hops_and_a_restarted_relay(devices):
     assert (await a.wait(timeout_s=0)).complete
     view = await peer(a, "d")
     assert (view.behind, view.groups_behind, view.via) == (0, 0, "b")
-    assert next(peer_lines([view])).startswith("d: up to date, reported through b")
+    assert next(peer_lines([view])).startswith("d: had everything")
     assert [(state.cursor, state.record_cursor) for state in await a.sync_state("d")] == [(0, 0)]
     async with together(a, b):
         await a.wait_synced("d")

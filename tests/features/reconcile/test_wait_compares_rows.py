@@ -268,7 +268,7 @@ async def test_the_wait_does_not_succeed_while_the_file_of_a_member_cannot_be_wr
     async def names_the_file():
         result = await wait(a, 0)
         assert not result.complete
-        return any("an adopted file there is not current" in each.reason for each in result.behind)
+        return any("a is paused on " in each.reason for each in result.behind)
 
     await eventually(names_the_file)
     moved.rename(tmp_path / "b")

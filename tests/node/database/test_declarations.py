@@ -163,7 +163,7 @@ def test_a_local_ledger_is_the_file_s_version(mesh, desk):
     for node in mesh:
         start(node, CARDS, ledger, step("001_initial"), local=["_diary_migrations"])
     start(desk, step("002_units"), local=["_diary_migrations"])
-    assert "Update this application" in (each.text for each in lap.follow_status())
+    assert any(each.text.startswith("Update this application") for each in lap.follow_status())
 
 
 def test_names_keep_files_apart_and_cannot_change(mesh, desk):

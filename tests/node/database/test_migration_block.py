@@ -87,7 +87,7 @@ def test_a_conversion_counts_once_and_the_edits_around_it_stay_edits(mesh, desk,
     migrate(here, 2, CONVERT, *REBUILD)
     sql(here, "UPDATE legs SET cents = 750 WHERE cents = 700")
     with lap.follow_status() as states:
-        assert any(each.text == "Update this application" for each in states)
+        assert any(each.text.startswith("Update this application") for each in states)
     with there.live("SELECT cents FROM legs ORDER BY id") as results:
         assert [{"cents": 6}, {"cents": 7}] in results
     migrate(there, 2, CONVERT, *REBUILD)
@@ -263,7 +263,7 @@ def test_the_version_orders_ledgers_that_have_nothing_in_common(desk, lap):
     with new.live("SELECT memo FROM entries") as results:
         assert [{"memo": "Bus"}] in results
     with desk.follow_status() as states:
-        assert any(each.text == "Update this application" for each in states)
+        assert any(each.text.startswith("Update this application") for each in states)
     assert len(lap.adopted_files()[0].versions_elsewhere) == 1
 
 

@@ -317,7 +317,7 @@ def test_the_status_counts_the_conflicts_of_a_card_once(mesh, desk, tmp_path):
     mesh.wait_synced()
     assert len(desk.conflicts()) == 2
     status = next(desk.follow_status())
-    assert (status.text, status.conflicts) == ("1 conflict", 1)
+    assert (status.text, status.conflicts) == ("1 conflict to decide", 1)
 
 
 def test_the_feed_reports_a_row_only_while_the_file_shows_it(mesh, desk, tmp_path):
@@ -359,4 +359,4 @@ def test_the_status_asks_to_update_an_older_application(mesh, desk, tmp_path):
     mesh.wait_synced()
     sql(there, "BEGIN", "ALTER TABLE entries ADD COLUMN day", "PRAGMA user_version = 2")
     mesh.wait_synced()
-    assert next(desk.follow_status()).text == "Update this application"
+    assert next(desk.follow_status()).text.startswith("Update this application")

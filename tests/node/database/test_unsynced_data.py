@@ -55,8 +55,9 @@ def test_a_row_is_reported_everywhere_until_it_is_corrected(code, tmp_path, monk
         assert [str(each.message) for each in (*first, *second)] == [text, text]
         assert named in text
         assert "'stock' in a.db" in text
-        assert (brief.state, brief.text) == ("needs attention", "Some data does not sync")
-        assert node.status().summary == f"{text}."
+        assert brief.state == "needs attention"
+        assert brief.text.startswith("Some data in a.db cannot be sent.")
+        assert node.status().detail == text
 
         commit(db, f"UPDATE stock SET {column} = 95")
         assert (warned(node), node.status().summary, node.notices()) == ([], "Up to date.", [])
@@ -118,7 +119,7 @@ def test_the_edits_of_a_reader_are_reported_until_they_are_undone_or_sent(is_pro
     with pytest.warns(SyncWarning, match="may not write, as in row {'size': 9}"):
         commit(there, "UPDATE stock SET price = 2")
     assert warned(lap) == [("reader-edit", "stock")]
-    assert "has edits that do not sync" in lap.status().summary
+    assert "has edits that do not sync" in lap.status().detail
     if is_promoted:
         desk.set_role("lap", "member")
         until(lambda: not warned(lap))
