@@ -28,8 +28,8 @@ def test_wait_fails_until_the_edit_is_undone_or_the_device_may_write(edit, undo)
         await mesh.execute(reader, edit)
         result = await reader.node.wait(timeout_s=300)
         assert not result.complete
-        assert "has edits to 1 row that cannot sync" in result.reason
-        with pytest.raises(BehindError, match="is a reader"):
+        assert "has edits that do not sync, because this device may not write" in result.reason
+        with pytest.raises(BehindError, match="may not write"):
             await reader.node.wait_synced()
         if undo:
             await mesh.execute(reader, undo)
