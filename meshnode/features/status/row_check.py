@@ -44,13 +44,17 @@ class RowCheck:
     async def compare(self, peers: Sequence[PeerView]) -> ComparedRows:
         """Compare rows with those of the members that are connected."""
         linked = [peer for peer in peers if peer.linked]
-        last_change = self._storage.last_change()
+        before = self._received()
         result = await self._run_round(linked)
         # A comparison makes a member send its last save, which those that were compared first may lack.
-        if not (result.pending or self._is_repeated) and last_change != self._storage.last_change():
+        if not (result.pending or self._is_repeated) and before != self._received():
             self._is_repeated = True
             return await self._run_round(linked)
         return result
+
+    def _received(self) -> tuple[int | None, int]:
+        """Return a value that changes with the rows, and with a member's upgrade, which releases those that waited."""
+        return self._storage.last_change(), self._storage.engine.context.schema_records_added
 
     async def _run_round(self, peers: Sequence[PeerView]) -> ComparedRows:
         self._changing.clear()

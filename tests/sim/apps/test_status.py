@@ -1,4 +1,4 @@
-"""What `status` says if no device calls `wait`, which sends all delayed offers."""
+"""When `wait` ends, and what `status` says without it, since it sends all delayed offers."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ import pytest
 
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import act, play
-from sim.apps.schema import TypedSchema
+from sim.apps.schema import Schema, Table, TypedSchema
 
 pytestmark = pytest.mark.slow
 
@@ -41,3 +41,19 @@ def test_syncing_ends_soon_after_two_devices_receive_a_third_ones_large_value():
             assert (await device.node.status()).summary == "Up to date; the table 'total' of app.db cannot sync."
 
     assert play(script, devices=3).findings == []
+
+
+def test_wait_ends_only_once_every_file_has_the_changes_that_an_upgrade_has_released():
+    async def script(mesh):
+        a, b, c = mesh.members
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+        await act(mesh, b, "sync", "cut")
+        await mesh.execute(b, "DELETE FROM t0")
+        await act(mesh, a, "migrate")
+        await act(mesh, c, "migrate")
+        await act(mesh, b, "sync")
+        await asyncio.sleep(5)
+        await act(mesh, b, "migrate", "sync")
+
+    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [("derive", "t0")])
+    assert play(script, "database", "migrations", devices=3, schema=schema, job_s=0.0002, latency_s=0.04).findings == []
