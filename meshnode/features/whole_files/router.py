@@ -81,6 +81,8 @@ class FileRouter:
         async with self._changing:
             usual = await self._usual_options(path, schema)
             schema = schema or usual.mesh_name
+            if whole is None and usual.risk:
+                raise UsageError(f"{usual.risk}. To sync it all the same, add `--whole` (whole=True)")
             if whole is None and usual.whole and not given:
                 whole = True
             if whole and given:
@@ -95,7 +97,7 @@ class FileRouter:
                 view = await self._by_rows.adopt_file(
                     file, schema=schema, existing=existing, dry_run=dry_run, is_chosen=whole is False, **for_rows
                 )
-        return view
+        return replace(view, warnings=[usual.risk, *view.warnings]) if usual.risk else view
 
     async def _usual_options(self, path: Path, schema: str | None) -> UsualOptions:
         """Return how a file syncs unless the caller says otherwise. An adopted one stays as it is."""

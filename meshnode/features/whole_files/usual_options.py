@@ -18,6 +18,7 @@ class UsualOptions(Struct, frozen=True, kw_only=True):
     mesh_name: str | None = None  # the name that it has on the other devices
     own_name: str | None = None  # an unused name, after its application
     companions: list[str] = []  # for a whole file
+    risk: str = ""  # how its application can lose data even so
 
     def with_companions(self, given: Sequence[Path]) -> list[Path]:
         """Add the usual companions to the user's, who may keep one of them in another folder."""
@@ -32,13 +33,8 @@ def of_unknown_file(path: PurePath, schema: str, status: Status) -> UsualOptions
 
 
 def of_application(ours: FoundDatabase, schema: str, status: Status) -> UsualOptions:
-    """Return the options for a known application's database. `schema` is the name that the user has given, or "".
-
-    Raises UsageError for an application that syncing would make lose data.
-    """
+    """Return the options for a known application's database. `schema` is the name that the user has given, or ""."""
     application = ours.application
-    if application.risk:
-        raise UsageError(f"{application.title} cannot sync safely: {application.risk}")
     if schema:
         same = [each for each in status.available if each.schema == schema]
     else:
@@ -52,11 +48,12 @@ def of_application(ours: FoundDatabase, schema: str, status: Status) -> UsualOpt
         theirs = same[0]
         # A further companion would pause the other devices.
         companions = [each for each in ours.companions if PurePath(each).name in theirs.companions]
-        return UsualOptions(whole=theirs.whole, mesh_name=theirs.schema, companions=companions)
+        return UsualOptions(whole=theirs.whole, mesh_name=theirs.schema, companions=companions, risk=application.risk)
     return UsualOptions(
         whole=application.whole or not catalog.is_name(application.name),
         own_name=unused_name(application.name, status),
         companions=ours.companions,
+        risk=application.risk,
     )
 
 

@@ -55,7 +55,8 @@ def test_every_profile_has_a_title_and_every_place_a_known_root():
             "Firefox",
             ["snap/firefox/common/.mozilla/firefox/a.default/favicons.sqlite"],
         ),
-        (".var/app/x/data/newsboat/cache.db", "newsboat", [".var/app/x/config/newsboat/urls"]),
+        (".local/share/liferea/liferea.db", "Liferea", [".config/liferea/feedlist.opml"]),
+        (".var/app/x/data/liferea/liferea.db", "Liferea", [".var/app/x/config/liferea/feedlist.opml"]),
         ("snap/newsboat/current/.newsboat/cache.db", "newsboat", ["snap/newsboat/current/.newsboat/urls"]),
         (".local/share/newsboat/cache.db", "newsboat", [".config/newsboat/urls"]),
         ("Library/Application Support/Anki2/User 1/collection.anki2", "Anki", []),
@@ -91,8 +92,6 @@ async def test_the_newest_profile_comes_first_and_an_adopted_one_is_left_out(tmp
 async def test_an_application_that_can_lose_data_is_not_offered(tmp_path):
     create(tmp_path / ".local/share/liferea/liferea.db")
     assert (len(find_databases()), unadopted_databases(await status_with())) == (1, [])
-    with pytest.raises(UsageError, match="Liferea cannot sync safely"):
-        with_usual_options(EMPTY | {"whole": "yes"}, find_databases()[0], await status_with())
 
 
 async def test_options_follow_the_user_then_the_other_devices_then_the_application(tmp_path):

@@ -97,9 +97,11 @@ async def test_a_named_companion_takes_the_place_of_the_usual_one(node, tmp_path
     assert (await node.adopt_file(firefox(tmp_path), companions=[icons])).companions == [str(icons)]
 
 
-@pytest.mark.parametrize("options", [{}, {"whole": True}, {"whole": False}, {"whole": True, "dry_run": True}])
-async def test_an_application_that_can_lose_data_is_refused(node, tmp_path, options):
-    path = create(tmp_path / ".local/share/liferea/liferea.db")
+async def test_an_application_that_can_lose_data_syncs_only_on_request(node, tmp_path):
+    path, feeds = create(tmp_path / ".local/share/liferea/liferea.db"), tmp_path / ".config/liferea/feedlist.opml"
+    feeds.parent.mkdir(parents=True)
+    feeds.write_text("<opml/>")
     with pytest.raises(UsageError, match="deletes the articles of a source"):
-        await node.adopt_file(path, **options)
-    assert await node.adopted_files() == []
+        await node.adopt_file(path)
+    view = await node.adopt_file(path, whole=True)
+    assert (view.companions, "deletes the articles of a source" in view.warnings[0]) == ([str(feeds)], True)

@@ -26,7 +26,7 @@ class Application(Struct, frozen=True, forbid_unknown_fields=True):
     whole: bool = False  # although it has a profile
     companions: tuple[str, ...] = ()
     companions_at: dict[str, tuple[str, ...]] = {}  # by place
-    risk: str = ""  # how syncing can make it lose data, which is why its database is refused
+    risk: str = ""  # how syncing can make it lose data, which is why it is not offered
 
 
 class FoundDatabase(Struct, frozen=True):
