@@ -27,7 +27,8 @@ from meshnode.errors import UsageError
 from meshnode.features.retention.erasure import count_erasures
 from meshnode.features.tables import change_feed
 from meshnode.features.tables.change_feed import CHANGE_PAGE
-from meshnode.features.tables.row_writes import Intent, RequestedWrite, receipt_of, write_rows
+from meshnode.features.tables.repeated_counts import write_transaction
+from meshnode.features.tables.row_writes import Intent, RequestedWrite, receipt_of
 from meshnode.limits import NAME_BYTES
 from meshnode.model.event import is_reserved
 from meshnode.model.tokens import is_internal, plain_name
@@ -74,7 +75,7 @@ class AppService:
             context = engine.context
 
             def work(tx: Tx) -> WrittenView:
-                receipt = receipt_of(context, self._runtime.files, tables, write_rows(context, tx, planned))
+                receipt = receipt_of(context, self._runtime.files, tables, write_transaction(context, tx, planned))
                 return WrittenView(receipt=receipt, epoch=changes.current_epoch(tx).hex())
 
             return context.transact(work)

@@ -28,7 +28,8 @@ from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.features.tables.indexes import Indexes, set_indexes
 from meshnode.features.tables.queries import TableQueries
 from meshnode.features.tables.reinserts import marking_inserts
-from meshnode.features.tables.row_writes import Intent, RequestedWrite, receipt_of, untyped_write, write_rows
+from meshnode.features.tables.repeated_counts import write_transaction
+from meshnode.features.tables.row_writes import Intent, RequestedWrite, receipt_of, untyped_write
 from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.row_queries import type_warning
@@ -209,7 +210,7 @@ class TableService:
         tables = [table_text(each.schema, each.table) for each in writes]
 
         def write(context: Context, tx: Tx) -> Receipt:
-            return receipt_of(context, self._runtime.files, tables, write_rows(context, tx, writes))
+            return receipt_of(context, self._runtime.files, tables, write_transaction(context, tx, writes))
 
         return await self._runtime.transact(write, rows_of={(each.schema, each.table) for each in writes})
 

@@ -346,3 +346,38 @@ async def test_a_dict_field_counts_each_read_once(rule):
         assert await listed(mesh) == []
         await here.upsert(replace(shelf, stock={"tea": 9, "jam": 5}), base=shelf)
         assert [each.column for each in await listed(mesh)] == ["stock"]
+
+
+@pytest.mark.parametrize("names_base", [False, True])
+@pytest.mark.parametrize("amounts", [(1, 1), (1, 2), (1, 1, 1)])
+async def test_changes_from_several_reads_in_one_transaction_count_once_each(amounts, names_base):
+    async with LocalMesh("a", "b") as mesh:
+        a, b = mesh
+        items = await a.table("items", Item).create(key="id")
+        await items.upsert(Item("tea"))
+        async with a.transaction() as transaction:
+            for at, amount in enumerate(amounts):
+                row = await items.get("tea")
+                base = replace(row) if names_base else None
+                row.stock -= amount
+                row.is_new = at > 0  # only the first read is edited
+                transaction.upsert(items, row, base=base)
+        assert [each.column for each in await listed(mesh)] == ["stock"] * (len(amounts) - 1)
+        await settle(b, "count")
+        await listed(mesh)
+        assert await items.get("tea") == Item("tea", 10 - sum(amounts), is_new=False)
+
+
+@pytest.mark.parametrize("names_base", [False, True])
+async def test_saves_of_one_object_in_a_transaction_are_no_conflict(names_base):
+    async with LocalMesh("a") as (node,):
+        items = await node.table("items", Item).create(key="id")
+        await items.upsert(Item("jam", stock=5))
+        row = await items.get("jam")
+        base = replace(row) if names_base else None
+        async with node.transaction() as transaction:
+            for amount in (1, 0, 2):
+                row.stock -= amount
+                transaction.upsert(items, row, base=base)
+        assert (await items.get("jam")).stock == 2
+        assert await node.conflicts() == []
