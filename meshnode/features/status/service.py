@@ -60,6 +60,9 @@ class StatusService:
     async def status_with(self, unfinished: Mapping[str, str]) -> Status:
         """Return the status, given why each file is not known to be current, by path."""
         facts = await self._counting_cards(await self._read_status())
+        if self._runtime.running:
+            without_task = {each.database for each in facts.files} - self._runtime.supervisor.followed()
+            unfinished = dict.fromkeys(without_task, "its task has not started") | dict(unfinished)
         status = with_states(with_unfinished(facts, unfinished), wall_ms())
         files = [with_advice(file, status, wall_ms()) if file.whole else file for file in status.files]
         return msgspec.structs.replace(status, files=files)

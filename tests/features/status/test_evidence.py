@@ -10,6 +10,7 @@ from support.whole_files import eventually
 from meshnode.errors import BehindError
 from meshnode.features.adoption.rounds import readings
 from meshnode.testing import LocalMesh
+from meshnode.util.tasks import cancel_and_wait
 
 pytestmark = pytest.mark.slow
 
@@ -61,6 +62,16 @@ async def test_a_file_whose_task_does_not_answer_is_not_up_to_date(tmp_path, mon
             write(path, "INSERT INTO stock VALUES ('boot', 9, 1)")
             assert (await desk.status()).summary == "Syncing 0.db."
         await says(desk, "Up to date.")
+
+
+async def test_a_whole_file_without_a_task_is_not_up_to_date(tmp_path):
+    async with LocalMesh("desk") as mesh:
+        (desk,) = mesh
+        await adopt(mesh, tmp_path, f"{STOCK} INSERT INTO stock VALUES ('boot', 9, 1)", nodes=1, whole=True)
+        await says(desk, "Up to date.")
+        await cancel_and_wait(*(each for each in asyncio.all_tasks() if "whole file" in each.get_name()))
+        assert (await desk.status()).files[0].unfinished == "its task has not started"
+        assert not (await desk.wait(timeout_s=0)).complete
 
 
 async def test_rows_that_cannot_be_sent_fail_every_wait_on_both_devices_until_they_are_corrected(tmp_path):

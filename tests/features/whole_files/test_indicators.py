@@ -131,7 +131,10 @@ async def test_all_indicators_agree(mesh, tmp_path, monkeypatch, situation):
         if is_well:
             await mesh.wait_synced()
         said = await indicators(a.node, 30 if is_well else 0.3)
-        assert said == dict.fromkeys(said, is_well), await a.node.doctor(["adopted", "schema", "held"])
+        expected = dict.fromkeys(said, is_well)
+        if state == "unknown":  # no change is known to be missing, but silence is no evidence
+            expected |= dict.fromkeys(("status", "peers", "dashboard", "SyncStatus"), False)
+        assert said == expected, await a.node.doctor(["adopted", "schema", "held"])
         if state == "conflict":
 
             async def is_a_side():
