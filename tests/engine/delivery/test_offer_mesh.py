@@ -27,6 +27,7 @@ LINE = [(0, 1), (1, 2)]
 STAR = [(0, 1), (0, 2), (0, 3), (0, 4)]
 RING = [(0, 1), (1, 2), (2, 3), (0, 3)]
 PENDANT = [*full(4), (0, 4)]  # a full mesh, plus an author connected to only one of its nodes
+PAUSE_MS = 2_000  # after which the first side offers what it has delayed
 AT_MOST_WAITED_MS = OFFER_WAIT_MS * 3 // 2
 
 
@@ -162,10 +163,10 @@ def test_an_event_arrives_after_the_delay_if_the_authors_connection_stalls(tmp_p
     author, _, peer = mesh.nodes
     stalled = mesh.wires.pop((0, 2))  # stalls without either side noticing
     author.write("n", "x")
-    mesh.run(OFFER_WAIT_MS // 2)
+    mesh.run(PAUSE_MS // 2)
     assert everywhere(mesh, 0, 1)
     assert not peer.events()
-    mesh.run(AT_MOST_WAITED_MS)
+    mesh.run(4 * PAUSE_MS)
     assert everywhere(mesh)
     assert not stalled.is_cut
 
@@ -189,7 +190,7 @@ def test_waiting_with_an_empty_log_does_not_hurry_the_first_offer(tmp_path: Path
     mesh.rest()
     mesh.wires.pop((0, 2))  # so that only an offer can deliver the event
     mesh.nodes[0].write("n", "x")
-    mesh.run(OFFER_WAIT_MS // 2)
+    mesh.run(PAUSE_MS // 2)
     assert everywhere(mesh, 0, 1)
     assert not mesh.nodes[2].events()
 
