@@ -130,9 +130,12 @@ async def test_a_script_must_say_how_a_file_without_a_profile_syncs(tmp_path):
 
 
 async def test_a_terminal_asks_for_a_roots_folder(tmp_path):
-    home, path = await new_file(tmp_path, "CREATE TABLE songs (file PRIMARY KEY); INSERT INTO songs VALUES ('/m/a')")
+    (music := tmp_path / "music").mkdir()
+    songs = f"CREATE TABLE songs (file PRIMARY KEY); INSERT INTO songs VALUES ('{music / 'a'}')"
+    home, path = await new_file(tmp_path, songs)
     (tmp_path / "app.toml").write_text('tables.songs.paths.file = "music"')
     words = ("adopt", path, "--profile", str(tmp_path / "app.toml"))
-    code, shown = await asyncio.to_thread(at_terminal, *words, home=home, typed=[("on this device?", b"/m\n")])
+    typed = [("on this device?", f"{music}\n".encode())]
+    code, shown = await asyncio.to_thread(at_terminal, *words, home=home, typed=typed)
     assert (code, "Syncing 1 table" in shown) == (0, True), shown
     assert "<music>/a" in (await meshnode("history", "songs", "--output", "json", home=home)).out

@@ -169,5 +169,5 @@ def test_a_file_that_lacks_one_table_is_incomplete_and_keeps_syncing(tmp_path):
     b.do("INSERT INTO other VALUES ('new')")
     sync(a, b, strict=False)
     assert a.query("SELECT id FROM other") == [("new",)]
-    assert [view.state for view in b._read(file_views, b.path.parent)] == ["incomplete"]
+    assert [view.own_state for view in b._read(file_views, b.path.parent)] == ["incomplete"]
     assert b._read(lasting_problems, b.path.parent)
