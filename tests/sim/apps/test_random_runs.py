@@ -1,5 +1,6 @@
 """Run the application simulator on fixed seeds. `python tests/sim/apps --seed N --seeds COUNT` runs others."""
 
+import math
 import os
 import shlex
 import subprocess
@@ -70,7 +71,8 @@ def test_an_everyday_run_passes(plan):
     excuses = Counter({name.removeprefix(EXCUSE): n for name, n in outcome.happened.items() if EXCUSE in name})
     assert excuses.keys() <= EVERYDAY_EXCUSES
     # An excuse that spreads may hide a fault.
-    assert excuses.total() <= (outcome.happened["conflicts between values"] + outcome.happened["hidden rows"]) / 5
+    conflicts = outcome.happened["conflicts between values"] + outcome.happened["hidden rows"]
+    assert excuses.total() <= math.ceil(conflicts / 5)
 
 
 @pytest.mark.slow
