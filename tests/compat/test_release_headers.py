@@ -38,7 +38,7 @@ def test_an_upgrade_repairs_a_file(build_of, tmp_path, edits):
 
     with new.running():
         new.run("wait", "--timeout", 60)
-    assert new.json("status")["files"][0]["state"] == "up to date"
+    assert new.json("status")["files"][0]["own_state"] == "up to date"
     save(path, "after")
     assert (query(path, "PRAGMA integrity_check"), notes(path)) == (INTACT, [*edits, "after"])
     new.run("check")

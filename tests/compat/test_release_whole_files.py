@@ -83,6 +83,6 @@ def test_a_file_continues_from_where_release_0_3_0_has_left_it(build_of, tmp_pat
         assert subprocess.run(command, cwd=old.build).returncode == 9
     new.run("compact")  # a command that only reads leaves a home of an earlier format as it is
     assert len(new.json("history")) == versions
-    assert (new.json("status")["files"][0]["state"], notes(path)) == ("up to date", expected)
+    assert (new.json("status")["files"][0]["own_state"], notes(path)) == ("up to date", expected)
     new.run("history", second, "--save", tmp_path / "saved.db")
     assert notes(tmp_path / "saved.db") == ["one"]

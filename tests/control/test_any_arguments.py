@@ -141,7 +141,7 @@ def _one(answer: Answer) -> Any:
 def wrong(answer: Answer, operation: Route) -> str:
     """Return the problems that the OpenAPI document does not cover."""
     failure = (answer.lines or [{}])[-1] if operation.streams else _one(answer)
-    if not (isinstance(failure, dict) and set(failure) == {"error", "message", "code"}):
+    if not (isinstance(failure, dict) and set(failure) == {"error", "message", "text", "code"}):
         return "" if answer.status == 200 else f"{answer.status} without an error"
     message = failure["message"]
     if answer.status >= 500 or message == INTERNAL:

@@ -44,6 +44,7 @@ async def test_changes_are_left_in_the_folder_and_then_received(two, folder):
     assert shown
     assert not any(word in shown for word in (b"MARKER", b"notes", b"device", b"meshnode"))
     async with a.on() as node:
+        await sync(node)
         assert (await node.status()).summary == "Your changes are in the sync folder. device1 will get them from there."
         assert "left in the folder" in (await node.wait(timeout_s=0)).behind[0].reason
         assert "1 change left in the folder" in str(await node.doctor(["links"]))

@@ -103,7 +103,8 @@ async def test_wait_completes_over_three_hops_and_a_restarted_relay(devices):
     assert [(state.cursor, state.record_cursor) for state in await a.sync_state("d")] == [(0, 0)]
     async with together(a, b):
         await a.wait_synced("d")
-        assert "up to date through another" in str(await a.doctor(["links"]))
+        assert (await peer(a, "d")).state == "offline"  # its report does not show that it is still on
+        assert "not connected to d" in str(await a.doctor(["links"]))
 
     await write(a, 3)
     await a.close()
