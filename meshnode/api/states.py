@@ -43,8 +43,7 @@ def remaining_work(peer: PeerView) -> str:
     if peer.behind:
         parts.append(f"{pluralize(peer.behind, 'change')} {outgoing}")
     if peer.blobs_behind:
-        blobs = "large value or attachment" if peer.blobs_behind == 1 else "large values or attachments"
-        parts.append(f"{peer.blobs_behind:,} {blobs} {outgoing}")
+        parts.append(f"{pluralize(peer.blobs_behind, 'large item')} {outgoing}")
     if peer.unconfirmed:
         parts.append(f"{pluralize(peer.unconfirmed, 'change')} from other devices not confirmed")
     if peer.incoming or peer.ahead:  # their number is known only in a large transfer

@@ -214,6 +214,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     own_state: str = ""  # only how the file stood to this node when it was last read
     unfinished: str = ""  # why the node is not known to have all of the file's writes, or the file all of the node's
     left_behind: str = ""  # what it has and cannot send: "rows", "tables" or ""
+    lacking: list[str] = []  # the tables that have rows in another device's copy, and that this file does not have
     stranded: list[str] = []  # the tables in `local` that have rows, although nobody chose to leave them out
     versions_elsewhere: list[str] = []  # those of `versions` in which the other device is behind
     awaits_upgrade: list[str] = []  # the devices whose changes wait here until the application is upgraded there
@@ -591,6 +592,7 @@ class WaitResult(View, frozen=True, kw_only=True):
     notes: list[str] = []  # states of databases on other devices that do not affect `complete`, such as "not added"
     problems: list[Problem] = []  # those of this device that do not affect `complete`, such as conflicts of rows
     text: str = ""  # why it is incomplete, in plain words
+    state: str = ""  # as in `Status`; it need not be "up to date" if nothing is left to wait for
 
 
 class TableDigest(View, frozen=True, kw_only=True):

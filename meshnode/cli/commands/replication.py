@@ -11,7 +11,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from meshnode.api.interface import Operations
-from meshnode.api.states import transfer_text, wait_text
+from meshnode.api.states import UP_TO_DATE, transfer_text, wait_text
 from meshnode.api.views.common import WaitResult
 from meshnode.api.views.metrics import MetricView, Sample, exposition
 from meshnode.api.views.replication import SyncStateView
@@ -83,15 +83,26 @@ def run_wait(options: argparse.Namespace) -> int:
         print_warnings([*result.versions, *result.warnings])
         for line in (*result.notes, *map(str, result.problems)):
             print_note(printable(line))
-        if result.complete and (options.sent or options.live or not result.unreached):
-            devices = "connected devices" if options.live else "devices"
-            print_confirmation("All changes have been sent." if options.sent else f"Up to date with all {devices}.")
-        elif result.complete:
-            print_note(printable(f"Not reached: {', '.join(result.unreached)}. Up to date, apart from changes there."))
+        if result.complete:
+            _print_success(result, options)
     if result.complete:
         return 0
     print_note(f"meshnode: not up to date: {printable(wait_text(result))}")
     return BEHIND
+
+
+def _print_success(result: WaitResult, options: argparse.Namespace) -> None:
+    """Say "Up to date" only if the status does."""
+    is_up_to_date = result.state == UP_TO_DATE
+    if options.sent:
+        print_confirmation("All changes have been sent.")
+    elif result.unreached and not options.live:
+        outcome = "Up to date, apart from changes there." if is_up_to_date else "Nothing else is left to wait for."
+        print_note(printable(f"Not reached: {', '.join(result.unreached)}. {outcome}"))
+    elif is_up_to_date:
+        print_confirmation(f"Up to date with all {'connected devices' if options.live else 'devices'}.")
+    else:
+        print_confirmation("Nothing is left to wait for.")
 
 
 async def _wait(options: argparse.Namespace) -> WaitResult:

@@ -1,8 +1,9 @@
-"""List the databases that other members sync and this device has not adopted, from their published definitions."""
+"""List the databases and tables that other members' files have and this device lacks, from their definitions."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
+from pathlib import Path
 
 import msgspec
 
@@ -13,6 +14,7 @@ from meshnode.model.formatting import KEY_CHARACTERS
 from meshnode.model.schema_records import TableDefinition
 from meshnode.store.log import schema_records
 from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import AdoptedFile
 
 
 class _NamedProfile(msgspec.Struct):
@@ -25,11 +27,7 @@ def available_databases(mesh: MeshSnapshot) -> list[AvailableDatabaseView]:
         files = _members_files(mesh)
     except CorruptStateError:  # `check` and `doctor` report the damage, and status must still answer
         return []
-    adopted_here = {
-        table_text(file.options.schema, file.options.renamed.get(name, name))
-        for file in adopted_files.read_all(mesh.tx)
-        for name in file.options.tables
-    }
+    adopted_here = {table for file in adopted_files.read_all(mesh.tx) for table in _tables_of(file)}
     databases: list[AvailableDatabaseView] = []
     for (site, _), definitions in files.items():
         tables = {table_text(each.schema, each.table) for each in definitions}
@@ -43,6 +41,31 @@ def available_databases(mesh: MeshSnapshot) -> list[AvailableDatabaseView]:
         )
         databases = [*(each for each in databases if each not in overlapping), merged]
     return sorted((each for each in databases if adopted_here.isdisjoint(each.tables)), key=lambda each: each.tables)
+
+
+def lacking_tables(mesh: MeshSnapshot, home: Path, filled: Container[str]) -> dict[str, list[str]]:
+    """Return the `filled` tables that each file lacks, although another device's copy has them. The keys are paths."""
+    files = adopted_files.read_all(mesh.tx)
+    try:
+        copies = _members_files(mesh).values() if files else ()
+    except CorruptStateError:
+        return {}
+    adopted_here = {table for file in files for table in _tables_of(file)}
+    lacking = {}
+    for file in (each for each in files if each.options.whole):  # otherwise the user has named the tables that sync
+        names: set[str] = set()
+        for definitions in copies:
+            theirs = {table_text(each.schema, each.table): each.file.name for each in definitions if each.file}
+            if not theirs.keys().isdisjoint(_tables_of(file)):
+                names.update(name for table, name in theirs.items() if table in filled and table not in adopted_here)
+        unwanted = {*file.state.local, *filter(file.options.profile.is_local, names)}
+        lacking[str(home / file.path)] = sorted(names - unwanted)
+    return lacking
+
+
+def _tables_of(file: AdoptedFile) -> set[str]:
+    options = file.options
+    return {table_text(options.schema, options.renamed.get(name, name)) for name in options.tables}
 
 
 def _members_files(mesh: MeshSnapshot) -> Mapping[tuple[bytes, int], Sequence[TableDefinition]]:

@@ -64,9 +64,11 @@ def _read(runtime: Runtime, tx: Tx) -> tuple[tuple[PublishedState, ...], tuple[P
     """Return the states as they were last published, and as they are now."""
     context, home = runtime.storage.engine.context, runtime.home.path
     mesh_id, files = context.mesh_id, adopted_files.read_all(tx)
-    now = [_published_by_rows(mesh_id, each) for each in files]
+    failed = {each.database for each in runtime.supervisor.failures()}
+    now = [_published_by_rows(mesh_id, each, has_failed=str(home / each.path) in failed) for each in files]
     for each in whole_files.read_all(tx):
         state, version = whole.own_state(tx, home, context.membership, each)
+        state = DatabaseState.PAUSED if str(home / each.path) in failed else state
         now.append(PublishedState(name_tag(mesh_id, each.schema), state, version=version))
     record = schema_records.cut_by(tx, context.site, *STATES_TABLE)
     before = record.databases if record and record.databases else ()
@@ -75,9 +77,10 @@ def _read(runtime: Runtime, tx: Tx) -> tuple[tuple[PublishedState, ...], tuple[P
     return before, (*now, *released)
 
 
-def _published_by_rows(mesh_id: bytes, file: adopted_files.AdoptedFile) -> PublishedState:
+def _published_by_rows(mesh_id: bytes, file: adopted_files.AdoptedFile, *, has_failed: bool) -> PublishedState:
     tag = name_tag(mesh_id, file.options.schema)
-    return PublishedState(tag, _state_by_rows(file), file.no, left=left_behind(file.state).value)
+    state = DatabaseState.PAUSED if has_failed else _state_by_rows(file)
+    return PublishedState(tag, state, file.no, left=left_behind(file.state).value)
 
 
 def _state_by_rows(file: adopted_files.AdoptedFile) -> DatabaseState:

@@ -51,6 +51,7 @@ def _own_store(status: Status) -> OwnCopy:
         is_outdated=False,
         differs_in_version=False,
         awaits_upgrade=False,
+        lacks_tables=False,
         left_behind=LeftBehind.NOTHING,
     )
 
@@ -67,6 +68,7 @@ def _own_file(status: Status, file: AdoptedFileView) -> OwnCopy:
         is_outdated=file.needs_upgrade,
         differs_in_version=bool(file.versions_here),
         awaits_upgrade=bool(file.versions_elsewhere or file.awaits_upgrade),
+        lacks_tables=bool(file.lacking),
         left_behind=LeftBehind(file.left_behind),
     )
 

@@ -68,7 +68,7 @@ def _reasons_not_to_sync(status: Status) -> Iterator[Problem]:
 
 
 def _table_problems(status: Status) -> Iterator[Problem]:
-    """Yield the problems with tables, except mismatches that another device must fix."""
+    """Yield the problems with tables."""
     for table, why in status.unusable.items():
         yield Problem("table-cannot-sync", f"Table {table} cannot sync", None, {"table": table}, why, is_severe=True)
     for table, held in status.waiting.items():
@@ -79,6 +79,9 @@ def _table_problems(status: Status) -> Iterator[Problem]:
         if not mismatch.fix_elsewhere:
             text = f"Table {mismatch.table} differs between devices"
             yield Problem("tables-differ", text, data={"table": mismatch.table}, detail=mismatch.message)
+        else:
+            text = f"table {mismatch.table} differs on {mismatch.name}"
+            yield Problem("tables-differ-there", text, data={"table": mismatch.table}, detail=mismatch.message)
     for name in sorted({group.name or group.site[:8] for group in status.lagging if group.reason == "rejected"}):
         text = f"Changes from {name} were rejected"
         yield Problem("changes-rejected", text, Remedy("doctor", "see"), {"device": name})

@@ -21,7 +21,7 @@ from meshnode.features.replication.peer_status import (
     lagging_groups,
     peer_views,
 )
-from meshnode.features.status.available import available_databases
+from meshnode.features.status.available import available_databases, lacking_tables
 from meshnode.features.status.database_states import device_states
 from meshnode.features.status.files import file_views
 from meshnode.features.status.summary import with_states
@@ -57,6 +57,8 @@ def _read_sync_facts(mesh: MeshSnapshot, home: Home, tables: list[TableView]) ->
     tx, site, member = mesh.tx, mesh.own, mesh.membership.by_site.get(mesh.own)
     mismatches = find_mismatches(mesh)
     files = file_views(tx, home.path, mesh.membership)
+    lacking = lacking_tables(mesh, home.path, {view.table for view in tables if view.rows})
+    files = [replace(each, lacking=lacking.get(each.database, [])) for each in files]
     available = [*available_databases(mesh), *whole_status.available_files(tx, mesh.membership)]
     return Status(
         running=False,

@@ -25,7 +25,6 @@ class ComparedRows(NamedTuple):
 
     pending: list[tuple[PeerView, str]]  # the members for which there is no result yet, and why
     warnings: list[str]  # about rows that differ on purpose, or that keep changing
-    is_changing: bool
 
 
 class RowCheck:
@@ -37,7 +36,6 @@ class RowCheck:
         self._deadline = deadline
         self._later = later
         self._is_repeated = False
-        self._changing: set[str] = set()  # the sites whose last comparison was given up
         self._changing_rounds: Counter[str] = Counter()  # consecutive rounds, by site
         self._never_equal: dict[str, dict[str, _SeenChecksums]] = {}  # by site, the tables that have not matched yet
 
@@ -57,14 +55,13 @@ class RowCheck:
         return self._storage.last_change(), self._storage.engine.context.schema_records_added
 
     async def _run_round(self, peers: Sequence[PeerView]) -> ComparedRows:
-        self._changing.clear()
         comparisons = await asyncio.gather(*map(self._compare, peers))
         pending, warnings = [], []
         for peer, comparison in zip(peers, comparisons, strict=True):
             warnings += [f"{peer.name or peer.short}: {each}" for each in comparison.intended]
             if comparison.pending:
                 pending.append((peer, comparison.pending))
-        return ComparedRows(pending, warnings, bool(self._changing))
+        return ComparedRows(pending, warnings)
 
     async def _compare(self, peer: PeerView) -> RowComparison:
         """Compare rows with a peer.
@@ -86,7 +83,6 @@ class RowCheck:
         is_written_here = comparison.unequal and self._later.tables.issuperset(name for name, *_ in comparison.unequal)
         if not (is_written_here or (all_matched and self._changing_rounds[peer.site] >= CHANGING_ROUNDS)):
             return comparison
-        self._changing.add(peer.site)
         return comparison._replace(pending="", intended=(*comparison.intended, _CHANGING))
 
     def _record_checksums(self, site: str, comparison: RowComparison) -> bool:

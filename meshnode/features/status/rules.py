@@ -103,7 +103,7 @@ RULES: Final[dict[str, Rule]] = {
         advice="check that it is mounted, writable and not full; sync then resumes",
     ),
     Condition.PAUSED: Rule(
-        _STOPPED_HERE | Effect.UNEQUAL, states.PAUSED, outlook="It syncs again once that is settled", check="adopted"
+        _STOPPED_HERE | Effect.UNEQUAL, states.PAUSED, outlook="The details say what to do", check="adopted"
     ),
     Condition.LACKS_TABLE: Rule(
         _STOPPED_HERE | Effect.UNEQUAL, states.INCOMPLETE, outlook="Its other tables still sync", check="adopted"
@@ -136,7 +136,10 @@ RULES: Final[dict[str, Rule]] = {
         _NAMED, outlook="They will appear once it is created", check="held", advice="create the table"
     ),
     "tables-differ": Rule(
-        Effect.ATTENTION, states.TABLES_DIFFER, outlook="Make it the same on both devices", check="schema"
+        Effect.ATTENTION,
+        states.TABLES_DIFFER,
+        outlook="Use the same version of the application on both",
+        check="schema",
     ),
     "changes-rejected": Rule(_NAMED, outlook="They will be sent again", check="held"),
     "download-stalled": Rule(
@@ -189,13 +192,28 @@ RULES: Final[dict[str, Rule]] = {
     Condition.FILE_CONFLICT: Rule(
         _DIFFERS_HERE, states.CONFLICT, "{database} has a conflict", "Choose the version to keep"
     ),
-    Condition.IN_USE: Rule(_DIFFERS_HERE, states.IN_USE, "{database} is in use", "It syncs once it is closed"),
+    Condition.IN_USE: Rule(
+        _DIFFERS_HERE,
+        states.IN_USE,
+        "{database} is in use",
+        "It syncs once it is closed",
+        check="adopted",
+        advice="close it, or let its transaction end",
+    ),
     Condition.AWAITS_UPGRADE: Rule(
         Effect.SYNCING | Effect.UNEQUAL,
         states.VERSIONS_DIFFER,
         "{database} waits for an upgrade on another device",
         check="schema",
         advice="check that device",
+    ),
+    Condition.AWAITS_TABLE: Rule(
+        Effect.SYNCING | Effect.NOTE,
+        states.TABLES_DIFFER,
+        "{database} lacks a table that another device has",
+        "Its rows appear once the application has created it here",
+        check="schema",
+        advice="start or upgrade the application here",
     ),
     Condition.AWAITS_DATA: Rule(_DIFFERS_HERE, states.SYNCING, "Syncing {database}"),
     Condition.NOT_FOLLOWED: Rule(Effect.NONE, states.NOT_SYNCING),
@@ -216,8 +234,8 @@ RULES: Final[dict[str, Rule]] = {
         "{database} has changes that stay on this device while it is a reader",
         "Upgrade the application on a device that may write",
     ),
-    Condition.PAUSED_THERE: _there(_DIFFERS, "{database} is paused on {device}", _LOOK_THERE),
-    Condition.OTHER_MODE: _there(_DIFFERS, "{database} syncs in another mode on {device}", _LOOK_THERE),
+    Condition.PAUSED_THERE: _there(_DIFFERS, "{database} is paused on {device}", _LOOK_THERE, states.WAITING),
+    Condition.OTHER_MODE: _there(_DIFFERS, "{database} syncs in another mode on {device}", _LOOK_THERE, states.WAITING),
     Condition.UNSENT_THERE: _there(
         _DIFFERS, "{database} has unsent changes on {device}", "They will arrive once it is closed and online there"
     ),
@@ -245,6 +263,7 @@ RULES: Final[dict[str, Rule]] = {
     Condition.TABLES_LEFT_THERE: _there(
         _QUALIFIES, "{database} has tables that cannot be sent from {device}", label=""
     ),
+    "tables-differ-there": Rule(Effect.CAVEAT),
     "rows-rejected": Rule(_QUALIFIES, states.INCOMPLETE),
     "some-data-may-differ": Rule(_QUALIFIES),
     Condition.OPEN_THERE: _there(Effect.CAVEAT, "{database} is open on {device}", label=""),

@@ -45,6 +45,7 @@ class Condition(StrEnum):
     OUTDATED = auto()
     VERSIONS_DIFFER = auto()
     AWAITS_UPGRADE = auto()
+    AWAITS_TABLE = auto()
     READER_WAITS = auto()
     ROWS_LEFT = auto()
     TABLES_LEFT = auto()
@@ -107,6 +108,7 @@ class OwnCopy(Struct, frozen=True, kw_only=True):
     is_outdated: bool  # another device is known to have a newer version of the application
     differs_in_version: bool  # in a way that an upgrade here can end
     awaits_upgrade: bool  # on another device
+    lacks_tables: bool  # that have rows in another device's copy
     left_behind: LeftBehind
 
 
@@ -174,6 +176,8 @@ def _of_own_copy(copy: OwnCopy) -> Iterator[Condition]:
         yield Condition.OUTDATED if copy.is_outdated else Condition.VERSIONS_DIFFER
     if copy.awaits_upgrade:
         yield Condition.AWAITS_UPGRADE
+    if copy.lacks_tables and not is_held_by_versions:
+        yield Condition.AWAITS_TABLE
     if copy.left_behind is LeftBehind.ROWS:
         yield Condition.ROWS_LEFT
     elif copy.is_reader and copy.has_unsigned_rows:

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.api import states
-from meshnode.api.views.common import AdoptedFileView, PeerView, Status
+from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, PeerView, Status, table_text
 from meshnode.api.views.replication import SyncStatus
 from meshnode.features.status.rules import Effect
 from meshnode.features.status.state import Condition
@@ -56,18 +56,29 @@ def with_states(status: Status, now_ms: int) -> Status:
 def table_states(status: Status, tables: Iterable[str]) -> dict[str, str]:
     """Return the states of tables in the node's store."""
     found = judge(status)
-    on_store = [each for each in found if each.copy is None or each.copy.database is None]
-    return {
-        table: _label(each for each in on_store if each.problem.data.get("table", table) == table) for table in tables
-    }
+    return {table: _label(each for each in found if _concerns_table(each, table)) for table in tables}
+
+
+def _concerns_table(verdict: Verdict, table: str) -> bool:
+    database = verdict.copy.database if verdict.copy else None
+    if database is None:
+        return verdict.problem.data.get("table", table) == table
+    if isinstance(database, AvailableDatabaseView):
+        return table in database.tables
+    return verdict.code == Condition.AWAITS_TABLE and table in _names_in_store(database, database.lacking)
+
+
+def _names_in_store(file: AdoptedFileView, tables: Iterable[str]) -> set[str]:
+    return {table_text(file.schema, name) for name in tables}
 
 
 def _on_file(file: AdoptedFileView, found: Sequence[Verdict]) -> list[Verdict]:
     """Return the verdicts on a file on all devices, and those on the whole node."""
+    tables = _names_in_store(file, file.tables)
 
     def concerns_file(verdict: Verdict) -> bool:
         if verdict.copy is None:
-            return "table" not in verdict.problem.data
+            return verdict.problem.data.get("table") in (None, *tables)
         is_failure_of_node = verdict.copy.database is None and verdict.code == Condition.FAILED
         return verdict.copy.database is file or is_failure_of_node
 
@@ -123,8 +134,9 @@ def sentence(found: Sequence[Verdict]) -> str:
 
 def _up_to_date(status: Status, found: Sequence[Verdict], now_ms: int) -> str:
     text = "Up to date"
-    # Without a control socket, the node's connections are unknown.
-    if absent := unreached(status) if status.reachable else []:
+    if not status.reachable:  # without a control socket, not even a pause shows
+        text += ", as far as can be seen from outside the application"
+    elif absent := unreached(status):
         described = [f"{peer.name or peer.short} ({_absence(peer, now_ms)})" for peer in absent]
         text += f", apart from any new changes on {first_names(described, _NAMED_DEVICES)}"
     if caveats := with_effect(found, Effect.CAVEAT):

@@ -95,7 +95,7 @@ def _name_of(database: AdoptedFileView | AvailableDatabaseView | None) -> str:
         return "your data"
     if isinstance(database, AdoptedFileView):
         return PurePath(database.database).name
-    return database.file_name or f"The database of {first_names(database.tables, 2)}"
+    return database.file_name or database.profile or repr(next(iter(database.tables), database.schema))
 
 
 def _exchange_detail(condition: Condition, peer: PeerView, status: Status) -> str:
@@ -122,6 +122,8 @@ def _file_problems(condition: Condition, file: AdoptedFileView, problem: Problem
         case Condition.AWAITS_UPGRADE:
             text = awaited_upgrade(file) or problem.text
             yield replace(problem, text=text, detail="; ".join(file.versions_elsewhere))
+        case Condition.AWAITS_TABLE:
+            yield replace(problem, detail=first_names([*map(repr, file.lacking)]))
         case Condition.ROWS_LEFT:
             causes = [each for each in file.warnings if each.is_about_rows]
             yield from (

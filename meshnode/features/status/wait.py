@@ -150,7 +150,7 @@ class WaitService:
                     await self._update_definitions()
             changed = self._runtime.storage.changed.listen()
             check_started = loop.time()
-            merges_before = await self._merge_count()
+            last_change, merges_before = self._runtime.storage.last_change(), await self._merge_count()
             views = await self._deliveries(later, only, require_contact=require_contact)
             awaited = [view for view in views if not view.retired and (view.linked or not live_only)]
             # The whole status is slow to read, and cannot be good before this is so.
@@ -161,7 +161,8 @@ class WaitService:
             is_last = loop.time() >= deadline or self._runtime.closed
             if is_last or (rows and not rows.pending):
                 status = await self._status.status_with(stale_files)
-                status = _as_checked(status, views, is_changing=bool(later.tables or (rows and rows.is_changing)))
+                is_changing = bool(later.tables) or last_change != self._runtime.storage.last_change()
+                status = _as_checked(status, views, is_changing=is_changing)
                 result = with_rows(wait_result(status, views, wall_ms(), live_only=live_only), rows)
                 if result.complete and (merges_before is None or merges_before != await self._merge_count()):
                     result = with_reasons(result, MERGING)

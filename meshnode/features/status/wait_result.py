@@ -34,6 +34,7 @@ def wait_result(status: Status, peers: Sequence[PeerView], now_ms: int, *, live_
         behind=behind,
         reason="; ".join(reasons),
         text=sentence(blocking) if blocking else "",
+        state=status.state,
         mismatches=status.mismatches,
         mismatches_more=status.mismatches_more,
         unreached=[peer.name or peer.short for peer in unreached(status)],
@@ -65,7 +66,7 @@ def with_unsent(delivery: WaitResult, status: Status) -> WaitResult:
     found = judge(status)
     blocking = with_effect(found, Effect.UNSENT)
     problems = [each.problem for each in with_effect(found, Effect.NOTE) if each.peer is None]
-    result = replace(delivery, problems=problems, text=sentence(blocking) if blocking else "")
+    result = replace(delivery, problems=problems, state=status.state, text=sentence(blocking) if blocking else "")
     return with_reasons(result, *(str(each.problem) for each in blocking))
 
 

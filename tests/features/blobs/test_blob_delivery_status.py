@@ -49,7 +49,7 @@ async def test_a_device_behind_an_on_demand_relay(monkeypatch):
         await eventually(has_given_up)
         await report_through_relay(mesh)
         await eventually(is_reported)
-        with pytest.raises(BehindError, match="1 large value or attachment to send"):
+        with pytest.raises(BehindError, match="1 large item to send"):
             await a.wait_synced("far", timeout_s=0.1)
         assert "far: was not in sync" in "\n".join(peer_lines(await a.peers()))
         assert (await relay.status()).blobs.on_demand == 1

@@ -336,7 +336,7 @@ async def test_status_tells_whether_a_blob_is_in_the_folder(two, monkeypatch):
             patch.setattr(exchange, "write_blob", AsyncMock(side_effect=OSError(errno.ENOSPC, "full")))
             await node.put("notes", {"id": "n1"}, {"body": random.Random(1).randbytes(700_000).hex()})
             await node._folder.sync(stopping=True)
-            assert (await node.status()).peers[0].detail.endswith("attachment to send")
+            assert (await node.status()).peers[0].detail.endswith("large item to send")
         await sync(node)
         assert (await node.status()).peers[0].detail.endswith("attachment left in the folder")
         assert "attachment left in the folder" in (await node.wait(timeout_s=0)).behind[0].reason

@@ -1,6 +1,7 @@
 """Real nodes say "up to date" only with evidence from the file's task and from every other device."""
 
 import asyncio
+import itertools
 import sqlite3
 from contextlib import closing
 
@@ -9,6 +10,8 @@ from support.whole_files import eventually
 
 from meshnode.errors import BehindError
 from meshnode.features.adoption.rounds import readings
+from meshnode.features.adoption.rounds.working_copy import WorkingCopy
+from meshnode.features.status.service import StatusService
 from meshnode.testing import LocalMesh
 from meshnode.util.tasks import cancel_and_wait
 
@@ -112,6 +115,57 @@ async def test_a_table_that_cannot_sync_qualifies_the_status_while_it_has_rows(t
 
         write(path, "DELETE FROM log")
         await says(lap, "Up to date.")
+
+
+async def test_a_file_that_lacks_another_devices_table_is_not_up_to_date(tmp_path):
+    async with LocalMesh("desk", "lap") as mesh:
+        _, lap = mesh
+        here, there = await adopt(mesh, tmp_path, STOCK)
+        write(here, "CREATE TABLE shelf (name TEXT PRIMARY KEY); INSERT INTO shelf VALUES ('top')")
+        await mesh.wait_synced()
+        await says(lap, "1.db lacks a table that another device has.")
+        assert [each.detail for each in (await lap.wait_synced()).problems] == ["'shelf'"]
+        write(there, "CREATE TABLE shelf (name TEXT PRIMARY KEY)")
+        await says(lap, "Up to date.")
+
+
+async def test_a_failed_task_shows_on_the_other_devices(tmp_path, monkeypatch):
+    step = WorkingCopy.step
+
+    def failing(copy, **options):
+        if copy.session.path == path:
+            raise MemoryError
+        return step(copy, **options)
+
+    async with LocalMesh("desk", "lap") as mesh:
+        _, lap = mesh
+        path, _ = await adopt(mesh, tmp_path, STOCK)
+        with monkeypatch.context() as patch:
+            patch.setattr(WorkingCopy, "step", failing)
+            write(path, "INSERT INTO stock VALUES ('boot', 9, 1)")
+            await says(lap, "1.db is paused on desk.")
+        await says(lap, "Up to date.")
+
+
+async def test_a_wait_does_not_cover_the_rows_that_arrive_after_its_comparison(tmp_path, monkeypatch):
+    status_with, sizes = StatusService.status_with, itertools.count()
+
+    async def after_another_row(service, unfinished):
+        key = {"article": "boot", "size": next(sizes)}
+        async with lap._services.adoption.follower_of(1).lock:  # so that the row is not in the file yet
+            await desk.put("stock", key, {"pairs": 1})
+
+            async def has_arrived():
+                return (await status_with(service, unfinished)).files[0].pending
+
+            await eventually(has_arrived)
+            return await status_with(service, unfinished)
+
+    async with LocalMesh("desk", "lap") as mesh:
+        desk, lap = mesh
+        await adopt(mesh, tmp_path, STOCK)
+        monkeypatch.setattr(StatusService, "status_with", after_another_row)
+        assert (await lap.wait(timeout_s=30)).complete
 
 
 async def test_a_relay_shows_the_state_of_a_file_that_it_lacks(tmp_path):

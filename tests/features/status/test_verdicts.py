@@ -55,7 +55,7 @@ def there(state, *, whole=True, linked=True, **fields):
 
 
 MISMATCH = Stub(table="t", kind="column", site="1", fix_elsewhere=False, message="t")
-NO_TABLE = Stub(table="t", kind="table", site="1", fix_elsewhere=True, message="it lacks t")
+NO_TABLE = Stub(table="t", kind="table", site="1", name="lap", fix_elsewhere=True, message="it lacks t")
 UNAPPLIED = GroupView(site="0", name="desk", table="t", side="behind")
 REJECTED = LaggingView(site="1", name="lap", table="t", reason="rejected", known=(1, 0))
 RELAYED = AvailableDatabaseView(tables=["u"], devices=["lap"], states=[DeviceStateView("1", "lap", True, "paused")])
@@ -91,7 +91,7 @@ SITUATIONS = [
     ({"available": [RELAYED]}, BUSY, GOOD, "fails", "fails", "adopted"),
     (peer(stuck=True), BAD, "stalled", "fails", "passes", "streams"),
     (peer(differences=["t differs"]), BAD, "incomplete", "fails", "passes", "streams"),
-    (peer(groups=[UNAPPLIED]) | {"mismatches": [NO_TABLE]}, BUSY, "tables differ", "names it", "passes", ""),
+    (peer(groups=[UNAPPLIED]) | {"mismatches": [NO_TABLE]}, BUSY, "tables differ", "names it", "names it", ""),
     (peer(behind=1), BUSY, BUSY, "fails", "passes", ""),
     (peer(unconfirmed=1), BUSY, BUSY, "fails", "passes", ""),
     (peer(incoming=1), BUSY, BUSY, "fails", "passes", ""),
@@ -105,11 +105,14 @@ SITUATIONS = [
     (peer(linked=False) | {"sync_folder": "/mnt"}, BUSY, BUSY, "fails", "passes", ""),
     (file(own_state="paused", problem="gone"), BAD, "paused", "fails", "fails", "adopted"),
     (file(own_state="incomplete", problem="no table"), BAD, "incomplete", "fails", "fails", "adopted"),
-    (file(own_state="in use", problem="locked"), BUSY, "in use", "fails", "fails", ""),
+    (file(own_state="in use", problem="locked"), BUSY, "in use", "fails", "fails", "adopted"),
     (file(own_state="conflict", problem="two sides"), BUSY, "conflict", "fails", "fails", ""),
     (file(own_state="syncing", problem="a large value has not arrived"), BUSY, BUSY, "fails", "fails", ""),
     (file(own_state=""), BUSY, BUSY, "fails", "fails", ""),
     (file(unfinished="not read"), BUSY, BUSY, "fails", "passes", ""),
+    (file(lacking=["k"]), BUSY, "tables differ", "names it", "names it", "schema"),
+    (file(tables=["t"]) | {"mismatches": [MISMATCH]}, BAD, "tables differ", "names it", "passes", "schema"),
+    ({"mismatches": [NO_TABLE]}, GOOD, GOOD, "names it", "names it", ""),
     (file(unsigned=1), BUSY, BUSY, "fails", "passes", ""),
     (file(pending=1), BUSY, BUSY, "fails", "passes", ""),
     (file(unsigned=1) | {"role": "reader"}, BUSY, "waiting", "names it", "names it", ""),
@@ -134,8 +137,8 @@ SITUATIONS = [
     (there("behind", linked=False), GOOD, GOOD, "names it", "names it", ""),
     (there("unsent changes", linked=False), BUSY, BUSY, "fails", "fails", "adopted"),
     (there("conflict"), BUSY, "conflict", "fails", "fails", "adopted"),
-    (there("paused"), BUSY, BUSY, "fails", "fails", "adopted"),
-    (there("other mode"), BUSY, BUSY, "fails", "fails", "adopted"),
+    (there("paused"), BUSY, "waiting", "fails", "fails", "adopted"),
+    (there("other mode"), BUSY, "waiting", "fails", "fails", "adopted"),
 ]
 
 
