@@ -18,5 +18,5 @@ def test_success_is_confirmed_only_on_a_terminal(tmp_path, capsys, monkeypatch, 
     said("init")
     said("table add t --key id:TEXT --column v:TEXT")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
-    lines = "Saved the row in t.\nDeleted the row from t.\nUp to date with all devices.\n"
+    lines = "Saved the row in t.\nDeleted the row from t.\nNothing is left to wait for.\n"
     assert "".join(map(said, ("put t id=1 v=x", "rm t id=1", "wait"))) == (lines if is_terminal else "")

@@ -150,7 +150,7 @@ async def test_three_healthy_devices_look_healthy(tmp_path):
         await mesh.sync()
         for name in ("desk", "lap"):
             shown = await said(name, "status")
-            assert shown.startswith("Up to date.\n")
+            assert shown.startswith("Up to date, as far as can be seen from outside the application.\n")
             assert " gap" not in shown
             assert "notice " not in shown
             assert ("is the only device" in shown) == (name == "desk")

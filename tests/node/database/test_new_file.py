@@ -77,7 +77,7 @@ def test_blocks_that_create_nothing_leave_it_empty_and_in_sync(tmp_path):
             sql(db, "BEGIN", ENTRIES, "SELECT typo")
         signed(db)
         assert is_empty(db)
-        assert [file.state for file in node.adopted_files()] == ["up to date"]
+        assert [file.own_state for file in node.adopted_files()] == ["up to date"]
         assert not node.check().differences
 
 

@@ -330,7 +330,7 @@ def test_a_conflict_does_not_hide_why_a_new_installation_is_empty(mesh, desk, ol
     mesh.heal()
     start(tab := mesh.add("tab"), 2)
     mesh.wait_synced()
-    assert sync_status(tab).text.startswith("1 conflict; shop.db gets the changes from ")
+    assert sync_status(tab).text.startswith("1 conflict to decide. shop.db gets the changes from ")
 
 
 @pytest.fixture(params=["in log order", "current rows first"])
