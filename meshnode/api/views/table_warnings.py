@@ -35,6 +35,8 @@ _TEXTS: Final = _UNSYNCED | {
     "repeated-key": "has several rows with the key {detail}, and other devices get only one: delete the duplicates",
     "unkept-reference": "has a foreign key to {detail!r} that sync cannot keep, so a row may lose its parent or get "
     "another: use ordinary columns whose names total at most 112 bytes, and refer to a key or UNIQUE index",
+    "virtual-table": "does not sync, because it is a virtual table that no trigger fills: fill it from an ordinary "
+    "table, or list it in `local`",
     "possible-ledger": "syncs, but may record which migrations have run, which differs between devices: list "
     "it in `local`, or in `synced` if it holds data",
     "local-parent": "syncs, but refers to the local table {detail!r}: list it in `local`, or in `synced` if its rows "
@@ -58,7 +60,7 @@ class TableWarning(Struct, frozen=True, kw_only=True):
 
     @property
     def is_unsynced(self) -> bool:
-        """Whether data stays on this device, although the program has not declared it local."""
+        """Whether data of an ordinary table stays on this device, although the program has not declared it local."""
         return self.code in _UNSYNCED
 
     @property

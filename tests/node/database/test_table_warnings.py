@@ -3,7 +3,7 @@
 import pytest
 from support.own_database import ENTRIES, insert, memos, signed, sql, sync_status, warned
 
-from meshnode import BlockingNode, SyncWarning
+from meshnode import BehindError, BlockingNode, SyncWarning
 
 pytestmark = pytest.mark.slow
 
@@ -29,17 +29,23 @@ def commit(db, *statements):
     signed(db)
 
 
+def wait_for_all_but_duplicates(mesh):
+    for node in mesh:
+        with pytest.raises(BehindError, match=r"Some data in a\.db cannot be sent"):
+            node.wait_synced()
+
+
 def test_links_without_a_key_follow_their_rows_through_late_pairing(mesh, desk):
     lap = mesh.add("lap", paired=False)
     here, there = tagged(desk, "Bus", "travel"), tagged(lap, "Tea", "food")
     with pytest.warns(SyncWarning):
         commit(there, LINK)
     lap.join(desk.invite().invite)
-    mesh.wait_synced()
+    wait_for_all_but_duplicates(mesh)
     assert sql(here, LINKED) == [("Bus", "travel"), ("Tea", "food")]
     assert sql(there, LINKED) == [("Bus", "travel"), ("Tea", "food"), ("Tea", "food")]
     sql(there, "DELETE FROM entries WHERE memo = 'Bus'")
-    mesh.wait_synced()
+    wait_for_all_but_duplicates(mesh)
     assert sql(here, LINKED) == [("Tea", "food")]
     assert warned(desk) == []
 
@@ -59,7 +65,7 @@ def test_a_link_that_is_deleted_elsewhere_takes_its_duplicates_along(mesh, desk)
     here, there = tagged(desk, "Bus", "travel"), tagged(mesh.add("lap"))
     with pytest.warns(SyncWarning):
         commit(here, LINK)
-    mesh.wait_synced()
+    wait_for_all_but_duplicates(mesh)
     sql(there, "DELETE FROM entries")
     mesh.wait_synced()
     assert sql(here, LINKED) == sql(there, LINKED) == memos(here) == warned(desk) == []
@@ -68,11 +74,11 @@ def test_a_link_that_is_deleted_elsewhere_takes_its_duplicates_along(mesh, desk)
 def test_each_doubtful_table_is_reported_at_every_start_until_it_is_declared(tmp_path):
     tables = {
         ("cannot-sync", "cues"): "CREATE TABLE cues (second REAL PRIMARY KEY)",
-        ("cannot-sync", "search"): "CREATE VIRTUAL TABLE search USING fts5(body)",
         ("local-parent", "visits"): "CREATE TABLE visits (id INTEGER PRIMARY KEY, tag REFERENCES tags)",
         ("no-key", "log"): "CREATE TABLE log (entry REFERENCES entries, line)",
         ("possible-ledger", "_my_migrations"): "CREATE TABLE _my_migrations (name PRIMARY KEY, applied_at)",
         ("unfit-rule", "entries"): ENTRIES,
+        ("virtual-table", "search"): "CREATE VIRTUAL TABLE search USING fts5(body)",
     }
     file, declared = tmp_path / "a.db", {"local": ["tags"], "merge": {"entries.memo": "sum"}}
     options = {"listen": "127.0.0.1", "port": 0, "mdns_enabled": False}
@@ -83,7 +89,8 @@ def test_each_doubtful_table_is_reported_at_every_start_until_it_is_declared(tmp
             node.database(file, **declared)
         status = sync_status(node)
         assert warned(node) == list(tables)
-        assert (status.state, status.text) == ("needs attention", "Some data does not sync")
+        assert status.state == "needs attention"
+        assert [each.data["table"] for each in status.problems] == ["cues", "log"]  # but not the virtual table
         texts = [each.text for each in status.warnings]
         assert [str(each.message) for each in first] == [str(each.message) for each in second] == texts
         assert "meshnode" not in str(texts)

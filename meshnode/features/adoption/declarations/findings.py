@@ -95,8 +95,10 @@ def _unkept_references(db: sqlite3.Connection, options: FileOptions, tables: Seq
 def _in_local_tables(
     db: sqlite3.Connection, options: FileOptions, declared: Declarations, local: Mapping[str, str]
 ) -> Iterator[Finding]:
-    virtual = dict.fromkeys(schema.unfilled_virtual_tables(db), "it is a virtual table that no trigger fills")
-    for name, reason in {**local, **virtual}.items():
+    for name in schema.unfilled_virtual_tables(db):
+        if not (covers(declared.local, name) or options.profile.is_local(name)):
+            yield Finding("virtual-table", name)
+    for name, reason in local.items():
         is_expected = reason in (schema.LEDGER, schema.ABSENT) or ledgers.is_scratch(name)
         if is_expected or covers(declared.local, name):
             continue
