@@ -61,7 +61,7 @@ async def test_a_node_joins_by_its_invite_once_and_both_wait_for_each_other(tmp_
 
         await until(desk, gone)
         await desk.put("t", {"id": "b"}, {"n": 2})
-        with pytest.raises(BehindError, match=r"after 0 s: lap: not connected, 1 "):
+        with pytest.raises(BehindError, match=r"incomplete: lap: not connected, 1 "):
             await desk.wait_synced(timeout_s=0)
     async with Node.open(tmp_path / "c", name="other", **alone()) as other:
         elsewhere = (await other.invite()).invite

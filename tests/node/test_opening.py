@@ -53,7 +53,10 @@ async def test_a_node_whose_address_is_gone_opens_offline_and_says_why(tmp_path)
         statuses = asyncio.Queue()
         node.on_status(statuses.put_nowait)
         status = await statuses.get()
-        assert (status.state, status.text) == ("needs attention", "Network failed")
+        assert (status.state, status.text) == (
+            "needs attention",
+            "The network could not start. Restart the application to try again.",
+        )
         assert "192.0.2.1" in status.problems[0].detail
         with pytest.raises(TransportError, match="cannot be used"):
             await node.set_online(True)
