@@ -12,7 +12,7 @@ from functools import wraps
 from types import AsyncGeneratorType, TracebackType
 from typing import Any, Final, TypeVar, cast
 
-from meshnode.errors import InternalError, MeshError
+from meshnode.errors import InternalError, MeshError, UsageError
 from meshnode.util.supervisor import describe, log_failure
 
 T = TypeVar("T")
@@ -39,6 +39,10 @@ class _Boundary:
         if isinstance(error, TypeError) and at is not None and at.tb_next is None:  # the function was never entered
             mark_own(error)
             return
+        if (
+            isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8"
+        ):  # the caller's text has a lone surrogate
+            raise UsageError("an argument is not UTF-8; names and text must be valid UTF-8") from error
         log_failure("a call", error)
         if isinstance(error, MemoryError):
             raise InternalError(describe(error), text=_NO_MEMORY) from error

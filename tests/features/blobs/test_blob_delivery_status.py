@@ -79,4 +79,4 @@ async def test_a_device_that_starts_replicating_a_table_must_confirm_its_blobs_a
         await eventually(only_content_is_missing)
         view = await peer(a, "b")
         assert (view.blobs_behind, view.state) == (1, "syncing")
-        assert "1 large value or attachment" in view.detail
+        assert "1 large item" in view.detail
