@@ -71,7 +71,7 @@ class MeshError(Exception):
 class InternalError(MeshError):
     """A call met an unexpected exception, such as a MemoryError or a bug, which is logged and is the `__cause__`."""
 
-    text = "Syncing has met an unexpected error. Try again, and tell the application's maker if it keeps happening."
+    text = "Something unexpected has happened. Try again, and tell the application's maker if it keeps happening."
 
 
 class UsageError(MeshError):

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
-from functools import partial
 from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
@@ -63,9 +63,10 @@ class Supervisor:
         return task
 
     async def _supervise(self, work: str, run: Work, database: str) -> None:
-        task, clock = asyncio.current_task(), asyncio.get_running_loop().time
-        assert task is not None
-        _on_success.set(partial(self._clear, task))
+        # A strong reference in this frame or context would keep a stopped task's resources, such as a port, in a cycle.
+        task: Any = weakref.ref(asyncio.current_task())
+        clock = asyncio.get_running_loop().time
+        _on_success.set(lambda: self._clear(task()))
         pause_s = 0.0
         while True:
             begun = clock()
@@ -75,11 +76,11 @@ class Supervisor:
             except _ENDS_PROGRAM:
                 raise
             except BaseException as error:  # also a library's panic, and the cancellation of something that it awaited
-                if task.cancelling():
+                if task().cancelling():
                     raise
-                had_recovered = task not in self._failures and clock() - begun > LONGEST_RETRY_S
+                had_recovered = task() not in self._failures and clock() - begun > LONGEST_RETRY_S
                 pause_s = FIRST_RETRY_S if had_recovered or not pause_s else min(2 * pause_s, LONGEST_RETRY_S)
-                self._record(task, Failure(work, database, describe(error)), error)
+                self._record(task(), Failure(work, database, describe(error)), error)
             await asyncio.sleep(pause_s)  # outside the handler, so that the traceback's memory is free
 
     def _record(self, task: asyncio.Task[Any], failure: Failure, error: BaseException) -> None:
@@ -88,8 +89,8 @@ class Supervisor:
             log_failure(failure.work, error, database=failure.database)
             self._on_change()
 
-    def _clear(self, task: asyncio.Task[Any]) -> None:
-        if self._failures.pop(task, None):
+    def _clear(self, task: asyncio.Task[Any] | None) -> None:
+        if task and self._failures.pop(task, None):
             self._on_change()
 
     def _remove(self, task: asyncio.Task[Any]) -> None:

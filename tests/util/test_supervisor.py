@@ -1,14 +1,16 @@
 """The supervisor: what it lists, when it starts a task again, and when a failure ends."""
 
 import asyncio
+import gc
 import logging
+import weakref
 
 import pytest
 from support.waiting import eventually
 
 from meshnode.errors import StoreError
 from meshnode.util import supervisor as supervision
-from meshnode.util.supervisor import Failure, Supervisor, report_success
+from meshnode.util.supervisor import BackgroundTasks, Failure, Supervisor, report_success
 from meshnode.util.tasks import cancel_and_wait
 
 
@@ -81,3 +83,22 @@ async def test_task_that_fails_while_it_is_cancelled_is_not_started_again():
     await cancel_and_wait(task)
     assert len(started) == 1
     assert supervisor.failures() == []
+
+
+async def test_a_stopped_task_releases_what_it_held_without_a_collection():
+    class Resource:
+        async def serve(self):
+            await asyncio.Event().wait()
+
+    resource = Resource()
+    held, tasks = weakref.ref(resource), BackgroundTasks(Supervisor())
+    tasks.start("serving", resource.serve)
+    del resource
+    gc.disable()
+    try:
+        await asyncio.sleep(0)
+        await tasks.stop()
+        await asyncio.sleep(0)
+        assert held() is None
+    finally:
+        gc.enable()
