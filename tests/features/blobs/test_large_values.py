@@ -63,7 +63,7 @@ async def test_a_row_keeps_its_earlier_version_while_content_is_missing_and_othe
         assert [await theirs.get(key) for key in "12"] == [Note("1", "first", b"small"), None]
         with pytest.raises(BehindError, match="quota"):
             await b.wait_synced(timeout_s=0.3)
-        with pytest.raises(BehindError, match=r"attachments? to send"):
+        with pytest.raises(BehindError, match=r"large items? to send"):
             await a.wait_synced(timeout_s=0.1)
         assert "blob-no-room" in await notice_kinds(b)
         await b.compact()
