@@ -24,7 +24,8 @@ def test_a_choice_ends_the_conflict_on_a_device_that_was_away(hidden, method, tm
     a, b, _ = members = clashing(tmp_path)
     sync(a, b)
     b.resolve(b.conflicts()[0], first=hidden)
-    migrate(b, "CREATE INDEX i ON recipe (method)", 0)  # it publishes its definition again
+    for each in members:  # each publishes its definition again; on one alone, the rising number would seem a version
+        migrate(each, "CREATE INDEX i ON recipe (method)", 0)
     assert (agreed(members, METHODS), open_conflicts(*members)) == ([(method,)], [])
 
 
