@@ -22,13 +22,16 @@ INSERT = "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')"
 MOVE, EDIT = "UPDATE t0 SET id = 2", "UPDATE t0 SET a = 'v3'"
 
 
-async def write_apart(mesh, *writes, shared=INSERT):
+async def write_apart(mesh, *writes, shared=INSERT, meeting_first=()):
     await mesh.execute(mesh.members[0], shared)
     await act(mesh, mesh.members[0], "sync")
     for device, statement in writes:
         mesh.cut(device)
         await mesh.execute(device, statement)
         await asyncio.sleep(1)
+    if meeting_first:
+        await mesh.connect(meeting_first)
+        await asyncio.sleep(20)
     await act(mesh, mesh.members[0], "sync")
 
 
@@ -157,7 +160,8 @@ def test_deletes_of_a_rows_old_and_new_key_are_two_conflicts():
     async def script(mesh):
         a, b, c = mesh.members
         other_row = (c, "INSERT INTO t0 (id) VALUES (2)"), (c, "DELETE FROM t0 WHERE id = 2")
-        await write_apart(mesh, (a, "DELETE FROM t0"), *other_row, (b, MOVE))
+        # If c's delete arrives first, its conflict already lists the row, and a's delete gets none.
+        await write_apart(mesh, (a, "DELETE FROM t0"), *other_row, (b, MOVE), meeting_first=(a, b))
         assert sorted(each.kind for each in await a.node.conflicts()) == ["incomplete", "value"]
 
     assert play(script, devices=3, schema=TEXT_KEYS).findings == []
