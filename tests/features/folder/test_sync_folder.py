@@ -338,8 +338,8 @@ async def test_status_tells_whether_a_blob_is_in_the_folder(two, monkeypatch):
             await node._folder.sync(stopping=True)
             assert (await node.status()).peers[0].detail.endswith("large item to send")
         await sync(node)
-        assert (await node.status()).peers[0].detail.endswith("attachment left in the folder")
-        assert "attachment left in the folder" in (await node.wait(timeout_s=0)).behind[0].reason
+        assert (await node.status()).peers[0].detail.endswith("large item left in the folder")
+        assert "large item left in the folder" in (await node.wait(timeout_s=0)).behind[0].reason
 
 
 async def test_doctor_counts_each_member_once(two):
