@@ -8,6 +8,7 @@ from __future__ import annotations
 import io
 import os
 import re
+import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from functools import partial
@@ -52,10 +53,16 @@ class EncryptedOutput(OutputFile):
 
     def __init__(self, path: Path, key: bytes, drive: Drive) -> None:
         self._drive = drive
-        drive.call(partial(super().__init__, path, force=True))
         self._state = sodium.crypto_secretstream_xchacha20poly1305_state()
         self._pending = bytearray()
-        drive.call(super().write, sodium.crypto_secretstream_xchacha20poly1305_init_push(self._state, key))
+        self._turn = threading.Lock()  # an abandoned drive may still be creating the file when it is closed
+        self._is_created = self._is_closed = False
+        try:
+            drive.call(self._create, path)
+            drive.call(super().write, sodium.crypto_secretstream_xchacha20poly1305_init_push(self._state, key))
+        except BaseException:
+            self.close()
+            raise
 
     def write(self, data: bytes) -> None:
         self._pending += data
@@ -67,7 +74,19 @@ class EncryptedOutput(OutputFile):
         self._drive.call(super().commit, verify)
 
     def close(self) -> None:
-        self._drive.clean_up(super().close)
+        self._drive.clean_up(self._discard)
+
+    def _create(self, path: Path) -> None:
+        with self._turn:
+            if not self._is_closed:
+                super().__init__(path, force=True)
+                self._is_created = True
+
+    def _discard(self) -> None:
+        with self._turn:
+            self._is_closed = True
+            if self._is_created:
+                super().close()
 
     def _push(self, tag: int) -> None:
         """Encrypt and write one chunk. The file's name is authenticated with it, so a renamed file is rejected."""

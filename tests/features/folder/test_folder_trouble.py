@@ -13,6 +13,8 @@ from support.folder import LOOPBACK, files, notes, paired, settle, sync
 from meshnode import Node
 from meshnode.errors import ConfigError
 from meshnode.features.folder import channel, drive, service
+from meshnode.features.folder.channel import EncryptedOutput
+from meshnode.features.folder.drive import Drive
 from meshnode.features.settings.receipt_text import path_warning
 from meshnode.home import output_file
 
@@ -127,3 +129,20 @@ async def test_a_file_system_that_cannot_flush_a_folder(two, monkeypatch):
     monkeypatch.setattr(os, "fsync", fsync)
     async with two[0].on() as node:
         await sync(node)
+
+
+async def test_a_file_that_is_being_created_when_the_drive_is_abandoned_is_discarded(tmp_path, monkeypatch):
+    drive, create, created = Drive(), output_file.TempFile, []
+
+    def abandoning(folder):
+        created.append(create(folder))
+        drive.abandon()
+        return created[0]
+
+    async def is_discarded():
+        return created[0].file.closed and not any(tmp_path.iterdir())
+
+    monkeypatch.setattr(output_file, "TempFile", abandoning)
+    with pytest.raises(TimeoutError):
+        EncryptedOutput(tmp_path / "out", bytes(32), drive)
+    await eventually(is_discarded)
