@@ -43,14 +43,14 @@ _OTHER_LANGUAGES: Final = {"BINARY": "BLOB", "BYTEA": "BLOB", "BYTES": "BLOB", "
 _SUGGESTED: Final = ("TEXT", "INTEGER", "REAL", "BLOB", "NUMERIC", "BOOLEAN", "DECIMAL", "FLOAT", "DOUBLE")
 
 
-def table_views(tx: Tx, *, count_rows: bool = True) -> list[TableView]:
+def table_views(tx: Tx) -> list[TableView]:
     """Describe every registered table. An unusable one has a reason instead of columns.
 
     Row counts are capped, so that large tables do not slow the answer.
     """
     views = []
-    left = queries.ROWS_COUNTED if count_rows else 0
-    in_files = file_rows.countable_tables(tx) if count_rows else ()
+    left = queries.ROWS_COUNTED
+    in_files = file_rows.countable_tables(tx)
     for entry in TableNumbers().registered(tx):
         views.append(table_view(tx, entry, left, in_files))
         left -= views[-1].rows

@@ -43,21 +43,21 @@ def available_databases(mesh: MeshSnapshot) -> list[AvailableDatabaseView]:
     return sorted((each for each in databases if adopted_here.isdisjoint(each.tables)), key=lambda each: each.tables)
 
 
-def lacking_tables(mesh: MeshSnapshot, home: Path, filled: Container[str]) -> dict[str, list[str]]:
-    """Return the `filled` tables that each file lacks, although another device's copy has them. The keys are paths."""
+def lacking_tables(mesh: MeshSnapshot, home: Path, with_rows: Container[str]) -> dict[str, list[str]]:
+    """Return, by path, the tables `with_rows` that each file lacks, although another device's copy has them."""
     files = adopted_files.read_all(mesh.tx)
     try:
         copies = _members_files(mesh).values() if files else ()
     except CorruptStateError:
         return {}
-    adopted_here = {table for file in files for table in _tables_of(file)}
+    ours = {table for file in files for table in _tables_of(file)}
     lacking = {}
     for file in (each for each in files if each.options.whole):  # otherwise the user has named the tables that sync
         names: set[str] = set()
         for definitions in copies:
             theirs = {table_text(each.schema, each.table): each.file.name for each in definitions if each.file}
             if not theirs.keys().isdisjoint(_tables_of(file)):
-                names.update(name for table, name in theirs.items() if table in filled and table not in adopted_here)
+                names.update(name for table, name in theirs.items() if table in with_rows and table not in ours)
         unwanted = {*file.state.local, *filter(file.options.profile.is_local, names)}
         lacking[str(home / file.path)] = sorted(names - unwanted)
     return lacking

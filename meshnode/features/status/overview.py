@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Final
 
 from msgspec.structs import replace
 
-from meshnode.api.views.common import ConflictCounts, PeerView, Status, TableView
+from meshnode.api.views.common import ConflictCounts, Status, TableView
 from meshnode.features.blobs.wanted import blobs_view, unfinished_reason
 from meshnode.features.clock.service import clock_warning
 from meshnode.features.conflicts.conflict_queries import count_open
@@ -24,7 +23,6 @@ from meshnode.features.replication.peer_status import (
 from meshnode.features.status.available import available_databases, lacking_tables
 from meshnode.features.status.database_states import device_states
 from meshnode.features.status.files import file_views
-from meshnode.features.status.summary import with_states
 from meshnode.features.whole_files import status as whole_status
 from meshnode.home.directory import Home
 from meshnode.home.move_marker import moved_text, read_move_marker
@@ -42,18 +40,8 @@ from meshnode.store.tables import merge_queue, shapes, unsigned_columns
 MERGING: Final = "concurrent edits are being merged"
 
 
-def read_peers(mesh: MeshSnapshot, home: Home, unfinished: Mapping[str, str]) -> list[PeerView]:
-    facts = _read_sync_facts(mesh, home, row_queries.table_views(mesh.tx, count_rows=False))
-    return with_states(with_unfinished(facts, unfinished), mesh.now_ms).peers
-
-
-def with_unfinished(facts: Status, unfinished: Mapping[str, str]) -> Status:
-    """Add why each file is not known to be current, given by path."""
-    return replace(facts, files=[replace(each, unfinished=unfinished.get(each.database, "")) for each in facts.files])
-
-
 def _read_sync_facts(mesh: MeshSnapshot, home: Home, tables: list[TableView]) -> Status:
-    """Read only what decides the states of the peers."""
+    """Read the fields about this device's place in the mesh, its peers and its files."""
     tx, site, member = mesh.tx, mesh.own, mesh.membership.by_site.get(mesh.own)
     mismatches = find_mismatches(mesh)
     files = file_views(tx, home.path, mesh.membership)

@@ -24,7 +24,7 @@ from meshnode.features.replication.mesh import Mesh
 from meshnode.features.status import database_states
 from meshnode.features.status.advice import with_advice
 from meshnode.features.status.metrics import live_metrics, state_metrics, stored_metrics
-from meshnode.features.status.overview import read_peers, read_status, with_unfinished
+from meshnode.features.status.overview import read_status
 from meshnode.features.status.rules import Effect
 from meshnode.features.status.summary import in_brief, with_states
 from meshnode.features.status.verdicts import verdicts
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 _REST_S: Final = 0.1  # the shortest pause between two readings for a subscriber
 _REST_FACTOR: Final = 20  # a longer one keeps a subscriber to a twentieth of the reader's time
 _LONGEST_REST_S: Final = 2.0
-_UNKNOWN: Final = "Something went wrong while checking the state of sync, which will be tried again"
+_CHECK_FAILED: Final = "Something went wrong while checking the state of sync, which will be tried again"
 _IDLE_S: Final = 30.0  # time alone can change the status, as when a join request expires
 
 
@@ -63,7 +63,8 @@ class StatusService:
         if self._runtime.running:
             without_task = {each.database for each in facts.files} - self._runtime.supervisor.followed()
             unfinished = dict.fromkeys(without_task, "its task has not started") | dict(unfinished)
-        status = with_states(with_unfinished(facts, unfinished), wall_ms())
+        files = [msgspec.structs.replace(each, unfinished=unfinished.get(each.database, "")) for each in facts.files]
+        status = with_states(msgspec.structs.replace(facts, files=files), wall_ms())
         files = [with_advice(file, status, wall_ms()) if file.whole else file for file in status.files]
         return msgspec.structs.replace(status, files=files)
 
@@ -75,37 +76,31 @@ class StatusService:
         return await runtime.storage.read(lambda tx: by_rows.unfinished_work(tx, runtime.home.path))
 
     async def peers(self) -> list[PeerView]:
-        runtime = self._runtime
-        unfinished = await runtime.files.unfinished() if runtime.running else {}  # otherwise every peer is offline
-        return await self._mesh.read(partial(read_peers, home=runtime.home, unfinished=unfinished))
+        return (await self.status()).peers
 
     async def compare_files(self, report: VerifyReport) -> VerifyReport:
         """Add the adopted files to a comparison of two stores."""
         return with_verdicts(report, await self.status())
 
     async def follow_status(self) -> AsyncIterator[SyncStatus]:
-        runtime, last = self._runtime, None
+        """Yield each new state. A failure is one too, since an indicator whose subscription ends stays as it was."""
+        runtime, last, has_failed = self._runtime, None, False
         while not runtime.closed:
             changed, began = runtime.storage.changed.listen(), time.monotonic()
-            current = await self._brief_status(last)
+            try:
+                current, has_failed = in_brief(await self.status()), False
+            except MeshError:
+                raise
+            except Exception as error:
+                if not has_failed:
+                    log_failure("reading the status", error)
+                current, has_failed = _failed_check(error), True
             rest_s = max(_REST_S, _REST_FACTOR * (time.monotonic() - began))
             if current != last:
                 yield (last := current)
             await asyncio.sleep(min(rest_s, _LONGEST_REST_S))
-            if current.text != _UNKNOWN:
+            if not has_failed:
                 await runtime.storage.changed.wait(changed, runtime.poll_s or _IDLE_S)
-
-    async def _brief_status(self, last: SyncStatus | None) -> SyncStatus:
-        """Return an unexpected exception as a problem, since an indicator whose subscription ends stays as it was."""
-        try:
-            return in_brief(await self.status())
-        except MeshError:
-            raise
-        except Exception as error:
-            if last is None or last.text != _UNKNOWN:
-                log_failure("reading the status", error)
-            problem = Problem("task-failed", _UNKNOWN, detail=describe(error))
-            return SyncStatus(state=states.NEEDS_ATTENTION, text=_UNKNOWN, problems=[problem])
 
     async def _counting_cards(self, status: Status) -> Status:
         if not status.conflicts.certain + status.conflicts.possible:
@@ -174,12 +169,17 @@ class StatusService:
         of_status = state_metrics(await self.status())
         if not self._runtime.running:
             return [*await self._mesh.read(lambda mesh: stored_metrics(mesh, path, running=False)), *of_status]
-        states = self._mesh.peer_states
+        peer_states = self._mesh.peer_states
         # A separate connection keeps a scraper from delaying other readers.
         stored = await storage.read_isolated(
-            lambda tx: stored_metrics(self._mesh.snapshot(tx, states), path, running=True)
+            lambda tx: stored_metrics(self._mesh.snapshot(tx, peer_states), path, running=True)
         )
         return [*stored, *of_status, *live_metrics(storage, self._mesh.network)]
+
+
+def _failed_check(error: Exception) -> SyncStatus:
+    problem = Problem("task-failed", _CHECK_FAILED, detail=describe(error))
+    return SyncStatus(state=states.NEEDS_ATTENTION, text=_CHECK_FAILED, problems=[problem])
 
 
 def with_verdicts(report: VerifyReport, status: Status) -> VerifyReport:

@@ -87,6 +87,16 @@ async def test_advice_about_a_missing_table_is_shown_where_it_is_missing(tmp_pat
         assert here.peers[0].state == (await desk.peers())[0].state == "tables differ"
 
 
+async def test_peers_agrees_with_the_status_when_no_task_follows_a_file(tmp_path, monkeypatch):
+    async with devices(tmp_path) as mesh:
+        desk, lap = await mesh.start("desk"), await mesh.start("lap")
+        await desk.adopt_file(write(tmp_path / "desk.db", SCHEMA + BREAD), whole=False)
+        await lap.adopt_file(write(tmp_path / "lap.db", SCHEMA), whole=False)
+        await mesh.sync()
+        monkeypatch.setattr("meshnode.util.supervisor.Supervisor.followed", lambda _self: set())
+        assert (await lap.peers())[0].state == (await lap.status()).peers[0].state == "syncing"
+
+
 async def test_a_table_that_every_device_has_left_out_is_not_reported_as_missing(tmp_path):
     async with devices(tmp_path) as mesh:
         desk = await mesh.start("desk")
