@@ -1,4 +1,7 @@
-"""Generates man(7) pages from the `--help` texts."""
+"""Generates man(7) pages from the `--help` texts.
+
+argparse-manpage has no wheel, so depending on it would break an installation that is offline or takes only wheels.
+"""
 
 from __future__ import annotations
 
