@@ -67,6 +67,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if arguments is None:  # run as a program, so process-wide settings are ours to change
         gc.set_threshold(20_000)  # Python's default of 700 would collect after every few rows
         atexit.register(gc.freeze)  # collecting the loaded modules at exit would take a fifth of a short command's time
+    if "_ARGCOMPLETE" in os.environ:  # set by the script that `meshnode completion` prints
+        from meshnode.cli.completion.completer import complete
+
+        complete()
     words = list(sys.argv[1:] if arguments is None else arguments)
     NODE_OPTION.set("")
     try:

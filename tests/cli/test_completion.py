@@ -15,16 +15,14 @@ import time
 import tty
 from collections.abc import Sequence
 from contextlib import closing
-from functools import cache
 from pathlib import Path
 
 import pytest
 from support.command import TIMEOUT_S, meshnode
 from support.working_copies import listed, sync, with_profile
 
-from meshnode.cli.completion.scripts import CommandCompletion, entries, script
 from meshnode.cli.completion.words import completion_words
-from meshnode.cli.help.command_tree import build_command_tree
+from meshnode.cli.registry import COMMANDS
 from meshnode.store.tables.completion_names import QUERIES, list_names
 
 SHELLS = ("bash", "zsh", "fish")
@@ -35,7 +33,7 @@ HOSTILE = "a $(touch PWNED)`touch PWNED`;touch PWNED & 'x' \"y\" \\ *"
 PROGRAM = """\
 #!{python}
 import json, os, runpy, sys
-if "--words" in sys.argv:
+if "_ARGCOMPLETE" in os.environ:
     os.environ.pop("PYTHONSTARTUP", None)
     runpy.run_module("meshnode", run_name="__main__", alter_sys=True)
 open("called", "w").write(json.dumps(sys.argv[1:]))
@@ -53,15 +51,9 @@ PREPARE = {
 }
 
 
-@cache
-def known() -> dict[str, CommandCompletion]:
-    """Return the completion entries of the command tree, by command name."""
-    return {entry.name: entry for entry in entries(build_command_tree())}
-
-
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """A folder with the completion scripts and a stub `meshnode` program."""
+    """A folder with a stub `meshnode` program."""
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin" / "meshnode").write_text(PROGRAM.format(python=sys.executable))
     (tmp_path / "bin" / "meshnode").chmod(0o755)
@@ -81,86 +73,28 @@ def source() -> str:
 # --- commands and options
 
 
-def completed_by_bash(folder: Path, lines: Sequence[Sequence[str]]) -> list[list[str]]:
-    """Return bash's completions for the last word of each line."""
-    (folder / "script").write_text(script("bash"))
-    ask = """\
-source ./script
-compopt() { COMPREPLY+=("$*"); }
-while IFS= read -r -d '' line; do
-    mapfile -d $'\\x1f' -t COMP_WORDS <<< "$line"
-    COMP_WORDS[-1]=${COMP_WORDS[-1]%$'\\n'}
-    COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
-    _meshnode meshnode "${COMP_WORDS[COMP_CWORD]}" ''
-    (IFS=$'\\x1f'; printf '%s\\0' "${COMPREPLY[*]}")
-done
-"""
-    told = "".join("\x1f".join(("meshnode", *line)) + "\0" for line in lines)
-    ran = subprocess.run(
-        ["bash", "-c", ask], input=told, cwd=folder, env=environment(folder), capture_output=True, text=True, check=True
-    )
-    assert ran.stderr == ""
-    return [answer.split("\x1f") if answer else [] for answer in ran.stdout.split("\0")[:-1]]
+def request(line: str, answer: Path) -> dict[str, str]:
+    """Return the variables with which a shell asks for the candidates that continue a line."""
+    line = f"meshnode {line}"
+    asking = {"_ARGCOMPLETE": "1", "COMP_LINE": line, "COMP_POINT": str(len(line))}
+    return asking | {"_ARGCOMPLETE_IFS": "\n", "_ARGCOMPLETE_STDOUT_FILENAME": str(answer)}
 
 
-@pytest.mark.needs("bash")
-def test_bash_offers_every_command_and_option(folder: Path) -> None:
-    names = list(known())
-    lines = [[*name.split(), last] for name in names for last in ("", "-")]
-    found = completed_by_bash(folder, lines)
-    assert len(found) == 2 * len(names)
-    for name, words, options in zip(names, found[::2], found[1::2], strict=True):
-        verbs = [word for word, _ in known()[name].commands]
-        assert [word for word in words if word in verbs] == verbs, name
-        assert sorted(options) == sorted(flag for flag, _ in known()[name].options), name
-
-
-@pytest.mark.needs("zsh")
-def test_zsh_offers_every_command_and_option(folder: Path) -> None:
-    (folder / "script").write_text(script("zsh"))
-    names = "\n".join(known())
-    ask = """\
-compdef() { : }; source ./script
-while IFS= read -r name; do
-    _meshnode_of "$name" && print -r -- "$name|${(j: :)${verbs[@]%%:*}}|${(j: :)${flags[@]%%:*}}"
-done
-"""
-    ran = subprocess.run(["zsh", "-f", "-c", ask], input=f"{names}\n", cwd=folder, capture_output=True, text=True)
-    assert (ran.returncode, ran.stderr) == (0, "")
-    assert ran.stdout.splitlines() == [
-        f"{name}|{' '.join(word for word, _ in entry.commands)}|{' '.join(flag for flag, _ in entry.options)}"
-        for name, entry in known().items()
-    ]
-
-
-@pytest.mark.needs("fish")
-def test_fish_offers_every_command_and_option(folder: Path) -> None:
-    (folder / "script").write_text(script("fish"))
-    lines = "".join(f"meshnode {name} {last}".replace("  ", " ") + "\n" for name in known() for last in ("", "-"))
-    ask = 'source ./script; while read -l line; echo "== $line"; complete -C "$line" | string split -f 1 \\t; end'
-    ran = subprocess.run(
-        ["fish", "--no-config", "-c", ask],
-        input=lines,
-        cwd=folder,
-        env=environment(folder),
-        capture_output=True,
-        text=True,
-    )
-    assert (ran.returncode, ran.stderr) == (0, "")
-    answers = [answer.splitlines()[1:] for answer in ran.stdout.split("== ")[1:]]
-    for (name, entry), words, options in zip(known().items(), answers[::2], answers[1::2], strict=True):
-        assert {word for word, _ in entry.commands} <= set(words), name
-        assert sorted(options) == sorted(flag for flag, _ in entry.options), name
+async def offered(line: str, folder: Path) -> list[str]:
+    asked = await meshnode(home=folder, env=request(line, folder / "answer"))
+    assert (asked.code, asked.err) == (0, "")
+    return sorted(word.rstrip() for word in (folder / "answer").read_text().splitlines())
 
 
 PARTIAL = {
+    "": [spec.name for spec in COMMANDS],
     "ta": ["table"],
     "table ": ["add", "alter", "class", "list", "remove", "show"],
     "table add --cl": ["--class"],
     "table class x ": ["shared", "raw", "private"],
     "table add x --class r": ["raw"],
     "--output ": ["table", "json", "jsonl"],
-    "--output = j": ["json", "jsonl"],
+    "--output=j": ["--output=json", "--output=jsonl"],
     "status --output j": ["json", "jsonl"],
     "role x ": ["authority", "member", "reader"],
     "config set max_": ["max_links"],
@@ -170,20 +104,24 @@ PARTIAL = {
     "invite a": ["approve"],
     "help serv": ["service"],
     "completion ": ["bash", "zsh", "fish"],
-    "import notes ": ["-o default"],
-    "demo --keep ": ["-o dirnames"],
-    "put notes id = ": [],
-    "no-such-verb ": [],
-    "up --name --p": [],
+    "put notes id=": [],
+    "up --name ": [],
+    "--app ../invalid get ": [],
 }
 
 
+@pytest.mark.slow
+async def test_candidates_depend_on_the_partial_line(tmp_path: Path) -> None:
+    found = {line: await offered(line, tmp_path) for line in PARTIAL}
+    assert found == {line: sorted(words) for line, words in PARTIAL.items()}
+
+
 @pytest.mark.needs("bash")
-def test_candidates_depend_on_the_partial_line(folder: Path) -> None:
-    found = completed_by_bash(folder, [line.split(" ") for line in PARTIAL])
-    assert {line: sorted(words) for line, words in zip(PARTIAL, found, strict=True)} == {
-        line: sorted(words) for line, words in PARTIAL.items()
-    }
+async def test_files_and_folders_are_offered(tmp_path: Path) -> None:
+    (tmp_path / "rows.csv").touch()
+    (tmp_path / "reports").mkdir()
+    assert await offered(f"import notes {tmp_path}/r", tmp_path) == [f"{tmp_path}/reports/", f"{tmp_path}/rows.csv"]
+    assert await offered(f"demo --keep {tmp_path}/r", tmp_path) == [f"{tmp_path}/reports/"]
 
 
 # --- names from the database
@@ -233,9 +171,12 @@ def test_open_conflicts_of_an_adopted_file_are_offered(tmp_path: Path) -> None:
         assert list_names(connection, "conflicts") == []
 
 
-async def test_words_option_prints_the_candidates(home: Path) -> None:
-    shown = await meshnode("completion", "--words", "tables", home=home)
-    assert (shown.code, shown.out, shown.err) == (0, f"{HOSTILE}\nnotes\n", "")
+async def test_names_come_from_the_home_on_the_line(home: Path, tmp_path: Path) -> None:
+    assert await offered(f"--home {home} get n", tmp_path) == ["notes"]
+    assert await offered(f"table show --home {home} n", tmp_path) == ["notes"]
+    assert await offered(f"retire --home={home} ", tmp_path) == ["desk"]
+    assert await offered(f"--home {home} pair ", tmp_path) == []
+    assert await offered(f"--home {home} get --app ", tmp_path) == []
 
 
 @pytest.mark.parametrize("kind", [*QUERIES, "nonsense"])
@@ -258,18 +199,15 @@ def test_a_locked_database_is_not_waited_for(home: Path) -> None:
         assert time.monotonic() - asked < WAITING_S
 
 
-def test_reading_candidates_imports_few_modules() -> None:
-    code = (
-        "import sys; from meshnode.cli.main import main;"
-        "main(['--home', '/nowhere', 'completion', '--words', 'tables']);"
-        "print(*{name.partition('.')[0] for name in sys.modules}, *sys.modules)"
+def test_only_the_typed_command_is_imported(tmp_path: Path) -> None:
+    ran = subprocess.run(
+        [sys.executable, "-v", "-m", "meshnode"],
+        env=environment(tmp_path) | request("get ", tmp_path / "answer"),
+        check=True,
+        capture_output=True,
+        text=True,
     )
-    loaded = set(
-        subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout.split()
-    )
-    assert "sqlite3" in loaded
-    assert not {"asyncio", "msgspec", "cbor2", "blake3", "nacl", "rich", "platformdirs", "subprocess"} & loaded
-    assert len([name for name in loaded if name.startswith("meshnode.")]) < 20
+    assert re.findall(r"import 'meshnode\.cli\.commands\.(\w+)'", ran.stderr) == ["rows"]
 
 
 # --- interactive shells
@@ -277,15 +215,15 @@ def test_reading_candidates_imports_few_modules() -> None:
 
 @pytest.mark.needs("setsid")
 @pytest.mark.parametrize("shell", INSTALLED_SHELLS)
-def test_peer_chosen_name_is_inserted_as_one_word_and_never_run(shell: str, folder: Path, home: Path) -> None:
-    (folder / "script").write_text(script(shell))
+async def test_peer_chosen_name_is_inserted_as_one_word_and_never_run(shell: str, folder: Path, home: Path) -> None:
+    (folder / "script").write_text((await meshnode("completion", shell, home=home)).out)
     typed = [f"meshnode --home {home} status --outp\tjsonl\r", f"meshnode --home {home} get a\tlast\r"]
     called = as_typed(shell, folder, typed)
     assert called == [
         ["--home", str(home), "status", "--output", "jsonl"],
         ["--home", str(home), "get", HOSTILE, "last"],
     ]
-    assert not list(folder.rglob("PWNED"))
+    assert not (folder / "PWNED").exists()
 
 
 def as_typed(shell: str, folder: Path, lines: Sequence[str]) -> list[list[str]]:
@@ -342,23 +280,6 @@ def test_the_manual_puts_each_script_where_its_shell_finds_it(folder: Path) -> N
         assert (ran.returncode, ran.stderr) == (0, ""), (shell, line)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("shell", SHELLS)
-async def test_command_prints_the_script(shell: str, tmp_path: Path) -> None:
-    printed = await meshnode("completion", shell, home=tmp_path)
-    assert (printed.code, printed.out) == (0, script(shell))
-
-
-@pytest.mark.parametrize("shell", INSTALLED_SHELLS)
-def test_script_has_valid_syntax(shell: str) -> None:
-    assert not re.search("@[A-Z]+@", script(shell))
-    subprocess.run([shell, "-n"], input=script(shell), text=True, check=True)
-
-
 async def test_missing_shell_lists_the_choices(tmp_path: Path) -> None:
     asked = await meshnode("completion", home=tmp_path)
     assert (asked.code, "bash, zsh, fish" in asked.err) == (2, True)
-
-
-def test_an_application_name_is_not_completed_as_a_table() -> None:
-    assert "'--app tables'" not in script("bash")

@@ -23,6 +23,7 @@ WRITING = {
 NETWORK = {"aioquic", "zeroconf", "cryptography", "meshnode.net.quic.endpoint", "meshnode.net.mdns.discovery"}
 SERVING = {"uvicorn", "starlette", "h11", "meshnode.control.client"}
 REST = {
+    "argcomplete",
     "rich",
     "tomlkit",
     "platformdirs",

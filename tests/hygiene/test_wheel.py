@@ -23,7 +23,6 @@ def test_the_wheel_contains_only_the_package(tmp_path: Path) -> None:
     shutil.copytree(ROOT / "meshnode", source / "meshnode", ignore=shutil.ignore_patterns("__pycache__"))
     command = [sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", str(tmp_path), str(source)]
     modules = {str(path.relative_to(source)) for path in (source / "meshnode").rglob("*.py")}
-    modules |= {str(path.relative_to(source)) for path in (source / "meshnode").rglob("template.*")}  # shell completion
     web = source / "meshnode" / "control" / "web"
     shown = {str(path.relative_to(source)) for kind in ("templates", "static") for path in (web / kind).rglob("*.*")}
     subprocess.run(command, check=True, capture_output=True, text=True)

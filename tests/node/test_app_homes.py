@@ -9,6 +9,7 @@ import platformdirs
 import pytest
 
 from meshnode import BlockingNode, Home, Node, UsageError, app_home
+from meshnode.cli.completion.words import completion_words
 from meshnode.cli.main import main
 from meshnode.limits import DEFAULT_PORT
 
@@ -72,4 +73,4 @@ def test_suggested_commands_name_the_app_and_values_stay_unchanged(capsys: pytes
     for flag in ("--dry-run", "--yes"):  # the preview goes to standard output, or to standard error
         assert "run `meshnode up`" in run("revert", written.event_ids[0], flag)
     assert json.loads(run("status", "--output", "json"))["home"] == str(app_home("diary"))
-    assert run("completion", "--words", "tables") == "notes\n"
+    assert completion_words("tables", None, "diary") == ["notes"]

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from queue import SimpleQueue
 
+import argcomplete
 import pytest
 from support.nodes import free_port
 from support.screen import screen
@@ -85,6 +86,6 @@ def test_the_hooks_include_every_command_page_and_file() -> None:
     pages = {f"meshnode.control.web.{page.stem}" for page in (PACKAGE / "control/web").glob("[a-z]*.py")}
     assert verbs | pages | {"meshnode.node.node", "meshnode.node.blocking"} <= found["hiddenimports"]
     files = {path for path in (PACKAGE / "control").rglob("*.*") if path.suffix not in (".py", ".pyc")}
-    files |= set((PACKAGE / "cli/completion").glob("template.*"))
+    files.add(Path(argcomplete.__file__).with_name("bash_completion.d") / "_python-argcomplete")
     assert len(files) > 20
     assert {str(path) for path in files} <= found["datas"]

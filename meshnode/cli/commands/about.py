@@ -51,7 +51,6 @@ def parser_of(words: list[str]) -> argparse.ArgumentParser:
 
 
 @argument("shell", nargs="?", choices=SHELLS, help="the shell to generate the script for")
-@argument("--words", help=argparse.SUPPRESS)  # called by the scripts to get candidates
 def run_completion(options: argparse.Namespace) -> None:
     """Print a shell completion script for commands, options, tables and devices.
 
@@ -63,18 +62,8 @@ def run_completion(options: argparse.Namespace) -> None:
     Tables, devices and conflicts are read from the node's database, or omitted if it is not immediately readable.
     Completion never starts a node or waits for a lock. Regenerate the script after an upgrade.
     """
-    if options.words is not None:  # a hidden option: the script calls back with, for example, `--words tables`
-        from meshnode.cli.completion.words import completion_words
-
-        home = options.home
-        if options.app is not None:
-            from meshnode.home.app_home import app_home
-
-            home = str(app_home(options.app))
-        sys.stdout.write("".join(f"{word}\n" for word in completion_words(options.words, home)))
-        return
     if options.shell is None:
         raise UsageError(f"specify a shell: {', '.join(SHELLS)}")
-    from meshnode.cli.completion.scripts import script
+    from argcomplete import shellcode
 
-    sys.stdout.write(script(options.shell))
+    sys.stdout.write(shellcode(["meshnode"], shell=options.shell, use_defaults=False))

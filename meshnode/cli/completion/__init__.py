@@ -1,1 +1,1 @@
-"""Shell completion scripts, and the candidates that they read from the node's database."""
+"""Shell completion: the answer to a Tab, and the names that it reads from the node's database."""

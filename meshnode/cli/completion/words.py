@@ -10,7 +10,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from meshnode.home.app_home import DATABASE, default_home
+from meshnode.home.app_home import DATABASE, app_home, default_home
 from meshnode.home.config_encoding import decode_config
 from meshnode.store.tables.completion_names import list_names
 from meshnode.util.sqlite_uri import sqlite_uri
@@ -18,10 +18,10 @@ from meshnode.util.sqlite_uri import sqlite_uri
 _HEADER = b"SQLite format 3\x00"
 
 
-def completion_words(kind: str, home: str | None) -> list[str]:
+def completion_words(kind: str, home: str | None, app: str | None = None) -> list[str]:
     """Return the candidates of one kind, or an empty list on any error."""
     try:
-        path = _database(Path(home).expanduser().absolute() if home else default_home())
+        path = _database(_home(home, app))
         with path.open("rb") as file:
             if file.read(len(_HEADER)) != _HEADER:  # an encrypted database has no SQLite header
                 return []
@@ -31,6 +31,12 @@ def completion_words(kind: str, home: str | None) -> list[str]:
             return list_names(connection, kind)
     except Exception:  # damaged file, bad setting or unknown kind: completion must fail silently
         return []
+
+
+def _home(home: str | None, app: str | None) -> Path:
+    if app:
+        return app_home(app)
+    return Path(home).expanduser().absolute() if home else default_home()
 
 
 def _database(home: Path) -> Path:

@@ -1,6 +1,6 @@
 """Commands, options and arguments as frozen values, extracted from the argparse parsers.
 
-Manual pages and completion scripts are built from this tree, so they cannot drift from the program.
+The manual pages and the command reference are built from this tree, so they cannot drift from the program.
 """
 
 from __future__ import annotations
@@ -13,8 +13,6 @@ from meshnode.cli.help.formatter import GLOBAL, first_clause
 from meshnode.cli.main import command_parser, main_parser
 from meshnode.cli.registry import COMMANDS
 
-MANY = ("*", "+")
-
 
 @dataclass(frozen=True, slots=True)
 class Option:
@@ -22,7 +20,6 @@ class Option:
 
     flags: tuple[str, ...]
     value: str | None
-    choices: tuple[str, ...]
     about: str
     shared: bool  # a global option
 
@@ -30,9 +27,7 @@ class Option:
 @dataclass(frozen=True, slots=True)
 class Argument:
     name: str
-    choices: tuple[str, ...]
     about: str
-    many: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,8 +75,6 @@ def _command(
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             commands = tuple(_command(sub, (*words, name), first_clause(sub)) for name, sub in action.choices.items())
-        elif action.help == argparse.SUPPRESS:
-            continue
         elif action.option_strings:
             options.append(_option(action, shared=action.dest in GLOBAL))
         else:
@@ -95,13 +88,13 @@ def _option(action: argparse.Action, *, shared: bool) -> Option:
     choices = tuple(str(each) for each in action.choices or ())
     placeholder = _metavar(action) or "|".join(choices) or action.dest.upper()
     value = None if action.nargs == 0 else placeholder
-    return Option(tuple(action.option_strings), value, choices, _about(action), shared)
+    return Option(tuple(action.option_strings), value, _about(action), shared)
 
 
 def _argument(action: argparse.Action) -> Argument:
     choices = tuple(str(each) for each in action.choices or ())
     name = _metavar(action) or ("|".join(choices) if choices else action.dest.upper())
-    return Argument(name, choices, _about(action), many=action.nargs in MANY)
+    return Argument(name, _about(action))
 
 
 def _metavar(action: argparse.Action) -> str:
