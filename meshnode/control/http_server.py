@@ -1,4 +1,8 @@
-"""Serves an ASGI application on a listening socket, in the node's event loop."""
+"""Serves an ASGI application on a listening socket, in the node's event loop, with uvicorn's HTTP protocol.
+
+`uvicorn.Server` would take an embedding application's signals and write to its log, keep an idle node awake by polling,
+and let silent connections use up the file descriptors that peers and the database need.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +18,7 @@ import h11
 import uvicorn
 from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
+from uvicorn.server import ServerState
 
 from meshnode.api.json_values import to_json
 from meshnode.control.requests import encode_error
@@ -28,31 +33,41 @@ LOG = logging.getLogger("meshnode.control")
 
 CONNECTIONS: Final = 64  # concurrent connections, including streams
 HEAD_S: Final = 10.0  # time for an idle connection to send a complete request head
-KNOWN: Final = "meshnode.known"  # scope key: whether the client is authenticated; True if absent
-STALLED_S: Final = 60.0  # a client that has not read for this long can be evicted
 
 
 @asynccontextmanager
 async def serve_http(app: ASGIApp, listener: socket.socket, stopping: asyncio.Event) -> AsyncIterator[None]:
     """Serve requests inside the context. Sets `stopping` on exit so that long responses can end."""
-    config = _Config(
-        app,
-        interface="asgi3",
-        loop="none",
-        http=LimitedConnection,
-        ws="none",
-        lifespan="off",
-        server_header=False,
-        date_header=False,  # keeping it current would take a task
-        proxy_headers=False,
+    config = _Config(app, interface="asgi3", http=LimitedConnection, ws="none", lifespan="off", proxy_headers=False)
+    config.load()  # imports more of uvicorn, which must not happen later in the background
+    state = ServerState()
+    loop = asyncio.get_running_loop()
+    server = await loop.create_server(
+        lambda: LimitedConnection(config, state, {}), sock=listener, backlog=config.backlog
     )
-    server = _Server(config)
-    await server.start(listener)
     try:
         yield
     finally:
         stopping.set()
-        await server.shutdown([listener])
+        server.close()
+        await _close_connections(state)
+
+
+async def _close_connections(state: ServerState) -> None:
+    """Give active requests SHUTDOWN_S to finish, then close their connections."""
+    connections = [each for each in state.connections if isinstance(each, LimitedConnection)]
+    for connection in connections:
+        connection.shutdown()
+    unfinished = {connection.lost for connection in connections} | state.tasks
+    if unfinished:
+        _, unfinished = await asyncio.wait(unfinished, timeout=SHUTDOWN_S)
+    for connection in connections:
+        if not connection.lost.done():
+            connection.give_up()
+    for task in state.tasks:
+        task.cancel()
+    if unfinished:
+        await asyncio.wait(unfinished, timeout=SHUTDOWN_S)
 
 
 def loopback_listener(port: int = 0, setting: str = "") -> socket.socket:
@@ -81,42 +96,6 @@ class _Config(uvicorn.Config):
         pass
 
 
-class _Server(uvicorn.Server):
-    """A uvicorn server that leaves signals and logging to the application.
-
-    It has no main loop, because uvicorn's polling, ten times a second, would be a third of an idle node's work.
-    """
-
-    async def start(self, listener: socket.socket) -> None:
-        """Begin to accept connections. Unlike uvicorn's `serve`, this installs no signal handlers."""
-        self.config.load()
-        self.lifespan = self.config.lifespan_class(self.config)
-        await self.startup([listener])
-
-    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
-        """Give active requests SHUTDOWN_S to finish, then close their connections.
-
-        Uvicorn's version cancels them without a response and logs each as an error.
-        """
-        for server in self.servers:
-            server.close()
-        for listener in sockets or ():
-            listener.close()
-        state = self.server_state
-        connections = [connection for connection in state.connections if isinstance(connection, LimitedConnection)]
-        for connection in connections:
-            connection.shutdown()
-        unfinished = {asyncio.ensure_future(connection.lost.wait()) for connection in connections} | state.tasks
-        if unfinished:
-            _, unfinished = await asyncio.wait(unfinished, timeout=SHUTDOWN_S)
-        for connection in [connection for connection in connections if connection in state.connections]:
-            connection.give_up()  # still open after the timeout
-        for task in unfinished:
-            task.cancel()
-        if unfinished:
-            await asyncio.wait(unfinished, timeout=SHUTDOWN_S)
-
-
 class ServerLogger(logging.Logger):
     """Forwards uvicorn's internal errors to our log. Malformed requests are answered but not logged.
 
@@ -133,22 +112,18 @@ class ServerLogger(logging.Logger):
 class LimitedConnection(H11Protocol):
     """An HTTP connection that enforces the limit and timeouts.
 
-    It is *idle* while it waits for a request, and *stalled* while its client does not read the response. `cycle` is
-    uvicorn's state of the latest request.
-
-    The limits keep a faulty local program from using up file descriptors that peers and the database need. Errors sent
-    before a request is parsed have the same JSON form as operation errors.
+    Errors sent before a request is parsed have the same JSON form as operation errors. `cycle` is uvicorn's state of
+    the latest request.
     """
 
     _idle_timer: asyncio.TimerHandle | None = None
-    _idle_since = 0.0  # when it began to wait for a request
-    _stalled_since: float | None = None
+    _waiting_since = 0.0  # when it last began to wait for its client to send a request, or to read a response
 
     def __init__(self, *args: Any, **named: Any) -> None:
         super().__init__(*args, **named)
         self.logger = ServerLogger("meshnode.control", logging.ERROR)
         self.access_log = False  # uvicorn turns it on if the application has a log handler
-        self.lost = asyncio.Event()
+        self.lost: asyncio.Future[None] = self.loop.create_future()
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
@@ -160,7 +135,7 @@ class LimitedConnection(H11Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
         self._cancel_idle_timer()
-        self.lost.set()
+        self.lost.set_result(None)
 
     def data_received(self, data: bytes) -> None:
         if self.transport.is_closing():
@@ -174,11 +149,7 @@ class LimitedConnection(H11Protocol):
 
     def pause_writing(self) -> None:
         super().pause_writing()
-        self._stalled_since = self.loop.time()
-
-    def resume_writing(self) -> None:
-        super().resume_writing()
-        self._stalled_since = None
+        self._waiting_since = self.loop.time()
 
     def shutdown(self) -> None:
         """Finish a fully received request; otherwise close the connection."""
@@ -204,7 +175,7 @@ class LimitedConnection(H11Protocol):
             self._cancel_idle_timer()
         elif self._idle_timer is None and not self.transport.is_closing():
             timeout_error = UsageError(f"no request was received within {HEAD_S:.0f} seconds")
-            self._idle_since = self.loop.time()
+            self._waiting_since = self.loop.time()
             self._idle_timer = self.loop.call_later(HEAD_S, self._reject, 408, timeout_error)
 
     def _cancel_idle_timer(self) -> None:
@@ -212,28 +183,15 @@ class LimitedConnection(H11Protocol):
             self._idle_timer.cancel()
             self._idle_timer = None
 
-    def _grace_s(self) -> float:
-        """Return how long this client may stall before eviction. Unauthenticated clients get no grace period."""
-        return STALLED_S if self.scope is None or self.scope.get(KNOWN, True) else 0.0
-
     def _evict_one(self) -> bool:
-        """Evict the longest-idle connection, or else the longest-stalled one. Return whether one was evicted."""
+        """Evict the connection that has waited longest for its client. Return False if none is waiting."""
         connections = [each for each in self.connections if isinstance(each, LimitedConnection)]
-        idle = [each for each in connections if each._idle_timer is not None]
-        if idle:
-            oldest = min(idle, key=lambda each: each._idle_since)
-            oldest._cancel_idle_timer()
-            self.connections.discard(oldest)  # free the slot now, before `connection_lost` runs
-            oldest.transport.abort()
-            return True
-        overdue = {
-            each: each._stalled_since
-            for each in connections
-            if each._stalled_since is not None and self.loop.time() - each._stalled_since >= each._grace_s()
-        }
-        if not overdue:
+        waiting = [each for each in connections if each._idle_timer is not None or each.flow.write_paused]
+        if not waiting:
             return False
-        min(overdue, key=lambda each: overdue[each]).transport.abort()
+        oldest = min(waiting, key=lambda each: each._waiting_since)
+        self.connections.discard(oldest)  # free the slot now, before `connection_lost` runs
+        oldest.transport.abort()
         return True
 
     def _reject(self, status: int, error: MeshError) -> None:

@@ -221,7 +221,6 @@ async def test_connection_count_is_limited(api: Api, monkeypatch: pytest.MonkeyP
 
 async def test_stalled_client_is_evicted(api: Api, node: MemoryNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_server, "CONNECTIONS", 1)
-    monkeypatch.setattr(http_server, "STALLED_S", 0.0)
     stalled = asyncio.Event()
     pause = LimitedConnection.pause_writing
 

@@ -18,7 +18,6 @@ from starlette.responses import HTMLResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshnode.codec.digest import blake3_256
-from meshnode.control.http_server import KNOWN
 
 TICKET_S: Final = 60.0  # ticket lifetime
 TICKETS: Final = 8  # most open tickets; the oldest is evicted
@@ -165,7 +164,6 @@ class Guard:
             return
         headers = Headers(scope=scope)
         session = next((each for each in sessions_in(headers, self._port) if self._sessions.renew(each)), None)
-        scope[KNOWN] = session is not None  # a stalled connection without a session can be evicted at once
         request = RequestFacts(
             method=scope["method"],
             path=scope["path"],
