@@ -10,10 +10,10 @@ import argparse
 import asyncio
 import os
 import sys
-import threading
 from collections.abc import Mapping
 
 from meshnode.errors import UsageError
+from meshnode.util.tasks import start_in_daemon_thread
 
 LAST_AUTHORITY_WARNING = "It is the last authority: afterwards only the recovery key can add or retire devices."
 _LINE_BYTES = 1000  # maximum length of an answer
@@ -60,21 +60,9 @@ async def ask_async(question: str) -> bool | None:
     Cancellation leaves the question on screen.
     """
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
-    loop = asyncio.get_running_loop()
-    answered: asyncio.Future[bytes] = loop.create_future()
-
-    def settle(line: bytes) -> None:
-        if not answered.done():
-            answered.set_result(line)
-
-    def read() -> None:
-        line = _read_line()
-        if not loop.is_closed():
-            loop.call_soon_threadsafe(settle, line)
-
-    threading.Thread(target=read, daemon=True).start()
+    line = start_in_daemon_thread(_read_line, "meshnode-prompt")
     try:
-        return _answer(await answered)
+        return _answer(await asyncio.wrap_future(line))
     except asyncio.CancelledError:
         print(file=sys.stderr)
         raise

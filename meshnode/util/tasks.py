@@ -6,6 +6,7 @@ import asyncio
 import contextvars
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
 from math import inf
 from typing import Any, TypeVar
@@ -81,6 +82,21 @@ def start_in_thread(work: Callable[[], T]) -> asyncio.Future[T]:
         except RuntimeError:
             has_failed = True
             raise
+
+
+def start_in_daemon_thread(work: Callable[[], T], name: str) -> Future[T]:
+    """Start a call that may hang. In an executor, it would hold up other work and delay the process's exit."""
+    result: Future[T] = Future()
+    result.set_running_or_notify_cancel()  # a waiter that gives up must not cancel it for the others
+
+    def run() -> None:
+        try:
+            result.set_result(work())
+        except BaseException as error:
+            result.set_exception(error)
+
+    threading.Thread(target=run, name=name, daemon=True).start()
+    return result
 
 
 async def run_in_thread_shielded(work: Callable[[], T]) -> T:

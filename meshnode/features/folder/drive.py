@@ -10,14 +10,17 @@ import time
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from threading import Thread
 from typing import Any, Final, TypeVar
+
+from meshnode.util.tasks import start_in_daemon_thread
 
 T = TypeVar("T")
 
 PATIENCE_S: Final = 10.0
 NO_ANSWER: Final = "its drive does not answer"
+_THREAD: Final = "meshnode-drive"
 
 
 class Drive:
@@ -35,19 +38,12 @@ class Drive:
 
     def call(self, work: Callable[..., T], *arguments: object, timeout_s: float | None = None) -> T:
         """Block until `work` returns. Raises TimeoutError after `timeout_s`, or once the drive is abandoned."""
-        result: Future[T] = Future()
-
-        def run() -> None:
-            try:
-                result.set_result(work(*arguments))
-            except BaseException as error:
-                result.set_exception(error)
-
-        if not self._abandoned.done():
-            self._called_at = time.monotonic()
-            Thread(target=run, name="meshnode-drive", daemon=True).start()
-            wait([result, self._abandoned], timeout_s, FIRST_COMPLETED)
-            self._called_at = None
+        if self._abandoned.done():
+            raise TimeoutError(errno.ETIMEDOUT, NO_ANSWER)
+        self._called_at = time.monotonic()
+        result = start_in_daemon_thread(partial(work, *arguments), _THREAD)
+        wait([result, self._abandoned], timeout_s, FIRST_COMPLETED)
+        self._called_at = None
         if not result.done():
             raise TimeoutError(errno.ETIMEDOUT, NO_ANSWER)
         return result.result()
@@ -55,7 +51,7 @@ class Drive:
     def clean_up(self, work: Callable[[], None]) -> None:
         """Call `work` like `call`, but if the drive is abandoned, leave it to run whenever the drive allows."""
         if self._abandoned.done():
-            Thread(target=work, name="meshnode-drive", daemon=True).start()
+            start_in_daemon_thread(work, _THREAD)
         else:
             with suppress(TimeoutError):
                 self.call(work)

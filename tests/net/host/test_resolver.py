@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from support.command import run_code
 from support.quic import ALICE, CAROL, station
 
 from meshnode.errors import TransportError
@@ -83,3 +84,18 @@ async def test_a_dead_address_delays_a_dial_only_briefly() -> None:
 async def test_an_invalid_name_raises_transport_error() -> None:
     with pytest.raises(TransportError, match="unknown host name"):
         await HostResolver().resolve("a..b", 4747, 5)
+
+
+async def test_a_hung_lookup_does_not_delay_exit() -> None:
+    code = """
+import asyncio, threading
+from meshnode.errors import TransportError
+from meshnode.net.host.resolver import HostResolver
+
+try:
+    asyncio.run(HostResolver(lambda *_, **__: threading.Event().wait()).resolve("nas", 4747, 0.01))
+except TransportError as error:
+    print(error)
+"""
+    ended = await run_code(code)
+    assert (ended.code, ended.out, ended.err) == (0, "nas:4747: the name was not resolved within 0.01 s\n", "")
