@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+from xml.etree import ElementTree
 
 import msgspec
 import pytest
@@ -13,18 +13,17 @@ from support.dashboard import peer
 from meshnode.api.views.members import is_only_authority
 from meshnode.api.views.pairing import InvitedView
 from meshnode.control.web.display import roster
-from meshnode.control.web.display.qr import QUIET, qr_of
+from meshnode.control.web.display.qr import qr_of
 from meshnode.control.web.display.texts import left
 from meshnode.control.web.page_context import KEPT, Invites
 
 
-def test_qr_path_matches_the_matrix() -> None:
+def test_the_qr_code_is_black_on_white_and_scales_with_its_quiet_zone() -> None:
     text = "meshnode-invite:" + "abcdefghijklmnop234567" * 12
-    code = qr_of(text)
-    drawn = [[0] * code.size for _ in range(code.size)]
-    for x, y, width in re.findall(r"M(\d+) (\d+)h(\d+)v1h-\d+z", code.path):
-        drawn[int(y)][int(x) : int(x) + int(width)] = [1] * int(width)
-    assert drawn == [list(row) for row in segno.make(text.upper(), error="l").matrix_iter(border=QUIET)]
+    drawing = ElementTree.fromstring(qr_of(text))
+    size, _ = segno.make(text.upper(), error="l").symbol_size(border=4)
+    assert (drawing.get("viewBox"), drawing.get("width")) == (f"0 0 {size} {size}", None)
+    assert [(path.get("fill"), path.get("stroke")) for path in drawing] == [("#fff", None), (None, "#000")]
 
 
 def test_member_states_and_ranks_have_labels() -> None:
