@@ -225,14 +225,6 @@ async def restart(mesh: Mesh, device: Device, chance: Chance) -> None:
     mesh.did(device, "starts")
 
 
-async def upgrade(mesh: Mesh, _device: Device, _chance: Chance) -> None:
-    for device in list(mesh.not_upgraded):
-        await device.stop()
-        mesh.not_upgraded.remove(device)
-        await device.start()
-        mesh.did(device, "upgrades")
-
-
 async def crash(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Kill a node while it captures, sends, receives or checks out a write."""
     await device.start()

@@ -411,11 +411,11 @@ def _insert(db: sqlite3.Connection, table: str, row: dict[str, object]) -> bool:
 
 
 async def same_conflicts(state: State) -> Findings:
-    """Every device lists the same conflicts, unless one ran an earlier release."""
+    """Every device lists the same conflicts."""
     listed = {device: {each.id: each for each in state.open_conflicts(device)} for device in state.mesh.members}
     # These depend on what one file held earlier, which no remaining event records.
     per_file = ("value", "cycle") if state.mesh.has("eviction") else ("value",)
-    for one, other in () if state.mesh.has("upgrade") else permutations(listed, 2):
+    for one, other in permutations(listed, 2):
         for each in listed[one].values():
             if each.kind in per_file or each.id in listed[other]:
                 continue

@@ -68,7 +68,6 @@ class Mesh:
         self.shared_folder = SharedFolder()
         self.members: list[Device] = []
         self.awaiting_merge: set[Device] = set()  # they paired late, and no `wait` has succeeded since
-        self.not_upgraded = self.devices[-1:] if self.has("upgrade") else []
         self.cuts: set[frozenset[Device]] = set()
         self.synced_ms = 0  # when `wait` last succeeded on every device, or 0 if one has joined since
         self.synced_step = -1

@@ -60,7 +60,6 @@ ACCIDENT_FEATURES: Final = {
     "eviction": {"evict": 4, "sync": 3},
     "clocks": {"set_clock": 3},
     "retirement": {"retire": 1},
-    "upgrade": {"upgrade": 3},  # of two devices, one starts with a release that has no ancestry
 }
 # Each "up to date" is checked. Asking for the status hastens a capture, so half of the runs do without.
 STATUS_FEATURES: Final[dict[str, dict[str, int]]] = {"status": {}}
@@ -72,8 +71,6 @@ RARE: Final = ("typed", "turns")  # half as likely as the others, because they e
 EXCLUDED_BY: Final = {
     "typed": {"migrations", "blobs", "dangling", "profile", "turns"},
     "turns": {"resolution", "undo", "folder"},  # a plain file has no conflicts and no undo
-    # Earlier releases can lose a conflict in these, and lack the others.
-    "upgrade": {"backups", "repair", "late_join", "relay", "profile", "folder", "reader", "retirement"},
 }
 
 
@@ -116,7 +113,7 @@ def plan_of(
         features=tuple(features),
         steps=tuple(each for each in every if steps is None or each[0] in steps),
         is_shortened=steps is not None,
-        devices=2 if "upgrade" in features else devices,
+        devices=devices,
         job_s=chance.pick((0.0002, 0.001, 0.005)),
         latency_s=chance.pick((0.001, 0.005, 0.04)),
         batch_events=chance.pick((128, 128, 1, 3)),

@@ -13,7 +13,6 @@ from pathlib import Path
 
 from sim.apps import actions
 from sim.apps.checkers import CHECKERS
-from sim.apps.earlier_release import earlier_releases
 from sim.apps.good_states import checking_states
 from sim.apps.mesh import Finding, Mesh
 from sim.apps.observer import Observer
@@ -71,7 +70,7 @@ def run(plan: Plan, script: Script = random_steps, tell: Callable[[str], None] |
     with memory_folder() as folder, remembered_signatures(), sandbox.entered(), closing(sandbox.loop) as loop:
         mesh = Mesh(plan, sandbox, Path(folder), tell)
         observing = Observer(mesh).watching() if mesh.has("observer") else nullcontext()
-        with logged_errors(mesh), earlier_releases(mesh), observing, checking_states(mesh):
+        with logged_errors(mesh), observing, checking_states(mesh):
             loop.run_until_complete(_run(mesh, script))
     return Outcome(plan, mesh.findings, mesh.happened)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -136,18 +135,11 @@ class Sandbox:
             "meshnode.features.tables.base_edits.INLINE_MERGE_CHARACTERS": PAYLOAD_BYTES,
             "meshnode.sync.send_window.SendWindow.events": self._plan.batch_events,
             "meshnode.engine.delivery.catch_up.CATCH_UP_BACKLOG": self._plan.catch_up_backlog,
-            **_in_delivery("LIVE_BACKLOG", self._plan.live_backlog),
-            **_in_delivery("LIVE_WAITING", min(LIVE_WAITING, self._plan.live_backlog)),
-            **_in_delivery("LIVE_EVENTS", min(LIVE_EVENTS, self._plan.live_backlog)),
+            "meshnode.engine.delivery.staging.LIVE_BACKLOG": self._plan.live_backlog,
+            "meshnode.engine.delivery.staging.LIVE_EVENTS": min(LIVE_EVENTS, self._plan.live_backlog),
+            "meshnode.engine.delivery.live_events.LIVE_EVENTS": min(LIVE_EVENTS, self._plan.live_backlog),
+            "meshnode.engine.delivery.live_events.LIVE_WAITING": min(LIVE_WAITING, self._plan.live_backlog),
         }
-
-
-def _in_delivery(limit: str, value: int) -> dict[str, int]:
-    """Replace a limit in each delivery module that imports it, so that the simulator also runs earlier releases."""
-    modules = [name for name in sys.modules if name.startswith("meshnode.engine.delivery.")]
-    found = {f"{name}.{limit}": value for name in modules if hasattr(sys.modules[name], limit)}
-    assert found, limit
-    return found
 
 
 class _Watch(DatabaseWatch):

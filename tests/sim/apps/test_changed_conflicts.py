@@ -109,20 +109,20 @@ def test_the_history_passes(script):
 
 
 @pytest.mark.parametrize("prefer", ["a", "b"])
-def test_a_conflict_from_before_an_upgrade_ends_on_both_devices(prefer):
+def test_deciding_one_column_leaves_the_conflict_about_another(prefer):
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id) VALUES (1)")
         await act(mesh, a, "sync", "cut")
         await mesh.execute(a, "UPDATE t0 SET w = 1, a = 'v1'")
         await mesh.execute(b, "UPDATE t0 SET w = 2, a = 'v2'")
-        await act(mesh, a, "sync", "upgrade", "sync")
+        await act(mesh, a, "sync")
         (conflict,) = (each for each in await a.node.conflicts() if each.column == "w")
         await choose(mesh, b, conflict, prefer)
         await act(mesh, a, "sync")
         assert [each.column for each in await a.node.conflicts()] == ["a"]
 
-    assert play(script, "upgrade").findings == []
+    assert play(script).findings == []
 
 
 async def orphan_whose_parent_is_deleted_again(mesh):
@@ -264,7 +264,7 @@ def test_the_oracle_follows_a_chosen_edit_to_a_new_key_at_which_another_tag_has_
     assert play(script, schema=TEXT_KEYS).findings == []
 
 
-def test_without_ancestry_a_delete_is_in_conflict_with_each_edit_of_other_columns():
+def test_a_delete_is_in_conflict_with_each_edit_of_other_columns():
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
@@ -277,10 +277,10 @@ def test_without_ancestry_a_delete_is_in_conflict_with_each_edit_of_other_column
         await act(mesh, a, "sync")
         assert {value for each in await a.node.conflicts() for value in each.theirs.value.values()} == {"v2", "v3"}
 
-    assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
+    assert play(script, schema=TEXT_KEYS).findings == []
 
 
-def test_without_ancestry_inserting_a_key_again_keeps_the_edit_that_lost_to_its_delete():
+def test_inserting_a_key_again_keeps_the_edit_that_lost_to_its_delete():
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
@@ -289,10 +289,10 @@ def test_without_ancestry_inserting_a_key_again_keeps_the_edit_that_lost_to_its_
         await asyncio.sleep(1)
         await mesh.execute(b, "DELETE FROM t0")
         await asyncio.sleep(1)
-        await send_bundle(mesh, b, a)  # without an ack, b cannot tell whether a has seen the delete
+        await send_bundle(mesh, b, a)
         await a.flush()
         await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v3')")
         await act(mesh, a, "sync")
-        assert {"a": "v2"} in [each.theirs.value for each in await b.node.conflicts()]
+        assert {"a": "v2"} in [side.value for each in await b.node.conflicts() for side in (each.ours, each.theirs)]
 
-    assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
+    assert play(script, schema=TEXT_KEYS).findings == []

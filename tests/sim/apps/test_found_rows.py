@@ -81,7 +81,7 @@ def test_a_restored_row_that_was_compacted_is_not_matched_with_a_later_one_under
     assert play(script, "compaction", "history_days").findings == []
 
 
-def test_an_earlier_releases_write_that_arrives_while_the_file_is_released_is_a_conflict():
+def test_a_write_that_arrives_while_the_file_is_released_is_a_conflict():
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES ('k', 'v1')")
@@ -96,7 +96,7 @@ def test_an_earlier_releases_write_that_arrives_while_the_file_is_released_is_a_
         await act(mesh, a, "sync")
         assert [(each.ours.value, each.theirs.value) for each in await a.node.conflicts()] == [("v2", "v3")]
 
-    assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
+    assert play(script, schema=TEXT_KEYS).findings == []
 
 
 def test_an_edit_of_a_restored_file_is_signed_although_a_newer_version_has_written_the_cell_later():

@@ -240,7 +240,7 @@ def test_a_file_without_its_store_has_not_seen_an_edit_just_because_that_predate
     assert play(script).findings == []
 
 
-def test_an_earlier_release_overwrites_an_event_that_has_waited_through_a_compaction():
+def test_an_insert_overwrites_an_event_that_has_waited_through_a_compaction():
     async def script(mesh):
         a, b = mesh.members
         await act(mesh, b, "fill_quota")
@@ -252,7 +252,7 @@ def test_an_earlier_release_overwrites_an_event_that_has_waited_through_a_compac
         await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES ('k', 'v2')")
         await b.flush()
 
-    assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
+    assert play(script, schema=TEXT_KEYS).findings == []
 
 
 def test_a_released_file_keeps_the_identity_of_an_edited_row_after_its_store_is_lost():
@@ -404,7 +404,7 @@ def test_a_write_from_the_backup_does_not_let_later_ones_replace_lost_writes():
     assert play(script, schema=TEXT_KEYS).findings == []
 
 
-def test_an_inferred_conflict_with_a_delete_keeps_a_large_value_of_an_earlier_write():
+def test_a_conflict_with_a_delete_keeps_a_large_value_of_an_earlier_write():
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
@@ -420,7 +420,7 @@ def test_an_inferred_conflict_with_a_delete_keeps_a_large_value_of_an_earlier_wr
         for device in (a, b):
             await act(mesh, device, "sync", "compact")
 
-    assert play(script, "upgrade", schema=TEXT_KEYS).findings == []
+    assert play(script, schema=TEXT_KEYS).findings == []
 
 
 def test_evict_does_not_trust_the_progress_reports_in_a_backup():

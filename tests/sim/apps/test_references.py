@@ -130,27 +130,6 @@ def test_a_reused_id_in_a_released_file_is_the_same_as_a_replaced_row(rewrite):
     assert play(script, schema=Schema(TABLES, [])).findings == []
 
 
-@pytest.mark.parametrize("preferred", ["ours", "theirs"])
-def test_a_chosen_value_follows_its_row_to_a_new_key_without_ancestry(preferred):
-    async def script(mesh):
-        a, b = mesh.members
-        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
-        await act(mesh, a, "sync", "cut")
-        await mesh.execute(a, "UPDATE t0 SET a = 'v2', b = 'v3'")
-        await mesh.execute(b, "UPDATE t0 SET a = 'v4', b = 'v5'")
-        await act(mesh, a, "sync")
-        await mesh.execute(a, "UPDATE t0 SET id = 2")
-        await act(mesh, a, "sync")
-        for conflict in await a.node.conflicts():
-            await choose(mesh, a, conflict, getattr(conflict, preferred).name)
-        await act(mesh, a, "sync")
-        expected = (2, "v2", "v3") if preferred == "ours" else (2, "v4", "v5")
-        assert [(row["id"], row["a"], row["b"]) for row in mesh.rows(b)["t0"]] == [expected]
-        assert await a.node.conflicts() == []
-
-    assert play(script, "upgrade").findings == []
-
-
 def test_a_reference_that_waits_for_a_migration_does_not_give_its_parent_to_the_earlier_id():
     async def script(mesh):
         a, b = mesh.members
@@ -373,7 +352,7 @@ def test_a_reference_that_lost_before_it_was_signed_keeps_its_parent():
 
 
 @pytest.mark.parametrize("accident", ["cut", "release"])
-def test_an_equal_reference_to_another_row_is_a_conflict_without_ancestry(accident):
+def test_an_equal_reference_to_another_row_is_a_conflict(accident):
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (1, 'v1')")
@@ -386,4 +365,4 @@ def test_an_equal_reference_to_another_row_is_a_conflict_without_ancestry(accide
         await act(mesh, b, "sync")
         assert "r0" in [each.column for each in await b.node.conflicts()]
 
-    assert play(script, "upgrade").findings == []
+    assert play(script).findings == []

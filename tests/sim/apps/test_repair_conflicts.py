@@ -88,7 +88,7 @@ def test_a_new_child_brings_back_a_parent_whose_key_differs_in_case():
     assert play(script, schema=Schema([Table("nocase", ("t0", "t0"))] * 2, [])).findings == []
 
 
-def test_a_restored_parent_keeps_a_losing_edit_without_ancestry():
+def test_a_restored_parent_keeps_a_losing_edit():
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES (1, 'v1')")
@@ -99,7 +99,7 @@ def test_a_restored_parent_keeps_a_losing_edit_without_ancestry():
             await b.flush()
         await mesh.execute(a, "UPDATE t0 SET b = 'v4'")
 
-    assert play(script, "upgrade").findings == []
+    assert play(script).findings == []
 
 
 def test_wait_covers_a_repair_that_needs_the_watermark_of_the_deleter(monkeypatch):
