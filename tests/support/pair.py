@@ -9,11 +9,15 @@ from __future__ import annotations
 import sqlite3
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.apply.local_writes import write_changes
+from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.signature_verification import verify_untrusted
@@ -27,7 +31,6 @@ from meshnode.model.hlc import Hlc, tick
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
-from meshnode.model.verdict import ValidationResult
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.stored_events import load
@@ -96,6 +99,7 @@ class Node:
                 meta.write(tx, meta.INCARNATION, bytes([self.number]) * 16)
         env = Environment(self.time.wall_ms, self.time.random_bytes, sqlite3)
         self.context = Context(database, env, self.key, load_membership)
+        self.context.transact(partial(ancestry_periods.announce, self.context))
 
     def crash(self) -> None:
         """Simulate a crash and restart, which loses memory and connections but keeps the database."""
@@ -139,6 +143,7 @@ class Node:
         """Add records obtained out of band."""
         with self.context.transaction() as tx:
             add_records(self.context, tx, records, peer=None)
+            ancestry_periods.announce(self.context, tx)  # only a member can
         self.grew()
 
     def create_notes(self) -> None:
@@ -185,18 +190,21 @@ class Node:
         )
 
     def write(self, row: str, title: str | None, *, table: tuple[str, str] = NOTES) -> Event:
-        """Write one event and notify the sessions."""
-        event: list[Event] = []
+        """Write one row as the API does, with its ancestry, and notify the sessions."""
+        change = LocalChange(*table, {"id": row}, None if title is None else {"title": title}, missing_ok=True)
 
-        def work(tx: Tx) -> list[ValidationResult]:
-            self.context.clock = tick(self.context.clock, self.time.now_ms)
-            event[:] = [self.event(row, title, table=table, hlc=self.context.clock)]
-            checked = verify_untrusted([event[0].data], self.context.snapshot)
-            return commit_events(self.context, tx, checked, author_stream=True, scope=Scope())
+        def work(tx: Tx) -> Event:
+            if self.context.tables.named(tx, *table).registered:
+                return write_changes(self.context, tx, [change])[0]
+            # The API refuses a table that does not exist. It has no rows, so the default ancestry is right.
+            event = self.event(row, title, table=table, hlc=self.context.tick(self.time.now_ms))
+            checked = verify_untrusted([event.data], self.context.snapshot)
+            commit_events(self.context, tx, checked, author_stream=True, scope=Scope())
+            return event
 
-        self.context.transact(work)
+        event = self.context.transact(work)
         self.grew()
-        return event[0]
+        return event
 
     def grew(self, but: SyncSession | None = None) -> None:
         """Notify every session except `but` that the log has grown."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from contextlib import closing, contextmanager
+from functools import partial
 from itertools import permutations
 
 from meshnode.engine.conflicts import conflict_store
@@ -20,15 +21,11 @@ from meshnode.features.conflicts.conflict_queries import stored_conflicts
 from meshnode.features.conflicts.plans import Pick, Plan, Scope
 from meshnode.features.integrity.check_adopted import check_adopted
 from meshnode.features.integrity.findings import Findings
-from meshnode.model.ack_ranges import ORDERED, AckRange
 from meshnode.model.tokens import plain_name, without_internal
-from meshnode.store.delivery import ack_history
-from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.stored_events import load
 from meshnode.store.tables import adopted_files, file_rows
-from meshnode.wire.stream_state import PATH
 from support.engines import Bench
 from support.mesh_context import TestTime
 from support.records import FOUNDER, role, site_key, vouch
@@ -46,6 +43,7 @@ class Device:
     def __init__(self, folder, number, time):
         self.number, self.time = number, time
         self.bench = Bench(folder, own=number, time=time, name=f"store-{number}.db")
+        self.bench.engine.context.transact(partial(ancestry_periods.announce, self.bench.engine.context))
         self.path, self.home = folder / f"app-{number}.db", folder
         self.functions = {}  # the application's own SQL functions
         self.collations = {}
@@ -185,14 +183,6 @@ class Device:
             self.received[author.number] = events[-1][0]
         return len(events)
 
-    def acknowledge(self, author):
-        """Tell an author which of its events have arrived, so that it knows that later writes came after them."""
-        site, context = self.bench.key.site, author.bench.engine.context
-        acked = AckRange(0, self.received.get(author.number, 0), self.bench.engine.context.clock, ORDERED)
-        context.transact(
-            lambda tx: ack_history.add(tx, Stream(site, context.sites.number(tx, site), PATH), [acked], (1, 1))
-        )
-
     def check(self):
         """Return what `meshnode check` finds in the file."""
         findings = Findings()
@@ -208,6 +198,19 @@ class Device:
         """Return the conflicts that the file has recorded, listed or joined, the last changed first."""
         where = "detail NOT NULL AND (? OR status = 'open') ORDER BY change DESC"
         return self.bench.read(conflict_store.select, where, everything)
+
+    def listed(self):
+        """Return the open conflicts that a user sees, whether the file recorded them or they follow from ancestry."""
+        return self.bench.read(lambda tx: stored_conflicts(tx, None, None, everything=False, limit=10_000))
+
+    def choices(self):
+        """Return the column and the value of both sides of each listed conflict."""
+        return [(each.column, side.value) for each in self.listed() for side in each.sides]
+
+    def choose(self, value):
+        """Resolve the one listed conflict that offers this value, in its favor."""
+        (conflict,) = (each for each in self.listed() if value in (each.ours.value, each.theirs.value))
+        self.resolve(conflict, first=conflict.ours.value == value)
 
     def open_deletes(self):
         """Return the open conflicts between a delete's event and others, listed or joined."""
@@ -241,10 +244,9 @@ def adopted(folder, schema, rows="", count=2, **request):
 
 
 def with_profile(folder, schema, profile, rows="", count=2):
-    """Do what `adopted` does, with a profile, and with ancestry so that the devices list the same conflicts."""
+    """Do what `adopted` does, with a profile."""
     made = devices(folder, count)
     for device in made:
-        device.transact(ancestry_periods.announce)
         device.do(schema + ";" + (rows if device is made[0] else ""))
         device.adopt(profile=profile)
     sync(*made)
@@ -255,7 +257,6 @@ def used_separately(folder, schema, profile, *rows):
     """Return a device for each script of rows. The later ones have merged their files into the first one's."""
     made = devices(folder, len(rows))
     for at, device in enumerate(made):
-        device.transact(ancestry_periods.announce)
         device.do(f"{schema}; {rows[at]}")
         for earlier in made[:at]:
             device.receive(earlier)
@@ -290,20 +291,13 @@ def open_conflicts(*members):
 def contested(members):
     """Sync, and return the values of the cells in open conflicts."""
     sync(*members)
-    found = (
-        device.bench.read(lambda tx: stored_conflicts(tx, None, None, everything=False, limit=10_000))
-        for device in members
-    )
-    return {side.value for listed in found for each in listed if each.column for side in (each.ours, each.theirs)}
+    return {value for device in members for column, value in device.choices() if column}
 
 
 def listed(members):
     """Sync, and return the conflicts that the first device lists, which must be those of every device."""
     sync(*members)
-    first, *others = (
-        device.bench.read(lambda tx: stored_conflicts(tx, None, None, everything=False, limit=10_000))
-        for device in members
-    )
+    first, *others = (device.listed() for device in members)
     assert [{each.id for each in other} for other in others] == [{each.id for each in first}] * len(others)
     return first
 

@@ -95,7 +95,7 @@ def test_a_definition_replaces_the_signers_earlier_one_and_leaves_the_clock_alon
     clock = node.context.clock
     assert issue(node, table("t", "a"), table("t", "a"), table("t", "a", "b")) == [True, False, True]
     assert tables(node) == {"t": ["a", "b"]}
-    assert node.query("SELECT count(*) FROM meshnode_schema_records") == [(1,)]
+    assert node.query("SELECT count(*) FROM meshnode_schema_records") == [(2,)]  # with the node's period
     assert node.context.clock == clock
     with node.context.transaction() as tx:
         assert not any(map(is_schema_record, all_records(tx)))  # which pairing sends
@@ -246,7 +246,7 @@ def test_a_peer_gets_records_once_it_has_the_feature_and_only_once(tmp_path: Pat
         counts.append(received.count(peer.site))
         assert peer.rows() == {"n1": "Milk"}
         assert site_key(9).site in peer.context.membership.by_site
-    assert counts == [0, limits.BATCH_EVENTS + 10, limits.BATCH_EVENTS + 10]
+    assert counts == [0, limits.BATCH_EVENTS + 12, limits.BATCH_EVENTS + 12]
     assert versions(peer) == [1]
 
 

@@ -106,10 +106,11 @@ def test_rows_are_current_before_any_history_and_no_event_is_sent_twice(nodes, r
         finish(earlier := Wire(author, a))
         earlier.cut()
     a.write("row 0", None)
+    current = ROWS + relayed  # the delete of another author's row has an annotation
     wire = Wire(a, b)
-    assert run_until(wire, Stage.STATE).total == ROWS
+    assert run_until(wire, Stage.STATE).total == current
     run_until(wire, Stage.HISTORY)
-    assert (b.rows(), len(b.events())) == (a.rows(), ROWS)
+    assert (b.rows(), len(b.events())) == (a.rows(), current)
     assert (read(b, all_watermarks), gaps(b)) == ([], {history_gaps.ARRIVING})
     finish(wire)
     assert sorted(received(wire.right)) == sorted(a.events())

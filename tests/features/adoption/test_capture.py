@@ -146,13 +146,8 @@ def test_a_remote_change_that_arrives_first_does_not_swallow_the_local_one(tmp_p
     b.do("UPDATE t SET b = 'later' WHERE id < 'z'")
     b.settle()
     a.receive(b)
-    assert agreed([a, b], "SELECT * FROM t ORDER BY 1") == [
-        ("x", "local", "later"),
-        ("y", "old", "later"),
-        ("z", "local", "old"),
-    ]
-    lost = {(each.detail.column, each.detail.first.value, str(each.detail.second.value)) for each in a.conflicts()}
-    assert lost == {("a", "local", "earlier"), (None, None, "{'id': 'y', 'a': 'old', 'b': 'later'}")}
+    assert agreed([a, b], "SELECT * FROM t ORDER BY 1") == [("x", "local", "later"), ("z", "local", "old")]
+    assert a.choices() == [(None, None), (None, {"b": "later"}), ("a", "local"), ("a", "earlier")]
 
 
 def test_each_offline_write_keeps_its_own_time(tmp_path):

@@ -109,7 +109,7 @@ def test_concurrent_edits_under_the_old_and_the_new_name_are_a_conflict(bump, tm
     sync(a, b)
     run(b, "ALTER TABLE t RENAME body TO content", bump)
     assert column([a, b], "content") == ["new app", "two", "three"]
-    assert [{each.detail.first.value, each.detail.second.value} for each in b.conflicts()] == [{"old app", "new app"}]
+    assert b.choices() == [("content", "old app"), ("content", "new app")]
 
 
 @VERSIONS

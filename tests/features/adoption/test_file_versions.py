@@ -243,7 +243,7 @@ def test_a_migration_does_not_end_an_undecided_conflict(tmp_path):
         device.do(f"UPDATE t SET price = {price} WHERE id = 1")
     sync(a, b)
     migrate(a, CENTS)
-    assert [(each.detail.first.value, each.detail.second.value) for each in a.conflicts()] == [(7, 800)]
+    assert a.choices() == [("price", 7), ("price", 8)]
 
 
 def test_a_stale_price_that_is_converted_loses(tmp_path):

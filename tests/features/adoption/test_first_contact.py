@@ -148,7 +148,7 @@ def test_a_write_to_a_restored_file_keeps_the_value_that_the_file_never_saw(tmp_
         a.put_back(backup)
         a.do(f"INSERT INTO p VALUES (1, '{name}', 0)")
         assert agreed([a, b], "SELECT name FROM p") == [(name,)]
-    assert "before" in [each.detail.second.value for each in a.conflicts()]
+    assert ("name", "before") in a.choices()
 
 
 @keys
@@ -160,7 +160,7 @@ def test_a_delete_in_a_restored_file_keeps_the_values_that_the_file_never_saw(ke
     b.put_back(backup)
     b.do("DELETE FROM p WHERE id IN (1, 2)")
     assert agreed([a, b], PARENTS) == [("same", "old")]
-    assert "new" in [each.detail.second.value["v"] for each in b.conflicts()]
+    assert (None, {"name": "edited", "v": "new"}) in b.choices()
 
 
 @keys

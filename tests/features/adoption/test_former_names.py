@@ -4,8 +4,6 @@ import pytest
 from support import working_copies
 from support.working_copies import agreed, contested, migrate, sync, with_profile
 
-from meshnode.engine.core import ancestry_periods
-
 SCHEMA, ROW = "CREATE TABLE t (id TEXT PRIMARY KEY, a, other)", "INSERT INTO t VALUES (1, 'v2', 0)"
 RENAME = "ALTER TABLE t RENAME a TO title"
 
@@ -46,8 +44,6 @@ def test_a_value_that_was_set_back_before_the_rename_is_kept(tmp_path, has_later
 
 def test_a_new_device_syncs_although_members_report_former_names_that_differ_only_in_case(tmp_path):
     a, b, c = working_copies.devices(tmp_path, 3)
-    for device in (a, b, c):
-        device.transact(ancestry_periods.announce)
     for device, sql in ((a, f"{SCHEMA}; {ROW}"), (b, SCHEMA)):
         device.do(sql)
         device.adopt()

@@ -107,7 +107,7 @@ def test_a_parent_deleted_while_a_child_is_added(key, action, parents, children,
     b.do("INSERT INTO c (p) VALUES (1)")
     assert agreed(members, "SELECT name FROM p") == parents
     assert agreed(members, "SELECT CAST(p AS INT) FROM c") == children
-    assert kinds(b) == (["value"] if parents else [] if children else ["orphan"])
+    assert [each.kind for each in b.listed()] == (["delete"] if parents else [] if children else ["orphan"])
     if not children:
         a.resolve(a.conflicts()[0], first=True)
         assert agreed(members, "SELECT name FROM c JOIN p ON p.id = p") == [("kept",)]
@@ -190,7 +190,7 @@ def test_edits_that_break_a_check_together_leave_a_valid_row_and_a_conflict(tmp_
     a.do("UPDATE t SET lo = 8, note = 'unrelated'")
     b.do("UPDATE t SET hi = 3")
     assert agreed(members, "SELECT * FROM t") == [("x", 1, 3, "unrelated")]
-    assert [(each.detail.column, each.detail.second.value) for each in b.conflicts()] == [("lo", 8)]
+    assert b.choices() == [("lo", 1), ("lo", 8)]
 
 
 def test_a_broken_check_is_repaired_if_one_edit_has_replaced_a_default_that_was_never_signed(tmp_path):
@@ -201,7 +201,7 @@ def test_a_broken_check_is_repaired_if_one_edit_has_replaced_a_default_that_was_
     a.do("UPDATE t SET lo = 8")
     b.do("UPDATE t SET hi = 3")
     assert agreed(members, "SELECT lo, hi FROM t") == [(1, 3)]
-    assert [(each.detail.column, each.detail.second.value) for each in b.conflicts()] == [("lo", 8)]
+    assert b.choices() == [("lo", 1), ("lo", 8)]
 
 
 def test_a_broken_check_is_repaired_even_if_a_rival_hides_the_row_on_the_repairing_device(tmp_path):

@@ -4,7 +4,6 @@ import pytest
 from support.working_copies import agreed, devices, listed, sync
 
 from meshnode.codec import cbor
-from meshnode.engine.core import ancestry_periods
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
 from meshnode.store.tables.row_family import RowFamily
@@ -32,7 +31,6 @@ def pair(folder, collation, actions="", rows=""):
     a, b = devices(folder)
     for device in (a, b):
         device.collations = {"unicase": unicase}
-        device.transact(ancestry_periods.announce)
         device.do(
             f"CREATE TABLE parent (name TEXT NOT NULL PRIMARY KEY COLLATE {collation}, note);"
             f"CREATE TABLE child (id TEXT PRIMARY KEY, parent TEXT REFERENCES parent {actions})"

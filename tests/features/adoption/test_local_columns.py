@@ -77,7 +77,6 @@ def test_a_local_reference_follows_its_parent_and_deletes_no_row(tmp_path):
 
 def test_a_column_can_become_local_and_sync_again(tmp_path):
     a, b = adopted(tmp_path, SCHEMA, ROWS)
-    b.acknowledge(a)
     a.adopt(PROFILE)
     sync(a, b)
     a.do("UPDATE t SET zoom = 11 WHERE id = 1; INSERT INTO t (name, zoom) VALUES ('c', 30), ('d', 0)")

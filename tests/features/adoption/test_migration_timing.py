@@ -4,7 +4,6 @@ import pytest
 from support.working_copies import agreed, contested, devices, migrate, open_conflicts, sync, with_profile
 
 from meshnode.codec import cbor
-from meshnode.engine.core import ancestry_periods
 from meshnode.engine.members.history_cuts import announce_cut
 
 pytestmark = pytest.mark.slow
@@ -14,12 +13,10 @@ PRICES = "SELECT price FROM t ORDER BY id"
 COLOURS = "SELECT colour FROM t ORDER BY id"
 
 
-@pytest.fixture(params=["ancestry", "inferred"])
-def pair(request, tmp_path):
+@pytest.fixture
+def pair(tmp_path):
     members = devices(tmp_path)
     for device in members:
-        if request.param == "ancestry":
-            device.transact(ancestry_periods.announce)
         device.do("CREATE TABLE t (id TEXT PRIMARY KEY, price)")
         device.adopt()
     members[0].do("INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)")

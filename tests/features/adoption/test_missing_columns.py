@@ -3,8 +3,6 @@
 import pytest
 from support.working_copies import devices, migrate, open_conflicts, sync, with_profile
 
-from meshnode.engine.core import ancestry_periods
-
 pytestmark = pytest.mark.slow
 
 SHOP = "CREATE TABLE t (id TEXT NOT NULL PRIMARY KEY, name, price)"
@@ -29,7 +27,6 @@ def test_an_edit_is_unseen_by_a_file_that_never_had_the_column(tmp_path):
     old.do(f"{SHOP}; {ROWS}")
     new.do(f"{SHOP}; ALTER TABLE t DROP price; PRAGMA user_version = 1")
     for device in (old, new):
-        device.transact(ancestry_periods.announce)
         device.adopt()
     sync(old, new)
     old.do(EDIT)
@@ -45,7 +42,6 @@ def test_a_value_that_a_missed_rename_has_hidden_is_unseen(deleter, tmp_path):
     rename = "ALTER TABLE t RENAME price TO cost"
     for device in members:
         device.do(f"{SHOP}; {rename}; PRAGMA user_version = 1" if device is joined else SHOP)
-        device.transact(ancestry_periods.announce)
         device.adopt()
     migrate(migrated, rename)
     sync(*members)

@@ -172,7 +172,7 @@ def test_a_merge_keeps_one_root_where_both_have_the_same_id(tmp_path):
     a, b = created_separately(tmp_path, "CREATE TABLE about (id INTEGER PRIMARY KEY, born); " + BORN.split("\n")[-1])
     b.adopt(existing="merge")
     assert agreed([a, b], "SELECT * FROM about") == [(1, 1700000001)]
-    assert [each.detail.first.value for each in b.conflicts()] == [1700000002]
+    assert b.choices() == [("born", 1700000002), ("born", 1700000001)]
 
 
 def test_a_merge_does_not_guess_that_two_parents_are_one(tmp_path):

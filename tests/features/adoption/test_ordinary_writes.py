@@ -4,7 +4,6 @@ import pytest
 from support.working_copies import adopted, agreed, devices, listed, open_conflicts, sync, with_profile
 
 from meshnode.engine.apply.changesets import GIVE_UP_MS
-from meshnode.engine.core import ancestry_periods
 from meshnode.errors import UsageError
 from meshnode.features.adoption.row_identity import id_clashes
 from meshnode.features.retention import eviction
@@ -231,8 +230,7 @@ def test_a_write_to_the_former_id_does_not_silently_replace_the_other_row(write,
     b.do("INSERT INTO t VALUES (2, 'from b', 1)")
     sync(*members)
     b.do(write)
-    sync(*members)
-    b.resolve(*b.conflicts(), first=False)
+    a.resolve(*listed(members), first=True)
     assert agreed(members, "SELECT title, up FROM t WHERE id > 1") == [("from a", 1), ("from b", 1)]
 
 
@@ -360,7 +358,6 @@ def test_a_cycle_that_an_application_makes_and_keeps_is_no_conflict(tmp_path):
 def test_a_late_or_released_file_lists_a_cycle_only_if_no_application_made_it(concurrent, tmp_path):
     members = a, b, late = devices(tmp_path, 3)
     for device in members:
-        device.transact(ancestry_periods.announce)
         device.do(f"{FOLDERS}; {TREE if device is a else ''}")
         device.adopt()
     sync(a, b)

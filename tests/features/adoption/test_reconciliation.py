@@ -25,15 +25,6 @@ def request_repair(device):
     device.transact(lambda _, tx: adopted_files.request_reconciliation(tx, device.copy.session.file_no))
 
 
-def kept(device):
-    """Return the file's side of each conflict, with its column."""
-    return [(each.detail.column, each.detail.first.value) for each in device.conflicts()]
-
-
-def conflict_in(device, column):
-    return next(each for each in device.conflicts() if each.detail.column == column)
-
-
 def written_by_b(folder, key):
     a, b = adopted(folder, SCHEMA.format(key=key))
     b.do("INSERT INTO t VALUES (1, 'intact', NULL), (2, 'second', NULL)")
@@ -48,7 +39,7 @@ def test_a_flipped_bit_in_a_row_that_this_device_wrote_becomes_a_conflict(key, t
     b.put_back(b.back_up().replace(b"intact", b"hntact"))
     request_repair(b)
     assert agreed([a, b], ROWS) == [("intact", None), ("second", None)]
-    assert ("name", "hntact") in kept(b)
+    assert ("name", "hntact") in b.choices()
 
 
 @pytest.mark.parametrize("fuse", range(0, 30, 3))
@@ -62,7 +53,7 @@ def test_an_interrupted_repair_tells_damage_from_writes_that_were_not_captured(f
         b.settle()
     b.restart()
     assert agreed([a, b], ROWS) == [("intact", None), ("edited", None)]
-    assert "damaged" in [each.detail.first.value for each in b.conflicts()]
+    assert ("name", "damaged") in b.choices()
 
 
 def test_a_repair_keeps_the_captured_writes_that_the_device_could_not_sign(tmp_path, monkeypatch):
@@ -96,7 +87,7 @@ def test_an_incremental_blob_write_is_kept_as_a_conflict_that_can_be_resolved(tm
         blob.write(b"ab")
     request_repair(b)
     assert agreed([a, b], ROWS) == [("blob", bytes(2))]
-    b.resolve(conflict_in(b, "note"), first=True)
+    b.choose(b"ab")
     assert agreed([a, b], ROWS) == [("blob", b"ab")]
 
 
@@ -106,8 +97,8 @@ def test_a_damaged_null_becomes_a_conflict(key, tmp_path):
     damage(b, "UPDATE t SET note = 0 WHERE id = 1")
     request_repair(b)
     assert agreed([a, b], ROWS) == [("intact", None), ("second", None)]
-    assert ("note", 0) in kept(b)
-    conflict = conflict_in(b, "note")
+    assert ("note", 0) in b.choices()
+    (conflict,) = b.listed()
     sides = dict(zip(("ours", "theirs"), b.bench.read(lambda tx: listed_sides(tx, conflict)), strict=True))
     shown, _ = b.bench.read(lambda tx: shown_side(tx, conflict, *sides.values()))
     assert sides[shown].value is None
@@ -127,7 +118,7 @@ def test_a_backup_does_not_fill_the_nulls_of_a_row_that_reuses_an_id(key, origin
     b.put_back(backup)
     assert agreed([a, b], ROWS) == [("other", None)]
     old = {"name": "three", "note": "old"}
-    assert all(each in kept(b) for each in (old.items() if key == "TEXT" else [(None, old)]))
+    assert all(each in b.choices() for each in (old.items() if key == "TEXT" else [(None, old)]))
 
 
 def test_an_edit_to_a_deleted_row_in_a_backup_does_not_reach_the_row_that_reuses_its_id(tmp_path):
@@ -138,7 +129,7 @@ def test_an_edit_to_a_deleted_row_in_a_backup_does_not_reach_the_row_that_reuses
     b.put_back(backup)
     b.do("UPDATE t SET name = 'edited'")
     assert agreed([a, b], ROWS) == [("other", None)]
-    assert (None, {"name": "edited", "note": "old"}) in kept(b)
+    assert (None, {"name": "edited", "note": "old"}) in b.choices()
 
 
 @keys
@@ -167,8 +158,8 @@ def test_an_older_copy_does_not_fill_a_cell_that_was_cleared_before_adoption(key
     a, b = older_copy(tmp_path, key)
     b.adopt(existing="copy")
     assert agreed([a, b], ROWS) == [("three", None)]
-    assert ("note", "old") in kept(b)
-    b.resolve(conflict_in(b, "note"), first=True)
+    assert ("note", "old") in b.choices()
+    b.choose("old")
     assert agreed([a, b], ROWS) == [("three", "old")]
 
 
@@ -192,7 +183,7 @@ def test_an_edit_between_matching_and_signing_does_not_fill_a_null(tmp_path, mon
             b.copy.step()
     b.do("UPDATE t SET name = 'edited'")
     assert agreed([a, b], ROWS) == [("edited", None)]
-    assert ("note", "old") in kept(b)
+    assert ("note", "old") in b.choices()
 
 
 def test_a_delete_in_a_released_file_is_offered_for_a_row_that_is_dated_ahead(tmp_path):

@@ -68,7 +68,6 @@ def test_only_the_node_uses_its_index(tmp_path):
 def test_a_key_can_replace_an_id_that_means_nothing(tmp_path):
     schema = "CREATE TABLE page (id INTEGER PRIMARY KEY, title, revision, body, UNIQUE (revision, title))"
     a, b = adopted(tmp_path, schema, "INSERT INTO page VALUES (7, 'a', 1, 'one')", profile=PROFILE)
-    b.acknowledge(a)
     a.do("BEGIN; DELETE FROM page; INSERT INTO page VALUES (8, 'a', 1, 'one'), (1, 'b', 1, 'two'); COMMIT")
     b.do("DELETE FROM page; INSERT INTO page VALUES (1, 'c', 1, 'three')")
     assert agreed([a, b], ROWS) == [("b", 1, "two"), ("c", 1, "three")]

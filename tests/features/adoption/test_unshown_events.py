@@ -6,7 +6,6 @@ from support.engines import members
 from support.working_copies import adopted, agreed, contested, listed, migrate, open_conflicts, sync, with_profile
 
 from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
-from meshnode.engine.core import ancestry_periods
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.blobs import content
@@ -43,7 +42,6 @@ def write_unshown(author, receiver, delay, *statements):
         receiver.receive(author)
     if delay == "stalled":
         stall(receiver.bench.engine, LARGE)
-    receiver.acknowledge(author)
     receiver.settle()
     assert receiver.query("SELECT * FROM t") == before
 
@@ -246,9 +244,6 @@ def test_a_change_to_a_withheld_row_keeps_the_values_that_the_file_has_not_shown
 def test_a_write_does_not_include_a_lost_value_whose_winner_has_yet_to_arrive(write, tmp_path):
     schema = "CREATE TABLE note (id TEXT PRIMARY KEY, body)"
     a, b, c = adopted(tmp_path, schema, "INSERT INTO note (id) VALUES ('k')", count=3)
-    for device in (a, b, c):
-        device.transact(ancestry_periods.announce)
-    sync(a, b, c)
     a.do("UPDATE note SET body = 'lost'")
     b.do("UPDATE note SET body = 'winner'")
     b.settle()
@@ -265,9 +260,6 @@ def test_a_write_does_not_include_a_lost_value_whose_winner_has_yet_to_arrive(wr
 
 def test_every_device_lists_an_edit_that_brings_back_a_deleted_row(tmp_path):
     a, b = shop(tmp_path)
-    for device in (a, b):
-        device.transact(ancestry_periods.announce)
-    sync(a, b)
     write_unshown(a, b, "changeset", "DELETE FROM t WHERE id = '1'")
     b.do("UPDATE t SET price = 9 WHERE id = '1'")
     b.settle()

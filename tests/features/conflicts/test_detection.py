@@ -27,10 +27,9 @@ def stored(node: Node) -> list[Conflict]:
         return [each for each in conflict_store.read_all(tx) if each.status is not Status.UNLISTED]
 
 
-def unresolved(node: Node) -> list[tuple[str | None, object, object, bool]]:
-    """Return the column, both values and the certainty of each open conflict."""
-    found = [each for each in stored(node) if each.status is Status.OPEN]
-    return [(each.column, each.ours.value, each.theirs.value, each.certain) for each in found]
+def unresolved(node: Node) -> list[tuple[str | None, object, object]]:
+    """Return the column and both values of each open conflict."""
+    return [(each.column, each.ours.value, each.theirs.value) for each in stored(node) if each.status is Status.OPEN]
 
 
 def states(node: Node) -> list[str]:
@@ -57,8 +56,8 @@ def test_concurrent_writes_of_one_cell_are_kept_at_both_authors(pair: tuple[Node
     right.time.now_ms += 1
     right.write("n1", "Oat milk")
     link(left, right)
-    assert unresolved(left) == [("title", "Milk", "Oat milk", True)]
-    assert unresolved(right) == [("title", "Oat milk", "Milk", True)]
+    assert unresolved(left) == [("title", "Milk", "Oat milk")]
+    assert unresolved(right) == [("title", "Oat milk", "Milk")]
     assert stored(left)[0].id == stored(right)[0].id
 
 
@@ -84,7 +83,7 @@ def test_a_conflict_survives_an_identity_renewal(pair: tuple[Node, Node], prefer
     link(left, right)
     before = renew(left, right, 9)
     link(left, right)
-    assert unresolved(left) == [("title", "Milk", "Oat milk", True)]
+    assert unresolved(left) == [("title", "Milk", "Oat milk")]
     (conflict,) = stored(left)
     with pytest.raises(UsageError, match="no value in this conflict"):
         resolve(left.context, conflict.id, left.site)
@@ -98,27 +97,26 @@ def test_a_conflict_survives_an_identity_renewal(pair: tuple[Node, Node], prefer
     assert findings.differences == []
 
 
-def test_a_sequential_write_is_not_a_certain_conflict_after_a_renewal(pair: tuple[Node, Node], tmp_path: Path) -> None:
+def test_a_sequential_write_is_no_conflict_after_a_renewal(pair: tuple[Node, Node], tmp_path: Path) -> None:
     right, left = pair
     left.write("n1", "Milk")
     right.time.now_ms += 1
     right.write("n1", "Oat milk")
     link(left, right)
     right.time.now_ms += 1
-    right.write("n1", "both")  # after seeing our write
+    right.write("n1", "both")
     right.time.now_ms += 1
     left.write("n2", "old self")
     renew(left, right, 9)
     carry(right, left, tmp_path / "bundle")  # before anything was sent as the new site
-    assert [each[3] for each in unresolved(left)] == [False]
+    assert unresolved(left) == [("title", "Milk", "both")]
     link(left, right)
     left.time.now_ms += 1
     right.write("n1", "once more")
-    link(left, right)
-    assert unresolved(left) == []
     right.write("n2", "the peer's")
     link(left, right)
-    assert unresolved(left) == unresolved(right) == []
+    assert unresolved(left) == [("title", "Milk", "once more")]  # nobody has chosen between them
+    assert unresolved(right) == [("title", "once more", "Milk")]
 
 
 def test_sequential_or_equal_writes_do_not_conflict(pair: tuple[Node, Node]) -> None:
@@ -145,19 +143,20 @@ def test_a_later_concurrent_write_replaces_the_earlier_one(pair: tuple[Node, Nod
     right.write("n1", "b1")
     right.write("n1", "b2")
     wire.settle()
-    assert unresolved(left) == [("title", "a1", "b2", True)]
-    assert unresolved(right) == [("title", "b2", "a1", True)]
+    assert unresolved(left) == [("title", "a1", "b2")]
+    assert unresolved(right) == [("title", "b2", "a1")]
 
 
-def test_a_write_that_saw_both_sides_closes_the_conflict_at_both_authors(pair: tuple[Node, Node]) -> None:
+def test_a_write_over_the_winner_keeps_the_conflict_with_the_loser(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "a1")
     right.write("n1", "b1")
     link(left, right)
     assert len(unresolved(left)) == len(unresolved(right)) == 1
-    left.write("n1", "both")
+    right.write("n1", "b2")
     link(left, right)
-    assert states(left) == states(right) == ["resolved"]
+    assert unresolved(left) == [("title", "a1", "b2")]
+    assert unresolved(right) == [("title", "b2", "a1")]
 
 
 @pytest.mark.parametrize("first", ["left", "right"])
@@ -170,8 +169,8 @@ def test_a_delete_against_a_concurrent_write_is_a_conflict_about_the_row(pair: t
         write()
         left.time.now_ms += 1
     link(left, right)
-    assert unresolved(left) == [(None, None, {"title": "Oat milk"}, True)]
-    assert unresolved(right) == [(None, {"title": "Oat milk"}, None, True)]
+    assert unresolved(left) == [(None, None, {"title": "Oat milk"})]
+    assert unresolved(right) == [(None, {"title": "Oat milk"}, None)]
     assert left.rows() == right.rows() == ({"n1": "Oat milk"} if first == "left" else {})
 
 
@@ -254,44 +253,26 @@ def test_an_acknowledged_conflict_stays_closed_and_a_new_one_opens(pair: tuple[N
     assert states(left) == ["acknowledged", "open"]
 
 
-def test_a_relay_records_nothing_and_a_relayed_conflict_is_only_possible(tmp_path: Path) -> None:
+def test_sequential_writes_through_a_relay_do_not_conflict(tmp_path: Path) -> None:
     left, middle, right = mesh(tmp_path, 3)
     wires = [Wire(left, middle), Wire(middle, right)]
     settle(wires)
     left.write("n1", "Milk")
     settle(wires)
-    right.write("n1", "Oat milk")  # after seeing Milk, but no ack tells the left node that
+    right.write("n1", "Oat milk")  # after seeing Milk
     settle(wires)
-    assert stored(middle) == stored(right) == []
-    assert unresolved(left) == [("title", "Milk", "Oat milk", False)]
+    assert stored(left) == stored(middle) == stored(right) == []
     for wire in wires:
         wire.cut()
 
 
-def test_a_write_exported_in_a_bundle_gives_no_certain_conflict(pair: tuple[Node, Node], tmp_path: Path) -> None:
+def test_a_write_exported_in_a_bundle_gives_no_conflict(pair: tuple[Node, Node], tmp_path: Path) -> None:
     left, right = pair
     left.write("n1", "Milk")
     carry(left, right, tmp_path / "x.bundle")
-    right.write("n1", "Oat milk")  # after seeing Milk, but before acknowledging the frame that repeats it
+    right.write("n1", "Oat milk")  # after seeing Milk
     link(left, right)
-    assert [certain for *_, certain in unresolved(left)] in ([], [False])
-    assert stored(right) == []
-
-
-def test_a_later_ack_withdraws_a_possible_conflict(pair: tuple[Node, Node]) -> None:
-    left, right = pair
-    left.write("n1", "Milk")
-    wire = Wire(left, right)
-    while not right.rows():  # the peer's write overtakes its ack, which is on the other stream
-        for step in wire.steps():
-            step()
-    right.write("n1", "Oat milk")
-    while left.rows() != {"n1": "Oat milk"}:
-        for step in [each for each in wire.steps() if each != wire.left.read_control]:
-            step()
-    assert unresolved(left) == [("title", "Milk", "Oat milk", False)]
-    wire.settle()
-    assert states(left) == ["withdrawn"]
+    assert stored(left) == stored(right) == []
 
 
 def test_a_restored_copy_shows_its_own_last_write(pair: tuple[Node, Node]) -> None:
@@ -310,7 +291,7 @@ def test_a_restored_copy_shows_its_own_last_write(pair: tuple[Node, Node]) -> No
     assert left.rows() == right.rows() == {"n1": "a2"}
 
 
-def test_a_write_sent_before_a_restore_gives_no_certain_conflict(pair: tuple[Node, Node]) -> None:
+def test_a_write_sent_before_a_restore_gives_no_conflict(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "a1")
     copy = left.backup()  # no peer has the write yet
@@ -322,14 +303,11 @@ def test_a_write_sent_before_a_restore_gives_no_certain_conflict(pair: tuple[Nod
     right.time.now_ms += 61_000
     link(left, right)
     assert left.rows() == right.rows() == {"n1": "b1"}
-    assert not any(each.certain for each in stored(left))
+    assert unresolved(left) == []
 
 
 @pytest.mark.parametrize("lost", [0, 1])
-def test_a_write_bundled_before_a_restore_gives_no_certain_conflict(
-    pair: tuple[Node, Node], tmp_path: Path, lost: int
-) -> None:
-    """Only the hello reveals this: it names one of our events that this copy never sent."""
+def test_a_write_bundled_before_a_restore_gives_no_conflict(pair: tuple[Node, Node], tmp_path: Path, lost: int) -> None:
     left, right = pair
     left.write("n1", "a1")
     copy = left.backup()
@@ -343,7 +321,7 @@ def test_a_write_bundled_before_a_restore_gives_no_certain_conflict(
     right.write("n1", "b1")  # after seeing our write
     right.write("n2", "b2")  # without seeing our write
     link(left, right)
-    assert unresolved(left) == [("title", "a1", "b1", False), ("title", "a2", "b2", True)]
+    assert unresolved(left) == [("title", "a2", "b2")]
 
 
 def test_writes_to_a_private_table_never_conflict(pair: tuple[Node, Node]) -> None:

@@ -4,9 +4,8 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from support.working_copies import adopted, agreed, listed, sync, used_separately, with_profile
+from support.working_copies import agreed, listed, sync, used_separately, with_profile
 
-from meshnode.engine.core import ancestry_periods
 from meshnode.store.log import event_log, history_gaps
 from meshnode.testing import LocalMesh
 
@@ -88,19 +87,6 @@ async def test_a_value_that_lost_to_a_null_reaches_a_device_that_joins_after_com
         await late.resolve_conflict(conflict.id, prefer="b")
         await mesh.wait_synced()
         assert ((await a.get("t", {"id": "k"})).columns["v"], await b.conflicts()) == ("typed", [])
-
-
-@pytest.mark.parametrize("value", ["earlier", "later"])
-def test_an_edit_that_loses_to_a_write_from_before_the_upgrade(tmp_path, value):
-    a, b = members = adopted(tmp_path, SCHEMA, "INSERT INTO t VALUES ('k', 'first')")
-    b.do("UPDATE t SET v = 'earlier'")
-    a.do("UPDATE t SET v = 'later'")
-    a.settle()
-    for device in members:
-        device.transact(ancestry_periods.announce)
-    b.receive(a)
-    assert agreed(members, VALUES) == [("later",)]
-    choose_after_accident(members, a, value)
 
 
 def write_during_release(folder, released, other, *, other_is_later):

@@ -68,7 +68,7 @@ def test_before_anything_was_sent_everything_is_behind(pair: tuple[Node, Node]) 
     left.time.now_ms += 1_500
     seen = state(left, right)
     assert (seen.cursor, seen.settled_no, seen.next_inbound, seen.staged) == (0, 0, 0, [])
-    assert (seen.lag_events, seen.lag_records, seen.stuck) == (2, 3, False)
+    assert (seen.lag_events, seen.lag_records, seen.stuck) == (2, 4, False)
     assert seen.lag_ms == 1_500
     assert state(left, right, Scope(("main.other",))).lag_events == 1
     left.classify(TableClass.PRIVATE)
@@ -80,7 +80,7 @@ def test_staged_frames_are_listed_with_contents_and_attempts(pair: tuple[Node, N
     wire = Wire(left, right)
     until_staged(wire, 1)
     (records,) = state(left, right).staged
-    assert (records.no, records.kind, records.items, records.attempts) == (1, "records", 3, 0)
+    assert (records.no, records.kind, records.items, records.attempts) == (1, "records", 4, 0)
     wire.settle()
     wire.cut()
     left.write("n1", "x")
@@ -92,14 +92,14 @@ def test_staged_frames_are_listed_with_contents_and_attempts(pair: tuple[Node, N
                 step()
         wire.cut()
         (events,) = state(left, right).staged
-        assert (events.no, events.kind, events.items, events.attempts) == (2, "events", 1, attempts)
+        assert (events.no, events.kind, events.items, events.attempts) == (3, "events", 1, attempts)
         assert events.bytes > 100
     Wire(left, right).settle()
     left.time.now_ms += 1
     seen = state(left, right)
-    assert (seen.cursor, seen.settled_no, seen.staged, seen.lag_events) == (1, 2, [], 0)
+    assert (seen.cursor, seen.settled_no, seen.staged, seen.lag_events) == (1, 3, [], 0)
     assert seen.lag_ms == 0
-    assert state(right, left).next_inbound == 3
+    assert state(right, left).next_inbound == 4
 
 
 def test_requests_resends_and_backfills_are_shown(pair: tuple[Node, Node]) -> None:
@@ -157,8 +157,8 @@ SENDING = {
     ),
     "lost log row": ("DELETE FROM meshnode_log WHERE position = 2", None),
     "record": (
-        "UPDATE meshnode_records SET record = CAST(record || x'00' AS BLOB) WHERE position = 5",
-        "UPDATE meshnode_records SET record = CAST(substr(record, 1, length(record) - 1) AS BLOB) WHERE position = 5",
+        "UPDATE meshnode_records SET record = CAST(record || x'00' AS BLOB) WHERE position = 6",
+        "UPDATE meshnode_records SET record = CAST(substr(record, 1, length(record) - 1) AS BLOB) WHERE position = 6",
     ),
 }
 
@@ -242,7 +242,7 @@ def test_an_event_to_be_offered_that_cannot_be_read_stops_the_stream_until_it_is
 
 
 RECEIVING = {
-    "high-water mark": ("UPDATE meshnode_inbound SET next = 'x'", "UPDATE meshnode_inbound SET next = 3"),
+    "high-water mark": ("UPDATE meshnode_inbound SET next = 'x'", "UPDATE meshnode_inbound SET next = 4"),
     "epoch": ("UPDATE meshnode_inbound SET epoch = CAST(epoch || x'00' AS BLOB)", None),
     "digest of a receipt": (
         "UPDATE meshnode_acks SET digest = CAST(digest || x'00' AS BLOB)",

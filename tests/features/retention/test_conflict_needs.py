@@ -72,8 +72,10 @@ def test_an_attachment_that_lost_before_it_was_captured_stays_until_its_conflict
     b.settle()
     a.receive(b)
     assert agreed([a, b], "SELECT file FROM t") == [("later",)]
+    evict_all(a.bench)
     assert survives_collection(a, file)
-    a.resolve(*a.conflicts(), first=False)
+    a.choose("later")
+    evict_all(a.bench)  # the lost value was signed, so the log refers to it too
     assert not survives_collection(a, file)
 
 
