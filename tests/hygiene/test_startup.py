@@ -29,6 +29,7 @@ REST = {
     "platformdirs",
     "importlib.metadata",
     "prometheus_client",
+    "psutil",
     "meshnode.features.status.discovery_report",
 }
 DASHBOARD = {"jinja2", "markupsafe", "meshnode.control.web", "webbrowser"}
@@ -54,7 +55,7 @@ def loaded_by(code: str) -> set[str]:
             "import meshnode.cli.main, meshnode.cli.commands.dashboard, meshnode.control.client",
             WRITING | NETWORK | REST | DASHBOARD | {"uvicorn", "starlette", "sqlite3", "meshnode.store"},
         ),
-        ("import meshnode.cli.commands.lifecycle, meshnode.node.node, meshnode.control.server", DASHBOARD),
+        ("import meshnode.cli.commands.lifecycle, meshnode.node.node, meshnode.control.server", DASHBOARD | {"psutil"}),
     ],
     ids=["without-a-node", "with-a-node", "dashboard", "a-node-before-its-dashboard-was-opened"],
 )

@@ -7,7 +7,7 @@ import errno
 import os
 import socket
 from contextlib import closing, suppress
-from pathlib import Path
+from typing import Literal
 
 from meshnode.api.views.common import Status
 from meshnode.api.views.doctor import FindingView
@@ -17,9 +17,6 @@ from meshnode.home.config import Config
 from meshnode.home.lock import live_holder
 from meshnode.net.udp.datagram_socket import open_socket
 
-UDP, TCP = ("udp", "07"), ("tcp", "0A")  # (table in /proc/net, state of a listening socket)
-_SOCKETS = 4096  # most file descriptors to search per process
-_PROCESSES = 8192  # most processes to search
 _PORT_TAKEN = (
     "stop that program, or set another `port` in config.toml; until then, others can find this device by mDNS but not "
     "at its usual address"
@@ -68,7 +65,7 @@ def _tcp_ports_taken(config: Config, node_pid: int | None) -> list[FindingView]:
     findings = []
     for setting, effect in ("metrics_port", "metrics are not served"), ("dashboard_port", "the dashboard cannot start"):
         port = getattr(config, setting)
-        if port and _is_tcp_port_in_use(port) and not _is_node(pid := process_at(port, TCP), node_pid):
+        if port and _is_tcp_port_in_use(port) and not _is_node(pid := process_at(port, "tcp"), node_pid):
             found = f"TCP port {port} (`{setting}`) is taken by {_process_label(pid) or 'another program'}: {effect}"
             todo = f"stop that program or run `meshnode config set {setting} N`, then restart the node"
             findings.append(warned("port", found, todo))
@@ -107,37 +104,23 @@ def _try_udp_port(port: int, listen: str, node_pid: int | None) -> list[FindingV
     return [warned("port", f"UDP port {port} is taken{who}; the node would start on a temporary port", _PORT_TAKEN)]
 
 
-def process_at(port: int, kind: tuple[str, str] = UDP) -> int | None:
-    """Return the id of the process bound to a port, or None if Linux's /proc does not show it to this user."""
-    (name, state), proc = kind, Path("/proc")
-    tables = (proc / "net" / name, proc / "net" / f"{name}6")
-    sockets = {f"socket:[{inode}]" for table in tables for inode in _inodes(table, port, state)}
-    if not sockets:
-        return None
-    with suppress(OSError):
-        for process in [each for each in os.listdir(proc) if each.isdigit()][:_PROCESSES]:
-            with suppress(OSError):
-                for file in os.listdir(proc / process / "fd")[:_SOCKETS]:
-                    with suppress(OSError):
-                        if os.readlink(proc / process / "fd" / file) in sockets:
-                            return int(process)
+def process_at(port: int, protocol: Literal["udp", "tcp"] = "udp") -> int | None:
+    """Return the id of the process that listens on a port, or None if the system does not show it to this user."""
+    import psutil  # takes 10 ms, and is needed only if a port is taken
+
+    with suppress(psutil.Error, OSError):
+        for each in psutil.net_connections(protocol):
+            if each.laddr and each.laddr.port == port and not each.raddr and each.pid:
+                return each.pid
     return None
 
 
-def _inodes(table: Path, port: int, state: str) -> list[str]:
-    """Return the inodes of sockets on a port. Columns: `sl local_address rem_address st … uid timeout inode`."""
-    try:
-        lines = table.read_text(encoding="ascii").splitlines()[1:]
-    except (OSError, UnicodeDecodeError):
-        return []
-    fields = [line.split() for line in lines]
-    return [each[9] for each in fields if len(each) > 9 and each[1].endswith(f":{port:04X}") and each[3] == state]
-
-
 def _process_label(pid: int | None) -> str:
+    import psutil
+
     if pid is None:
         return ""
     try:
-        return f"process {pid} ({Path(f'/proc/{pid}/comm').read_text(encoding='utf-8', errors='replace').strip()})"
-    except OSError:
+        return f"process {pid} ({psutil.Process(pid).name()})"
+    except (psutil.Error, OSError):
         return f"process {pid}"

@@ -6,11 +6,11 @@ names and addresses are never labels.
 
 from __future__ import annotations
 
-import mmap
-import os
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
@@ -182,12 +182,12 @@ def _counts(name: str, help_text: str, labels: list[str], numbers: Mapping[Label
 
 
 def _process_metrics() -> Iterable[MetricView]:
-    """Yield the standard Prometheus process metrics. Memory and file descriptors require `/proc`."""
+    """Yield the standard Prometheus process metrics."""
+    import psutil  # takes 10 ms, which opening a node should not
+
     yield single("process_cpu_seconds_total", COUNTER, "CPU time of the process.", time.process_time())
-    try:
-        pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])
-        descriptors = len(os.listdir("/proc/self/fd"))
-    except (OSError, ValueError, IndexError):
-        return
-    yield single("process_resident_memory_bytes", GAUGE, "Resident memory.", pages * mmap.PAGESIZE)
-    yield single("process_open_fds", GAUGE, "Open files and sockets of the process.", descriptors)
+    with suppress(psutil.Error, OSError):  # a sandbox may hide the process from itself
+        process = psutil.Process()
+        yield single("process_resident_memory_bytes", GAUGE, "Resident memory.", process.memory_info().rss)
+        if sys.platform != "win32":
+            yield single("process_open_fds", GAUGE, "Open files and sockets of the process.", process.num_fds())

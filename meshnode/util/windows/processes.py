@@ -1,4 +1,4 @@
-"""The lifetime and resource use of other processes."""
+"""Ties the lifetime of a child process to this one's."""
 
 from __future__ import annotations
 
@@ -8,23 +8,9 @@ from ctypes import byref, c_size_t, c_uint64, wintypes
 from functools import cache
 from typing import Final
 
-_QUERY_LIMITED_INFORMATION: Final = 0x1000
 _SET_QUOTA_AND_TERMINATE: Final = 0x101
 _EXTENDED_LIMIT_INFORMATION: Final = 9
 _KILL_ON_JOB_CLOSE: Final = 0x2000
-_TICKS_PER_S: Final = 10_000_000
-
-
-class _MemoryCounters(ctypes.Structure):
-    """PROCESS_MEMORY_COUNTERS."""
-
-    _fields_ = (
-        ("size", wintypes.DWORD),
-        ("page_faults", wintypes.DWORD),
-        ("peak_working_set", c_size_t),
-        ("working_set", c_size_t),
-        ("pool_and_pagefile_usage", c_size_t * 6),
-    )
 
 
 class _JobLimits(ctypes.Structure):
@@ -44,20 +30,6 @@ class _JobLimits(ctypes.Structure):
 
 if sys.platform == "win32":
     from meshnode.util.windows.calls import call, closing_handle, open_handle
-
-    def cpu_seconds(pid: int) -> float:
-        """Return a process's user and kernel time. Raises OSError."""
-        created, exited, kernel, user = (c_uint64() for _ in range(4))
-        with closing_handle(open_handle("OpenProcess", _QUERY_LIMITED_INFORMATION, False, pid)) as process:
-            call("kernel32", "GetProcessTimes", process, byref(created), byref(exited), byref(kernel), byref(user))
-        return (kernel.value + user.value) / _TICKS_PER_S
-
-    def resident_bytes(pid: int, *, peak: bool) -> int:
-        """Return a process's current or peak working set. Raises OSError."""
-        counters = _MemoryCounters(ctypes.sizeof(_MemoryCounters))
-        with closing_handle(open_handle("OpenProcess", _QUERY_LIMITED_INFORMATION, False, pid)) as process:
-            call("kernel32", "K32GetProcessMemoryInfo", process, byref(counters), counters.size)
-        return int(counters.peak_working_set if peak else counters.working_set)
 
     def end_with_this_process(pid: int) -> None:
         """Make Windows end a process when this one ends. Raises OSError."""

@@ -166,6 +166,14 @@ def _check_labels(metric: MetricView, members: set[str]) -> None:
                 assert re.fullmatch(r"[a-zA-Z0-9.+-]*", value)
 
 
+@pytest.mark.needs("posix", "/proc")
+async def test_running_node_reports_its_memory_and_open_files(tmp_path: Path) -> None:
+    async with Node(tmp_path / "n", config=loopback()) as node:
+        read = parsed(await node.metrics())
+    assert read["process_resident_memory_bytes", ()] > 10_000_000
+    assert read["process_open_fds", ()] > 3
+
+
 async def test_stopped_node_reports_stored_metrics(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
         home = node.home
