@@ -1,7 +1,7 @@
 """Lays out a table for the width of a terminal.
 
-Cells wrap only at spaces, so that ids and times can be read and copied. A table that still does not fit is printed as
-records: one block per row, with one line per column.
+Cells wrap only at spaces, so that ids and times can be read and copied; rich's `Table` cuts through them. A table that
+still does not fit is printed as records: one block per row, with one line per column.
 """
 
 from __future__ import annotations

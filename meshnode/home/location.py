@@ -60,6 +60,7 @@ def network_file_system(path: PurePath) -> str:
 
 def _mounts() -> dict[str, str]:
     """Return the file system type of each mount point, or nothing if they cannot be listed."""
+    # Every node calls this as it opens, and importing psutil would add 10 ms.
     with suppress(OSError, subprocess.SubprocessError):
         if sys.platform == "darwin":
             listing = subprocess.check_output("/sbin/mount", text=True, errors="replace", timeout=2)

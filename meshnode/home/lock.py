@@ -1,4 +1,7 @@
-"""The lock that allows one writing process per home and records who holds it."""
+"""The lock that allows one writing process per home and records who holds it.
+
+On Windows, filelock locks another byte than the nodes already installed do, so two of them could write to one home.
+"""
 
 from __future__ import annotations
 

@@ -38,6 +38,7 @@ def is_open(path: Path) -> bool:
 def holder_of(path: Path) -> str:
     """Name another process that has the file open, as `NAME (process ID)`, or return "" if the platform does not tell.
 
+    psutil's `open_files` would touch every file of every process, and hang with any network drive.
     A process chooses its own name, so anything that could pass for markup or a control code is replaced.
     """
     with suppress(OSError):

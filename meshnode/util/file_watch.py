@@ -1,4 +1,7 @@
-"""Detect changes to files: writes to a SQLite database, with inotify if available, and saves of a text file."""
+"""Detect changes to files: writes to a SQLite database, with inotify if available, and saves of a text file.
+
+watchfiles polls its queue of events, so matching this latency would triple an idle node's CPU time for one file.
+"""
 
 from __future__ import annotations
 

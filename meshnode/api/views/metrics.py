@@ -59,6 +59,7 @@ def histogram(name: str, help_text: str, measured: Histogram) -> MetricView:
 
 
 def exposition(metrics: Iterable[MetricView]) -> str:
+    """Encode metrics as text. Importing prometheus_client would make `meshnode metrics` a fifth slower."""
     lines = []
     for metric in metrics:
         lines.append(f"# HELP {metric.name} {metric.help}".replace("\\", "\\\\").replace("\n", "\\n"))
