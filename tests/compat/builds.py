@@ -13,14 +13,12 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-import pytest
 from support.command import ended
 from support.forks import DEVNULL, fork
 from support.ports import free_port
 
 ROOT = Path(__file__).parents[2]
 DATA = Path(__file__).parent / "data"
-DEPENDENCIES = Path(sys.prefix) / "released"  # those of the earlier builds that differ from the current ones
 FORMATS = {  # a commit that writes each database format
     1: "17fe770",
     2: "11a0d4d",
@@ -36,24 +34,23 @@ FORMATS = {  # a commit that writes each database format
     14: "6a3c3e46",
     16: "a21265b7",
 }
-RELEASES = {  # with their formats; surface and sync are tested against each
+RELEASES = {  # with their formats
     "f2b9135": 6,  # 0.1.0
     "a8c7ede": 11,  # 0.1.1
     "3f942a1f": 13,  # 0.2.0
     "6a3c3e46": 14,  # 0.3.0
     "2ce48808": 14,  # 0.4.0
+    "a21265b7": 16,  # 0.5.0
 }
 OLDEST_RELEASE = next(iter(RELEASES))  # has no table definitions, working copies or blobs
-RELEASE_0_1_1 = FORMATS[11]  # has those, but no ancestry, merge rules, profiles or sync folder
-RELEASE_0_2_0 = FORMATS[13]  # has those, but no whole files, `node.database` or deltas
-RELEASE_0_3_0 = FORMATS[14]  # has those, but syncs each whole file alone
+RELEASE_0_3_0 = FORMATS[14]  # syncs each whole file alone
 RELEASE_0_4_0 = "2ce48808"  # has related files and `db.migration`, but can alter a whole file's header
-LATEST_RELEASE = next(reversed(RELEASES))
+RELEASE_0_5_0 = FORMATS[16]
+LAST_RELEASE = next(reversed(RELEASES))  # the only one that the tests run
 WORKING_COPY_FORMAT = 8  # before it, the store was inside the adopted file
 BLOB_FORMAT = 10
-ANCESTRY_FORMAT = 12
+SYNC_FOLDER_FORMAT = 13
 WHOLE_FILE_FORMAT = 14
-CURRENT_AIOQUIC_FORMAT = 14  # earlier builds use the one in DEPENDENCIES
 PASSPHRASE = "correct horse é"
 TIMEOUT_S = 120
 
@@ -61,13 +58,6 @@ TIMEOUT_S = 120
 def releases_since(number):
     """Return the releases with that database format or a later one."""
     return [commit for commit, own in RELEASES.items() if own >= number]
-
-
-def live(commits):
-    """Return the parameters of a test that runs these builds. All but the latest release are marked `full`."""
-    return [
-        pytest.param(each, marks=() if each == LATEST_RELEASE else pytest.mark.full("releases")) for each in commits
-    ]
 
 
 def has_commit(commit):
@@ -82,8 +72,6 @@ def checkout(commit, folder):
     folder.mkdir(exist_ok=True)
     archive = subprocess.check_output(["git", "archive", commit, "meshnode"], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    if commit not in (*releases_since(CURRENT_AIOQUIC_FORMAT), FORMATS[16]):
-        (folder / "aioquic").symlink_to(DEPENDENCIES / "aioquic")
     imported = python(folder, "-c", "import meshnode; print(meshnode.__file__)")
     assert Path(imported.strip()).resolve().is_relative_to(folder.resolve()), (
         "the installed package shadows the old one"
@@ -91,22 +79,15 @@ def checkout(commit, folder):
     return folder
 
 
-def start(build, *arguments, **options):
-    """Start Python so that it imports meshnode from the folder `build`."""
+def python(build, *arguments):
+    """Run Python so that it imports meshnode from the folder `build`, require success, and return its output."""
     command = [sys.executable, *map(str, arguments)]
     environment = os.environ | {"PYTHONPATH": str(build), "PYTHONDONTWRITEBYTECODE": ""}  # compile each build once
-    return subprocess.Popen(command, cwd=build, env=environment, encoding="utf-8", start_new_session=True, **options)
-
-
-def python(build, *arguments, stdin=""):
-    """Run Python with that build, require success, and return its output."""
-    with start(build, *arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-        try:
-            out, err = process.communicate(stdin, TIMEOUT_S)
-        finally:
-            process.kill()
-    assert process.returncode == 0, f"{arguments}: {out}{err}"
-    return out
+    result = subprocess.run(
+        command, cwd=build, env=environment, encoding="utf-8", capture_output=True, timeout=TIMEOUT_S
+    )
+    assert result.returncode == 0, f"{arguments}: {result.stdout}{result.stderr}"
+    return result.stdout
 
 
 def sql(database, statement):

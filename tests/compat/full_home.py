@@ -1,5 +1,6 @@
 """Write a mesh of two homes that use working copies, blobs and a backup. `generate.py` archives it."""
 
+import re
 import shutil
 
 from support.damage import execute
@@ -51,6 +52,12 @@ def use_relative_paths(device):
     (first,) = sql(store, "SELECT path FROM meshnode_files ORDER BY no LIMIT 1")
     device.adopt_rows(device.home / first[0])  # rewrites the manifest, which has the paths too
     shutil.rmtree(device.home / "before-adopt", ignore_errors=True)  # an empty file is not copied
+
+
+def use_relative_store_path(device):
+    """Do the same for a home whose store is inside its adopted file, `app.db`."""
+    config = device.home / "config.toml"
+    config.write_text(re.sub(r"(?m)^database = .*", 'database = "app.db"', config.read_text()))
 
 
 def adopt_files(device, *, with_rows):

@@ -5,10 +5,10 @@ Joining may use mDNS, so run this in a network namespace:
     cd tests && unshare -n sh -c 'ip link set lo up && python -m compat.generate'
 
 Each archive holds homes, and in `expected.json` what the build that wrote them reported. The keys are test keys.
+To write an archive again with a build before 0.3.0, first install aioquic 1.7, which those builds import.
 """
 
 import json
-import re
 import sqlite3
 import tarfile
 import tempfile
@@ -16,12 +16,15 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from compat import full_home, program_home
+from compat import folder_home, full_home, mixed_homes, program_home, whole_file_homes
 from compat.builds import (
     DATA,
     FORMATS,
+    LAST_RELEASE,
     OLDEST_RELEASE,
     PASSPHRASE,
+    RELEASE_0_3_0,
+    RELEASE_0_4_0,
     RELEASES,
     WORKING_COPY_FORMAT,
     Device,
@@ -116,14 +119,8 @@ def adopt(device, number):
     if number >= WORKING_COPY_FORMAT:
         full_home.use_relative_paths(device)
     else:
-        use_relative_path(device)
+        full_home.use_relative_store_path(device)
     sql(database, "INSERT INTO items VALUES ('unsigned', 0.1)")
-
-
-def use_relative_path(device):
-    """Let the home be unpacked anywhere."""
-    config = device.home / "config.toml"
-    config.write_text(re.sub(r"(?m)^database = .*", 'database = "app.db"', config.read_text()))
 
 
 def write_adopted(folder, build):
@@ -139,7 +136,7 @@ def write_adopted(folder, build):
         execute(device, script)
         tables = (f"--table={name}" for name in ("items", "pairs", "numbered"))
         device.adopt_rows(device.home / "app.db", *tables, "--own-numbers")
-        use_relative_path(device)
+        full_home.use_relative_store_path(device)
 
     desk.run("init", "--name", "desk")
     adopt_tables(desk, APP_SCHEMA + APP_ROWS)
@@ -203,9 +200,20 @@ def main():
         archive(f"home-{commit}", commit, full_home.write)
     for commit in program_home.COMMITS:
         archive(f"program-{commit}", commit, program_home.write)
+    for commit in folder_home.COMMITS:
+        archive(f"folder-{commit}", commit, folder_home.write)
+    for commit in (FORMATS[5], OLDEST_RELEASE):
+        archive(f"local-values-{commit}", commit, mixed_homes.write_local_values)
+    archive("local-values-evicted", OLDEST_RELEASE, partial(mixed_homes.write_local_values, evicts=True))
+    archive("ignored-value", OLDEST_RELEASE, mixed_homes.write_ignored_value)
+    archive("concurrent-edits", OLDEST_RELEASE, mixed_homes.write_concurrent_edits)
+    archive("starter-rows", RELEASE_0_3_0, partial(program_home.write_installed, scripts=program_home.STARTER_ROWS))
+    archive("first-version", RELEASE_0_4_0, partial(program_home.write_installed, scripts=program_home.FIRST_VERSION))
+    archive("interrupted-files", RELEASE_0_3_0, whole_file_homes.write_interrupted)
+    archive("altered-files", RELEASE_0_4_0, whole_file_homes.write_altered)
     for commit in RELEASES:
         archive(f"files-{commit}", commit, write_files)
-        snapshot_surface(commit)
+    snapshot_surface(LAST_RELEASE)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from support.damage import execute
 from support.whole_files import SCHEMA
 
+from compat import whole_file_homes
 from compat.builds import WHOLE_FILE_FORMAT, Device, python, releases_since, until
 from compat.full_home import sync, use_relative_paths
 
@@ -40,6 +41,32 @@ TO_CENTS = "UPDATE cards SET price = price * 100; PRAGMA user_version = 2"
 VOTE = "UPDATE cards SET votes = votes + 1 WHERE title = 'Tea'"
 DRAFTS = [f"{'text ' * 1000}{number}" for number in range(4)]
 REPORTS = ("status", "peers", "members", "digest", "conflicts", "history essays id=long")
+# Each argument after the peer is a version to declare, or 0, and a script.
+SCRIPTED_PROGRAM = """
+import contextlib, pathlib, sys, meshnode
+
+home = pathlib.Path(sys.argv[1])
+with meshnode.BlockingNode.open(home, listen="127.0.0.1", port=0, mdns_enabled=False, peers=[sys.argv[2]]) as node:
+    db = node.database(home / "app.db")
+    for version, script in (line.split(" ", 1) for line in sys.argv[3:]):
+        with db.migration(version=int(version)) if int(version) else contextlib.nullcontext():
+            with contextlib.closing(db.connect()) as connection:
+                connection.executescript(script)
+        node.wait_synced()
+"""
+FOLDERS = (
+    "BEGIN IMMEDIATE",
+    "CREATE TABLE folder (id INTEGER PRIMARY KEY, name TEXT)",
+    "INSERT INTO folder (name) VALUES ('Inbox'), ('Work'), ('Samples')",
+    "PRAGMA user_version = 1",
+)
+STARTER_ROWS = (
+    f"0 {'; '.join(FOLDERS)}; COMMIT",
+    "0 UPDATE folder SET name = 'Office' WHERE name = 'Work'",
+    "0 DELETE FROM folder WHERE name = 'Samples'",
+)
+PRODUCTS = "CREATE TABLE products (id INTEGER PRIMARY KEY, name TEXT, price INTEGER)"
+FIRST_VERSION = (f"1 {PRODUCTS}", "0 INSERT INTO products (name, price) VALUES ('Tea', 3), ('Water', 0)")
 
 
 def run_program(device, script):
@@ -80,11 +107,23 @@ def write(folder, build):
         until(lambda: all(device.json("conflicts") for device in devices))
 
     for device in devices:
-        relative = f"CAST(replace(value, '{device.home}/', '') AS BLOB)"
-        execute(device.home / "meshnode.db", f"UPDATE meshnode_meta SET value = {relative} WHERE name = 'whole_files'")
+        whole_file_homes.use_relative_paths(device)
         use_relative_paths(device)
         execute(device.home / "meshnode.db", "DELETE FROM meshnode_addresses")  # other programs may use those ports
     expected = {command: desk.json(*command.split()) for command in REPORTS}
     execute(desk.home / "board.db", VOTE)
     add_note(desk, "diary", "unsent")
     return expected
+
+
+def write_installed(folder, build, scripts):
+    """Write two synced homes. Only `laptop` has installed the program, and run these scripts."""
+    desk, laptop = Device(folder / "desk", build), Device(folder / "laptop", build)
+    desk.run("init", "--name", "desk")
+    with desk.running() as address:
+        laptop.run("join", desk.json("invite")["invite"], "--yes", "--name", "laptop")
+        python(build, "-c", SCRIPTED_PROGRAM, laptop.home, address, *scripts)
+    execute(laptop.home / "meshnode.db", "UPDATE meshnode_files SET path = 'app.db'")
+    for device in (desk, laptop):  # other programs may use those ports
+        execute(device.home / "meshnode.db", "DELETE FROM meshnode_addresses")
+    return {}

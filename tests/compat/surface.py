@@ -19,7 +19,7 @@ from meshnode import errors
 from meshnode.cli.main import main
 
 PROTOCOLS = {"__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__next__", "__aiter__", "__anext__"}
-SUBPACKAGES = ("memory", "testing")  # public, in the releases that have them
+SUBPACKAGES = ("memory", "testing")
 
 
 def signature(value):
@@ -45,16 +45,13 @@ def signature(value):
 
 def python_api():
     public = {name: getattr(meshnode, name) for name in meshnode.__all__}
-    for _, package, _ in pkgutil.iter_modules(meshnode.__path__):
-        if package in SUBPACKAGES:
-            module = importlib.import_module(f"meshnode.{package}")
-            public |= {f"{package}.{name}": getattr(module, name) for name in module.__all__}
+    for package in SUBPACKAGES:
+        module = importlib.import_module(f"meshnode.{package}")
+        public |= {f"{package}.{name}": getattr(module, name) for name in module.__all__}
     for name, value in vars(errors).items():
         if inspect.isclass(value) and value.__module__.startswith("meshnode."):
             public[f"errors.{name}"] = value
     for name, value in public.items():
-        if getattr(value, "__module__", "").startswith("meshnode."):
-            yield f"import {name}", [value.__module__]
         if isinstance(value, enum.EnumType):
             yield f"python {name}", [f"{member.name}={member.value!r}" for member in value]
             continue

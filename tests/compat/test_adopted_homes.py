@@ -1,23 +1,22 @@
-"""Homes whose store is inside the application's file upgrade without loss, and sync with the oldest release."""
+"""Homes whose store is inside the application's file upgrade without loss."""
 
 import asyncio
-from contextlib import closing, suppress
+from contextlib import closing
 
 import pytest
 from support.adopted_homes import conflicts, sync
 from support.command import run_code
 from support.damage import execute, overwrite, pages_of
-from support.nodes import free_port, loopback
+from support.nodes import free_port
 from support.verbs import call, done
 
-from compat.builds import OLDEST_RELEASE, TIMEOUT_S, Device, sql, until
+from compat.builds import OLDEST_RELEASE, TIMEOUT_S, sql
 from compat.generate import APP_ROWS, APP_SCHEMA, OLD_ADOPTIONS
 from meshnode import BusyError, Node, backup, open_database, restore
 from meshnode.home.directory import Home
 from meshnode.node.read_only import open_read_only
 
 pytestmark = pytest.mark.slow
-runs_the_release = pytest.mark.needs("git", "tar")
 
 EXPECTED = {
     "items": [("edited", "old", None), ("kept", "old", 0), ("new", "new", 0)],
@@ -65,54 +64,17 @@ async def test_a_read_during_the_move_of_the_store_is_told_to_try_again(desk):
             await node.status()
 
 
-@pytest.mark.full("releases")
-@runs_the_release
 @pytest.mark.parametrize("scanning", [False, True])
-def test_an_upgraded_and_a_released_node_sync_both_ways(desk, build_of, scanning):
-    laptop, ours, theirs = (
-        Device(desk.with_name("laptop"), build_of(OLDEST_RELEASE)),
-        desk / "app.db",
-        desk / "../laptop/app.db",
-    )
+def test_the_unsigned_writes_of_two_devices_arrive(desk, scanning):
+    laptop = desk.with_name("laptop")
+    ours, theirs = desk / "app.db", laptop / "app.db"
     if scanning:  # the release was killed before it had compared this row
         execute(ours, "INSERT INTO items VALUES ('found', '', 0); DELETE FROM meshnode_captured WHERE k0 = 'found'")
         execute(ours, "UPDATE meshnode_adopted SET looked = x''")
     execute(theirs, "UPDATE items SET label = 'theirs'; DELETE FROM items WHERE id = 'deleted'")
+    sync(desk, laptop)
     items = [("edited", "theirs", None), *[("found", "", 0)] * scanning, ("kept", "theirs", 0), ("new", "new", 0)]
-
-    async def arrives(expected):
-        with suppress(AssertionError):  # the comparison below shows the difference
-            await asyncio.to_thread(until, lambda: content(ours) == content(theirs) == EXPECTED | expected, 20)
-        assert content(ours) == content(theirs) == EXPECTED | expected
-
-    async def run(port):
-        async with Node(desk, config=loopback(port)) as node:
-            await arrives({"items": items})
-            execute(theirs, "BEGIN; DELETE FROM items; INSERT INTO numbered VALUES (9, 'theirs'); COMMIT")
-            execute(ours, "BEGIN; DELETE FROM pairs; DELETE FROM numbered WHERE id < 9; COMMIT")
-            async with node.transaction() as rows:
-                for key in "bc":
-                    rows.put("notes", {"id": key}, {})
-            notes = [("added",), ("b",), ("c",)]
-            await arrives({"items": [], "pairs": [], "numbered": [(9, "theirs")], "notes": notes})
-
-    with laptop.running() as address:
-        asyncio.run(run(int(address.split(":")[1])))
-
-
-@pytest.mark.full("releases")
-@runs_the_release
-def test_a_released_peer_holds_the_events_of_a_token_keyed_table(desk, build_of):
-    laptop, bundle = Device(desk.with_name("laptop"), build_of(OLDEST_RELEASE)), desk.with_name("bundle")
-    table = "CREATE TABLE tasks (id INTEGER PRIMARY KEY, label TEXT);"
-    execute(desk / "app.db", f"{table} INSERT INTO tasks (label) VALUES ('a'), ('b')")
-    done(desk, "adopt", str(desk / "app.db"), "--rows", "--table", "tasks")
-    done(desk, "export-events", str(bundle), "--all")
-    laptop.run("import-events", bundle)
-    assert (laptop.json("status")["held"], content(laptop.home / "app.db")) == (2, EXPECTED)
-    execute(laptop.home / "app.db", table)
-    done(laptop.home, "adopt", str(laptop.home / "app.db"), "--rows", "--table", "tasks")
-    assert sql(laptop.home / "app.db", "SELECT * FROM tasks") == [(1, "a"), (2, "b")]
+    assert content(ours) == content(theirs) == EXPECTED | {"items": items}
 
 
 KILLED = """

@@ -1,15 +1,14 @@
-"""Homes with working copies, blobs and a backup open whole, restore, and sync with the release that wrote them."""
+"""Homes with working copies, blobs and a backup open whole, restore, and their unsent writes arrive."""
 
 import pytest
 from support.damage import execute
 from support.verbs import done
 
-from compat.builds import RELEASES, ROOT, Device, live, sql
+from compat.builds import Device, sql
 from compat.full_home import COMMITS, COVER, LONG_TEXT, NEW_COVER, PHOTO, sync
 from compat.test_stored_data import READ_ONLY, ask, assert_reports, restricted
 
 pytestmark = pytest.mark.slow
-runs_the_release = pytest.mark.needs("git", "tar")
 
 BOOKS = [("Large", COVER), ("Renamed", None), ("Uncaptured", NEW_COVER)]
 SETTINGS = {"licence": LONG_TEXT, "theme": "laptop", "zoom": 1.5}
@@ -20,19 +19,13 @@ TABLES = {
 
 
 @pytest.fixture(params=COMMITS)
-def commit(request):
-    return request.param
+def expected(request, unpack):
+    return unpack(f"home-{request.param}")
 
 
 @pytest.fixture
-def expected(commit, unpack):
-    return unpack(f"home-{commit}")
-
-
-@pytest.fixture
-def laptop(expected, commit, build_of, tmp_path):
-    """The peer, which still runs the build that wrote the homes if that is a release."""
-    return Device(tmp_path / "laptop", build_of(commit) if commit in RELEASES else ROOT)
+def laptop(expected, tmp_path):
+    return Device(tmp_path / "laptop")
 
 
 @pytest.fixture
@@ -105,8 +98,6 @@ def test_stored_conflicts_can_be_resolved(desk, expected):
     assert sql(desk / "library.db", "SELECT value FROM settings WHERE name = 'theme'") == [("desk",)]
 
 
-@runs_the_release
-@pytest.mark.parametrize("commit", live(COMMITS))
 def test_an_upgraded_home_syncs_with_its_peer_and_adopts_the_released_file_again(desk, laptop):
     # 0.1.1 left nothing by which to tell its file from another, and the file has been edited since.
     done(desk, "adopt", str(desk / "released.db"), "--rows", "--schema", "released", "--existing", "edited")
@@ -124,7 +115,6 @@ def test_an_upgraded_home_syncs_with_its_peer_and_adopts_the_released_file_again
     done(desk, "check")
 
 
-@runs_the_release
 def test_a_backup_is_restored_whole_and_syncs_with_its_peer(desk, laptop, expected, tmp_path):
     restored = tmp_path / "restored"
     done(restored, "restore", str(tmp_path / "desk.backup"))

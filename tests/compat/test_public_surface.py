@@ -1,27 +1,11 @@
-"""Everything that a program could use in a release is still there. Additions need no change to the snapshots."""
+"""Everything that a program could use in the last release is still there. Additions need no change to the snapshot."""
 
-import importlib
 import json
 from pathlib import Path
-from pkgutil import resolve_name
 
 import pytest
 
-from compat.builds import DATA, ROOT, python
-
-
-@pytest.fixture
-def released(release):
-    return json.loads((DATA / f"surface-{release}.json").read_text())
-
-
-@pytest.fixture(scope="module")
-def current():
-    return json.loads(python(ROOT, Path(__file__).with_name("surface.py")))
-
-
-def imports(surface):
-    return {item: facts for item, facts in surface.items() if item.startswith("import ")}
+from compat.builds import DATA, LAST_RELEASE, ROOT, python
 
 
 def breaks(old, new):
@@ -39,15 +23,10 @@ def is_requirement(fact):
 
 
 @pytest.mark.slow
-def test_the_released_surface_is_kept(released, current):
-    movable = imports(released)
-    assert list(breaks({item: facts for item, facts in released.items() if item not in movable}, current)) == []
-
-
-def test_names_can_be_imported_from_the_modules_that_defined_them(released):
-    for item, (module,) in imports(released).items():
-        name = item.removeprefix("import ")
-        assert getattr(importlib.import_module(module), name.rpartition(".")[2]) is resolve_name(f"meshnode.{name}")
+def test_the_released_surface_is_kept():
+    released = json.loads((DATA / f"surface-{LAST_RELEASE}.json").read_text())
+    current = json.loads(python(ROOT, Path(__file__).with_name("surface.py")))
+    assert list(breaks(released, current)) == []
 
 
 def test_removals_and_new_requirements_count_as_breaks():

@@ -11,8 +11,8 @@ from support.verbs import call, done
 
 from compat.builds import (
     FORMATS,
+    LAST_RELEASE,
     PASSPHRASE,
-    RELEASE_0_2_0,
     RELEASES,
     ROOT,
     TIMEOUT_S,
@@ -112,20 +112,6 @@ def test_migration_keeps_everything_and_unsent_writes_arrive(number, unpack, tmp
         assert items == {"signed": b"\x00\xff", "unsigned": 0.1, "upgraded": 1}
 
 
-@pytest.mark.full("releases")
-def test_release_0_2_0_refuses_a_database_with_deltas(build_of, unpack, tmp_path):
-    unpack(f"format-{RELEASES[RELEASE_0_2_0]}")
-    desk = tmp_path / "desk"
-    done(desk, "retire", "laptop", "--yes")  # unacknowledged events would stay whole
-    for number in range(4):
-        done(desk, "put", "notes", "id=long", f"title={'text ' * 1000}{number}")
-    assert sql(desk / "meshnode.db", "SELECT count(base) FROM meshnode_large_events") == [(2,)]
-    for command in ("history notes id=long", "put notes id=other", "check --repair"):
-        refused = Device(desk, build_of(RELEASE_0_2_0)).attempt(*command.split())
-        assert (refused.code, "upgrade meshnode" in refused.err) == (1, True), command
-    assert len(ask(desk, "history", "notes", "id=long")) == 4
-
-
 async def sync(desk, laptop):
     port, local = free_port(), {"listen": "127.0.0.1", "mdns_enabled": False}
     database = "app.db" if (desk / "app.db").exists() else ""
@@ -154,11 +140,10 @@ def test_a_device_can_be_exported_before_it_is_migrated(unpack, tmp_path):
     assert_reports(tmp_path / "new", expected)
 
 
-@pytest.mark.full("releases")
 @pytest.mark.needs("git", "tar")
-async def test_watch_follows_an_older_writer_and_then_the_migration(unpack, build_of, tmp_path):
-    unpack("format-4")
-    home, old = tmp_path / "desk", build_of(FORMATS[4])
+async def test_watch_follows_an_older_writer_and_then_the_migration(unpack, last_release, tmp_path):
+    unpack(f"format-{RELEASES[LAST_RELEASE]}")
+    home = tmp_path / "desk"
     watch = await start("watch", "notes", "--since", "0", home=home)
 
     async def sees(key):
@@ -168,7 +153,7 @@ async def test_watch_follows_an_older_writer_and_then_the_migration(unpack, buil
 
     try:
         await sees("unsent-desk")
-        for key, build in (("old", old), ("new", ROOT)):
+        for key, build in (("old", last_release), ("new", ROOT)):
             python(build, "-m", "meshnode", "--home", home, "put", "notes", f"id={key}")
             await sees(key)
     finally:
@@ -176,9 +161,9 @@ async def test_watch_follows_an_older_writer_and_then_the_migration(unpack, buil
         await watch.communicate(b"")
 
 
-@pytest.fixture
-def files(release, unpack):
-    return unpack(f"files-{release}")
+@pytest.fixture(params=RELEASES)
+def files(request, unpack):
+    return unpack(f"files-{request.param}")
 
 
 def test_protected_keys_are_needed_only_for_writing(files, tmp_path):

@@ -12,7 +12,7 @@ import pytest
 from support.requirements import dev_imports, missing
 
 QUICK = "not slow"
-FULL_REASONS = ("platforms", "releases", "applications", "variants")
+FULL_REASONS = ("platforms", "applications", "variants")
 SLOW_FILE = re.compile(rb"^pytestmark = \[?pytest\.mark\.(slow|full|needs)\b", re.MULTILINE)
 WORKERS_PER_CORE = 2  # many tests wait for timers, sockets and other processes
 MAX_WORKERS = 8  # every worker imports the whole suite

@@ -1,0 +1,80 @@
+"""The last release and the current build pair and sync, whichever takes which role."""
+
+import pytest
+from support.damage import execute
+
+from compat.builds import ROOT, TIMEOUT_S, Device, sql
+from compat.full_home import COVER, LIBRARY, LIBRARY_ROWS, LONG_TEXT, NEW_COVER, PHOTO, PHOTOS
+
+pytestmark = pytest.mark.needs("git", "tar")
+
+BOOKS = "SELECT name, title, cover FROM books JOIN authors ON authors.id = author_id ORDER BY title"
+GUEST_WRITES = f"""
+BEGIN;
+INSERT INTO authors (name) VALUES ('Bob');
+INSERT INTO books (author_id, title, cover) VALUES (last_insert_rowid(), 'By guest', x'{NEW_COVER.hex()}');
+DELETE FROM books WHERE id = 3;
+INSERT INTO drafts (text) VALUES ('of guest');
+COMMIT;
+"""
+HOST_WRITES = """
+INSERT INTO books (author_id, title) VALUES (1, 'By host');
+UPDATE books SET cover = zeroblob(1200000) WHERE id = 2;
+DELETE FROM settings WHERE name = 'theme';
+"""
+
+
+def wait_until_synced(host, guest):
+    for device in (guest, host, guest):
+        device.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
+
+
+@pytest.mark.parametrize("is_release_host", [True, False])
+def test_adopted_files_blobs_and_bundles_sync_both_ways(last_release, is_release_host, tmp_path):
+    builds = (last_release, ROOT) if is_release_host else (ROOT, last_release)
+    host, guest = Device(tmp_path / "host", builds[0]), Device(tmp_path / "guest", builds[1])
+    assert host.run("--version") != guest.run("--version")
+    files = host_file, guest_file = tmp_path / "host.db", tmp_path / "guest.db"
+    execute(host_file, LIBRARY + LIBRARY_ROWS)
+    execute(guest_file, LIBRARY)
+    host.run("init", "--name", "host")
+    host.adopt_rows(host_file, "--local", "drafts")
+    host.run(*PHOTOS)
+    with host.running() as address:
+        guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
+        guest.adopt_rows(guest_file, "--local", "drafts")
+        with guest.running(address):
+            wait_until_synced(host, guest)
+            assert sql(guest_file, BOOKS) == [
+                ("Ann", "Deleted", None),
+                ("Ann", "Edited", None),
+                ("Ann", "Large", COVER),
+            ]
+            execute(guest_file, GUEST_WRITES)
+            execute(host_file, HOST_WRITES)
+            (tmp_path / "sent.jpg").write_bytes(PHOTO)
+            guest.run("attachment", "add", "photos", "file", "id=beach", "--file", tmp_path / "sent.jpg")
+            wait_until_synced(host, guest)
+            host.run("verify", "guest")
+
+    for device, file in zip((host, guest), files, strict=True):
+        assert sql(file, BOOKS) == [
+            ("Bob", "By guest", NEW_COVER),
+            ("Ann", "By host", None),
+            ("Ann", "Edited", bytes(1200000)),
+            ("Ann", "Large", COVER),
+        ]
+        assert sql(file, "SELECT * FROM settings") == [("licence", LONG_TEXT)]
+        assert device.json("conflicts") == []
+        device.run("check")
+    assert sql(host_file, "SELECT id FROM books ORDER BY title") == sql(
+        guest_file, "SELECT id FROM books ORDER BY title"
+    )
+    assert [sql(file, "SELECT text FROM drafts") for file in files] == [[("local",)], [("of guest",)]]
+    host.run("attachment", "get", "photos", "file", "id=beach", "--file", tmp_path / "received.jpg")
+    assert (tmp_path / "received.jpg").read_bytes() == PHOTO
+
+    host.run("put", "photos", "id=carried")
+    host.run("export-events", tmp_path / "bundle", "--for", "guest")
+    guest.run("import-events", tmp_path / "bundle")
+    assert [row["id"] for row in guest.json("rows", "photos")] == ["beach", "carried"]
