@@ -130,10 +130,6 @@ class Detail(msgspec.Struct, frozen=True):
     refusal: str = ""  # why the database refuses an invalid row
     is_left_out: bool = False  # the row was hidden when a migration changed the primary key, and was not copied
 
-    def __post_init__(self) -> None:
-        if self.kind == Kind.INVALID and not self.refusal:  # earlier releases stored only "hidden: REFUSAL"
-            msgspec.structs.force_setattr(self, "refusal", self.text.partition(": ")[2])
-
     @property
     def doubts_total(self) -> bool:
         """Whether it says that a total may be wrong. No device has written its first side."""

@@ -1,8 +1,8 @@
 """Homes with working copies, blobs and a backup open whole, restore, and their unsent writes arrive."""
 
 import pytest
-from support.damage import execute
-from support.verbs import done
+from support.damage import execute, overwrite, pages_of
+from support.verbs import call, done
 
 from compat.builds import Device, sql
 from compat.full_home import COMMITS, COVER, LONG_TEXT, NEW_COVER, PHOTO, sync
@@ -123,3 +123,12 @@ def test_a_backup_is_restored_whole_and_syncs_with_its_peer(desk, laptop, expect
     assert_whole(restored, expected)
     assert rows_in_files(restored) == rows_in_files(desk)
     assert synced_rows(laptop.home) == synced_rows(desk)
+
+
+def test_a_local_table_stays_local_if_the_store_is_rebuilt_before_its_migration(desk):
+    store = desk / "meshnode.db"
+    overwrite(store, pages_of(store, "meshnode_peers", "leaf")[0])
+    assert "rebuilt" in call(desk, "check", "--repair").err
+    open_for_writing(desk)
+    library = ask(desk, "status")["files"][0]
+    assert ("drafts" in library["local"], "drafts" in library["tables"]) == (True, False)

@@ -42,7 +42,7 @@ from meshnode.store.blobs.references import EXPIRED_ATTACHMENT
 from meshnode.store.delivery import bundles, policies
 from meshnode.store.log import event_log, history_gaps, own_events, relay_positions, removed_ranges, replay_bounds
 from meshnode.store.log.notices import NoticeBuffer
-from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite import meta, migrations, old_records
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.meta import DUPLICATE_IDENTITY
 from meshnode.store.sqlite.u64 import from_sql
@@ -326,6 +326,7 @@ class Rebuilder:
     def _restore_adoption(self, context: Context, tx: Tx) -> None:
         source = self._source
         restore_files(context, tx, source, self._manifest)
+        old_records.convert(tx)  # the damaged database, or the manifest, may be of an older format
         # An older database format has no table `meshnode_files`, so its absence is no loss.
         predates_files = ("table", "meshnode_files") not in source.schema and SCHEMA not in source.damaged
         if self._is_lost("meshnode_adopted") or (self._is_lost("meshnode_files") and not predates_files):

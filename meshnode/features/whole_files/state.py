@@ -105,7 +105,7 @@ class FileState(msgspec.Struct, frozen=True, kw_only=True):
     stamps: tuple[Stamp, ...] | None = None  # while the files have these, `reading` holds; None to read them again
     identities: tuple[Identity, ...] = ()  # at the last reading, in the order of the reading's files
     base_identities: tuple[Identity, ...] = ()  # when the files last had the base's content
-    may_need_repair: bool = True  # until a reading finds none of the faults in `repair`; 0.4.0 did not store this
+    may_need_repair: bool = True  # until a reading finds none of the faults in `repair`
     gives_way: bool = False  # the file is to be replaced, whatever it holds
     is_suspect: bool = False  # it has had a defect or lost much of its data, so its content may be another database
     is_confirmed: bool = False  # the user wants to sync what the next reading finds, even if it is suspect
@@ -141,12 +141,7 @@ class Step(Enum):
 def load(tx: Tx, file: WholeFile) -> FileState:
     """Return a file's state. An unreadable one is forgotten, which can cause a conflict but no loss."""
     try:
-        stored = msgspec.msgpack.decode(meta.read(tx, file.state_key), type=dict)
-        if "base_identity" in stored:  # release 0.3.0 had one file
-            stored |= {"identities": [stored.get("identity")], "base_identities": [stored["base_identity"]]}
-        if "formats" not in stored:  # release 0.4.0 lacks them, and this makes the node read the files once more
-            stored["may_need_repair"] = True
-        return msgspec.convert(stored, FileState)
+        return msgspec.msgpack.decode(meta.read(tx, file.state_key), type=FileState)
     except (msgspec.DecodeError, TypeError):
         return FileState()
 

@@ -8,7 +8,6 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-import msgspec
 from msgspec.structs import replace
 
 from meshnode.errors import NotFoundError
@@ -18,13 +17,11 @@ from meshnode.features.app_files import app_file
 from meshnode.home.application_setup import Setup, keep_file_shared
 from meshnode.home.database_file import create_private
 from meshnode.model.declarations import Declarations
-from meshnode.model.profiles import Profile
 from meshnode.node.database.new_tables import table_names
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.services import Services
 from meshnode.runtime.runtime import Runtime
-from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import BUSY_MS, Tx
+from meshnode.store.sqlite.database import BUSY_MS
 from meshnode.store.tables import adopted_files
 from meshnode.util.sqlite_uri import sqlite_uri
 
@@ -54,11 +51,8 @@ async def adopt(
 
     if known is None:
         adoption.use_setup(path, setup)
-    else:
-        if declared.profile is None:
-            declared = replace(declared, profile=await storage.read(lambda tx: _released_profile(tx, known.no)))
-        if setup or (name, declared) != (known.options.schema, known.options.declared):
-            await adoption.declare(known, name, declared, setup)
+    elif setup or (name, declared) != (known.options.schema, known.options.declared):
+        await adoption.declare(known, name, declared, setup)
     if known is None or passed not in (None, declared.profile):
         await adoption.adopt_file(path, schema=name, profile=source, declared=replace(declared, profile=passed))
 
@@ -81,9 +75,3 @@ def _try_setup(path: Path, setup: Setup) -> None:
     with closing(db):
         db.set_authorizer(keep_file_shared)
         setup(db)
-
-
-def _released_profile(tx: Tx, file_no: int) -> Profile | None:
-    """Return the profile that the program last passed to release 0.3.0, which stored it apart from the options."""
-    data = meta.read(tx, f"passed_profile_{file_no}")
-    return None if data is None else msgspec.msgpack.decode(data, type=Profile)

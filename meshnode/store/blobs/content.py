@@ -27,17 +27,11 @@ class Problem(StrEnum):
     LOST = "lost"
     NO_ROOM = "no-room"
 
-    @classmethod
-    def _missing_(cls, value: object) -> Problem:
-        """Read the sentence that an earlier release stored."""
-        return cls.NO_ROOM if value == _RELEASED_NO_ROOM else cls.UNAVAILABLE
-
     @property
     def text(self) -> str:
         return _TEXTS.get(self, "")
 
 
-_RELEASED_NO_ROOM: Final = "the blob quota or the disk is full: see `meshnode notices`"  # stored, so it never changes
 _TEXTS: Final = {
     Problem.UNAVAILABLE: "no connected member has the content, and members that download on demand do not relay it",
     Problem.LOST: "no member has the content any more",

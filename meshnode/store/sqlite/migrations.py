@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from meshnode.errors import ErrorText, StoreError
-from meshnode.store.sqlite import row_hashes, shortening
+from meshnode.store.sqlite import old_records, row_hashes, shortening
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.formats import MIGRATIONS
 
@@ -23,6 +23,7 @@ OWN: Final = frozenset(re.findall(r"CREATE TABLE (\w+)", "".join(MIGRATIONS)))
 _ROW_HASHES_FORMAT: Final = 9
 _ONE_CONFLICT_TABLE_FORMAT: Final = 14
 _SHORT_RECORDS_FORMAT: Final = 15
+_ONE_RECORD_FORM_FORMAT: Final = 17
 _GATED_FORMAT: Final = 5
 _GATED_TRIGGER: Final = re.compile("meshnode_capture_[0-9]+_(insert|update|move|delete)")  # as named in format 5
 _GATE: Final = "WHEN NOT EXISTS (SELECT 1 FROM meshnode_gate) "
@@ -46,6 +47,8 @@ def migrate(tx: Tx) -> bool:
         tx.executemany(sql, [(*detail_columns(detail).values(), no) for no, detail in found])
     if 0 < stored_format < _SHORT_RECORDS_FORMAT:
         shortening.shorten_all(tx)
+    if 0 < stored_format < _ONE_RECORD_FORM_FORMAT:
+        old_records.convert(tx)
     if stored_format < FORMAT:
         tx.execute("INSERT OR REPLACE INTO meshnode_meta (name, value) VALUES ('format', ?)", (FORMAT,))
     return 0 < stored_format < FORMAT

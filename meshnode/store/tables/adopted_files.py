@@ -15,8 +15,8 @@ from meshnode.limits import ID_BLOCK
 from meshnode.model.collations import Collation
 from meshnode.model.declarations import Declarations
 from meshnode.model.policy import TableClass
-from meshnode.model.problems import LACKS_ROWS, WRONG_ORDER, Problem
-from meshnode.model.profiles import ANY, ChosenProfile, Ids, Profile, TableProfile, overlay
+from meshnode.model.problems import WRONG_ORDER, Problem
+from meshnode.model.profiles import ChosenProfile, Profile, TableProfile, overlay
 from meshnode.model.schema_records import FileVersion
 from meshnode.model.unsynced import Cause
 from meshnode.store.sqlite.database import Queryable, Tx
@@ -64,16 +64,6 @@ class Wait(StrEnum):
     LOCK = "lock"  # the application's
     CLOSE = "close"  # the application must close the file
     MIGRATION = "migration"  # the application must complete its migration
-
-
-# Earlier releases stored only a sentence. These are parts of it, so they must never change.
-_RELEASED_WAITS: Final = {
-    "its rows are not signed until this device has caught up with another member": Wait.PEER,
-    "some rows wait for the rest of a transaction": Wait.CHANGESET,
-    "its rows are not signed until the large values of the mesh's matching rows have arrived": Wait.CONTENT,
-    " is locked by another program": Wait.LOCK,
-}
-_RELEASED_CODES: Final = {"it lacks the synced rows": LACKS_ROWS, "in the order of the profile's stand-in": WRONG_ORDER}
 
 
 class Queue(IntEnum):
@@ -133,32 +123,10 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return {old: new for new, old in self.renamed.items() if new not in self.chosen.profile.tables}
 
 
-class _ReleasedFlags(msgspec.Struct):
-    """The options in which earlier releases stored what is now `FileOptions.flags`."""
-
-    excluded: list[str] = []
-    own_numbers: list[str] = []
-    own_numbers_in_all: bool = False
-    references: dict[str, str] = {}
-    id_block: int = ID_BLOCK
-
-    def as_profile(self) -> Profile:
-        """Convert the flags that an earlier release stored to the profile that means the same."""
-        profile = Profile(
-            id_block=None if self.id_block == ID_BLOCK else self.id_block,
-            tables={ANY: TableProfile(ids=Ids.OWN)} if self.own_numbers_in_all else {},
-        )
-        profile = profile.with_tables(self.excluded, local=True).with_tables(self.own_numbers, ids=Ids.OWN)
-        return profile.with_references(self.references)
-
-
 @lru_cache(maxsize=32)  # every round reads them
 def decode_options(data: bytes) -> FileOptions:
     """Read stored options. Raises msgspec.DecodeError or TypeError."""
-    options = msgspec.msgpack.decode(data, type=FileOptions)
-    # Earlier releases stored the flags as separate fields of the same record.
-    released = msgspec.msgpack.decode(data, type=_ReleasedFlags).as_profile()
-    return msgspec.structs.replace(options, flags=overlay(released, options.flags))
+    return msgspec.msgpack.decode(data, type=FileOptions)
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
@@ -249,7 +217,7 @@ class FileState(msgspec.Struct, kw_only=True):
     released_schema: int = 0  # a checksum of its schema at that time
     problem: str = ""  # why the file is paused, for the user
     cause: Problem | None = None  # the same as a value
-    wait: Wait | None = None  # what ends it; None only as an earlier release stored it
+    wait: Wait = Wait.NONE  # what ends it
     question: Question = Question.NONE
     suspects: list[tuple[str, str, str]] = []  # for that question: `table.column`, its likely parent, and the evidence
     table_names: list[str] | None = None  # all the file's tables, as of the last capture
@@ -261,14 +229,6 @@ class FileState(msgspec.Struct, kw_only=True):
     has_listed_unsynced: bool = False  # every row has been examined for that list, which earlier releases lacked
     runtime_tables: dict[str, RuntimeTable] = {}
     same_tables: list[str] = []  # the user's answer to `Question.TABLE`
-
-    def __post_init__(self) -> None:
-        """Convert a problem that an earlier release stored only as a sentence."""
-        if self.problem and self.cause is None:
-            code = next((code for text, code in _RELEASED_CODES.items() if text in self.problem), "other")
-            self.cause = Problem(code, "", detail=self.problem)
-        if self.wait is None:
-            self.wait = next((wait for text, wait in _RELEASED_WAITS.items() if self.problem.endswith(text)), Wait.NONE)
 
     @property
     def is_being_captured(self) -> bool:

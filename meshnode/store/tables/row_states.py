@@ -213,8 +213,8 @@ def withheld_because(tx: Tx, table_no: int, cause: Cause, limit: int) -> list[by
     """Return up to `limit` keys of rows that are withheld for this cause."""
     found = tx.execute(
         "SELECT key FROM meshnode_rows INDEXED BY meshnode_rows_withheld WHERE table_no = ? AND reason IS NOT NULL"
-        " AND 1 IN (instr(reason, ?), instr(reason, ?)) LIMIT ?",
-        (table_no, *cause.prefixes, limit),
+        " AND instr(reason, ?) = 1 LIMIT ?",
+        (table_no, cause.value, limit),
     )
     return [key for (key,) in found]
 

@@ -16,25 +16,15 @@ class Cause(StrEnum):
     NO_CONTENT = "meshnode:no-content"  # a rebuild needs a large value; the row has no earlier version to show
     UNTRIED = "meshnode:untried"
 
-    @property
-    def prefixes(self) -> tuple[str, str]:
-        """The ways in which a stored reason with this cause can start."""
-        return self.value, _RELEASED[self]
-
 
 _TEXTS: Final = {
-    Cause.NO_CONTENT: "the content of a large value is missing or damaged",
-    Cause.UNTRIED: "not tried yet: other rows of the table rolled back the whole batch",
-}
-# Earlier releases stored these in place of the codes, so they must never change.
-_RELEASED: Final = {
     Cause.NO_CONTENT: "the content of a large value is missing or damaged",
     Cause.UNTRIED: "not tried yet: other rows of the table rolled back the whole batch",
 }
 
 
 def cause_of(reason: str | None) -> Cause | None:
-    return next((cause for cause in Cause if reason and reason.startswith(cause.prefixes)), None)
+    return next((cause for cause in Cause if reason and reason.startswith(cause)), None)
 
 
 def describe(reason: str | None) -> str:

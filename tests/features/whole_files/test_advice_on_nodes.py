@@ -13,7 +13,7 @@ from support.whole_files import SCHEMA, WholeFile, eventually, sharing, sharing_
 
 from meshnode import Node
 from meshnode.features.whole_files import inspection, state
-from meshnode.store.sqlite import meta
+from meshnode.store.sqlite import meta, old_records
 from meshnode.store.tables import whole_files
 
 pytestmark = pytest.mark.slow
@@ -94,6 +94,7 @@ async def test_an_upgrade_of_a_related_file_is_recognized_with_the_state_of_an_e
         stored = msgspec.to_builtins(state.load(tx, file), builtin_types=(bytes,))
         del stored["formats"], stored["own_formats"]
         meta.write(tx, file.state_key, msgspec.msgpack.encode(stored))
+        old_records.convert(tx)
 
     async with b.between_rounds():
         await b.node.storage.transact(forget_formats)

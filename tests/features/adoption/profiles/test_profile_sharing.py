@@ -1,6 +1,5 @@
 """Files that share tables come to share a profile, and follow changes to it."""
 
-import msgspec
 import pytest
 from support.working_copies import adopted, agreed, devices, migrate, open_conflicts, sync
 
@@ -8,9 +7,7 @@ from meshnode.engine.schema import merge_rules
 from meshnode.errors import UsageError
 from meshnode.features.adoption.migrations import announce
 from meshnode.features.adoption.profiles import catalog
-from meshnode.model.profiles import Ids
 from meshnode.model.schema_records import PublishedProfile
-from meshnode.store.tables.adopted_files import decode_options
 
 pytestmark = pytest.mark.slow
 
@@ -182,13 +179,3 @@ def test_a_profile_from_a_later_release_pauses_the_file(tmp_path, monkeypatch):
     assert "upgrade meshnode" in b.settle(strict=False)
     b.adopt(profile=PROFILE)
     assert b.settle() == ""
-
-
-def test_the_flags_that_earlier_releases_stored_are_read_as_a_profile():
-    stored = {"excluded": ["log"], "own_numbers": ["a"], "references": {"b.a_id": "a"}, "id_block": 1024}
-    options = decode_options(msgspec.msgpack.encode(stored))
-    assert decode_options(msgspec.msgpack.encode(options)) == options
-    assert (options.id_block, options.profile.is_local("log")) == (1024, True)
-    assert [options.profile.table(name).ids for name in "ab"] == [Ids.OWN, None]
-    assert options.profile.table("b").references == {"a_id": "a"}
-    assert decode_options(msgspec.msgpack.encode({"own_numbers_in_all": True})).profile.table("new").ids is Ids.OWN
