@@ -59,7 +59,7 @@ def histogram(name: str, help_text: str, measured: Histogram) -> MetricView:
 
 
 def exposition(metrics: Iterable[MetricView]) -> str:
-    """Encode metrics as text. Importing prometheus_client would make `meshnode metrics` a fifth slower."""
+    """Encode metrics as text. prometheus_client prints counts like 1.234567e+06, which a shell cannot compare."""
     lines = []
     for metric in metrics:
         lines.append(f"# HELP {metric.name} {metric.help}".replace("\\", "\\\\").replace("\n", "\\n"))
