@@ -176,7 +176,7 @@ async def open_for_writing(
                 open_local(loaded_home(options), writing=True, taking_back=taking_back)
             )
         yield node
-        with suppress(MeshError):  # the command has succeeded, and a running older release has no such operation
+        with suppress(MeshError):  # the command has succeeded, even if the node has stopped since
             if warning := (await node.clock()).warning:
                 print_warnings([warning])
 

@@ -16,6 +16,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from meshnode import __version__
 from meshnode.api.interface import LEAVE_S, ROWS_PER_IMPORT, ROWS_PER_PAGE, Operations
 from meshnode.api.views.events import EVENTS_PER_PAGE
 from meshnode.api.views.metrics import CONTENT_TYPE, exposition
@@ -145,4 +146,4 @@ def _apply_limits(route: Route, arguments: dict[str, Any]) -> None:
 
 
 async def _pong() -> requests.Pong:
-    return requests.Pong()
+    return requests.Pong(version=__version__)

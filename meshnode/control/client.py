@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import re
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing, suppress
@@ -14,6 +15,7 @@ from typing import Any, TypeVar, cast
 
 import h11
 
+from meshnode import __version__
 from meshnode.api.json_values import from_json_builtins, parse_json
 from meshnode.api.operation import Operation
 from meshnode.api.views.common import WaitResult
@@ -48,8 +50,11 @@ class ControlClient(ControlOperations):
         self._address = address
 
     @classmethod
-    async def connect(cls, home: Home) -> ControlClient | None:
-        """Return a client for the home's running node, or None. Raises BusyError if the node is unresponsive."""
+    async def connect(cls, home: Home, *, any_version: bool = False) -> ControlClient | None:
+        """Return a client for the home's running node, or None.
+
+        Raises BusyError if the node is unresponsive or, unless `any_version` is set, older than this program.
+        """
         address = control_address(home)
         if address is None:
             return None
@@ -58,11 +63,13 @@ class ControlClient(ControlOperations):
                 exchange = await Exchange.open(address)
                 if exchange is None:  # nothing listens at the recorded address
                     return None
-                await _round_trip(exchange, PING, b"{}")
+                pong = await _round_trip(exchange, PING, b"{}")
         except TransportError:
             return None  # the node has just stopped
         except TimeoutError as error:
             raise BusyError(f"the node does not answer; {busy_text(home.lock_path)}") from error
+        if not any_version:
+            _check_version(pong.version)
         return cls(address)
 
     # --- Operations that need more than one plain request
@@ -88,10 +95,9 @@ class ControlClient(ControlOperations):
 
     async def wait(self, *, timeout_s: float, live_only: bool = False, sent: bool = False) -> WaitResult:
         loop = asyncio.get_running_loop()
-        newer = {"sent": True} if sent else {}  # a running node of an earlier release would refuse the argument
         for slice_s in _time_slices(timeout_s):
             started = loop.time()
-            result = await super().wait(timeout_s=slice_s, live_only=live_only, **newer)
+            result = await super().wait(timeout_s=slice_s, live_only=live_only, sent=sent)
             # The node returns early if it finds a difference that waiting cannot remove.
             gave_up = loop.time() - started < slice_s / 2
             if result.complete or gave_up:
@@ -142,6 +148,21 @@ class ControlClient(ControlOperations):
         if exchange is None:
             raise TransportError(LOST)
         return exchange
+
+
+def _check_version(node_version: str) -> None:
+    """Raise BusyError if the node may lack what this program asks of it. A newer node has every older operation."""
+    if _numbers(node_version) < _numbers(__version__):
+        raise BusyError(
+            f"the running node is older than this program, meshnode {__version__}: restart it with the new version. "
+            "Run `meshnode stop` and then `meshnode up` or `meshnode service install`, "
+            "or restart the application that runs the node",
+            text="Syncing has been updated, and must be restarted on this device.",
+        )
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall("[0-9]+", version)]
 
 
 def _time_slices(total_s: float) -> Iterator[float]:

@@ -82,7 +82,9 @@ class Arguments(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields
 
 
 class Pong(msgspec.Struct, frozen=True, kw_only=True):
-    """The empty response to `ping` and `stop`."""
+    """The response to `ping` and `stop`."""
+
+    version: str = ""  # of the node's meshnode
 
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True):

@@ -22,6 +22,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
+from meshnode import __version__
 from meshnode.api.interface import Operations
 from meshnode.api.views.metrics import CONTENT_TYPE, exposition
 from meshnode.control.address import DashboardView, control_address, login_page_path, unix_socket_usable
@@ -144,7 +145,7 @@ class ControlServer:
 
 async def _request_stop(stop: asyncio.Event, _node: Operations, _arguments: object) -> Pong:
     stop.set()
-    return Pong()
+    return Pong(version=__version__)
 
 
 def _unix_listener(path: Path) -> socket.socket:

@@ -3,7 +3,3 @@
 `services.py` builds the features' services, and `node.py` starts and stops them. `blocking.py` runs a node on its own
 thread. Commands use `local.py` and `read_only.py` when no node is running.
 """
-
-from meshnode.util.moved_modules import install_aliases
-
-install_aliases()

@@ -1,10 +1,14 @@
-"""The last release and the current build pair and sync, whichever takes which role."""
+"""The last release and the current build pair and sync. A running node of the release must be restarted."""
+
+import asyncio
 
 import pytest
 from support.damage import execute
 
-from compat.builds import ROOT, TIMEOUT_S, Device, sql
+from compat.builds import ROOT, TIMEOUT_S, Device, python, sql
 from compat.full_home import COVER, LIBRARY, LIBRARY_ROWS, LONG_TEXT, NEW_COVER, PHOTO, PHOTOS
+from compat.generate import ATTACH, NOTES
+from meshnode import BusyError, attach
 
 pytestmark = pytest.mark.needs("git", "tar")
 
@@ -78,3 +82,25 @@ def test_adopted_files_blobs_and_bundles_sync_both_ways(last_release, is_release
     host.run("export-events", tmp_path / "bundle", "--for", "guest")
     guest.run("import-events", tmp_path / "bundle")
     assert [row["id"] for row in guest.json("rows", "photos")] == ["beach", "carried"]
+
+
+def test_a_running_node_of_the_release_is_refused_but_can_be_stopped(last_release, tmp_path):
+    old, new = Device(tmp_path / "home", last_release), Device(tmp_path / "home")
+    old.run("init")
+    old.run(*NOTES)
+
+    async def use_attached():
+        async with attach(tmp_path / "attached.db", schema="todo", home=new.home, patience_s=0.5):
+            pass
+
+    with old.running():
+        for command in ("status", "put notes id=refused", "up"):
+            refused = new.attempt(*command.split())
+            assert (refused.code, "`meshnode stop`" in refused.err) == (1, True), command
+        with pytest.raises(BusyError, match="restart it with the new version"):
+            asyncio.run(use_attached())
+        assert new.json("stop") == {"stopped": True}
+    with new.running():
+        old.run("put", "notes", "id=kept")
+        assert python(last_release, "-c", ATTACH, tmp_path / "older.db", new.home, "task").split() == ["task"]
+    assert [row["id"] for row in new.json("rows", "notes")] == ["kept"]

@@ -87,7 +87,3 @@ def test_a_request_may_omit_every_argument_that_python_may():
         parameters = inspect.signature(operation.declaration).parameters
         required = {field.name for field in msgspec.structs.fields(request_struct(operation)) if field.required}
         assert all(parameters[name].default is inspect.Parameter.empty for name in required), operation.name
-
-
-def test_check_sends_no_argument_that_a_running_node_of_an_earlier_release_would_refuse():
-    assert json.loads(request_body(Operations.check.operation, repair=True)) == {"repair": True}

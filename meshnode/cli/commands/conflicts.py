@@ -33,10 +33,6 @@ _VERSIONS = "meshnode-versions"  # the table of a whole file
 _PROGRESS_S = 0.5  # between two counts of the open conflicts
 _ID_HELP = "the conflict id, its first eight digits, or a content id"
 _LIMIT_HELP = f"show the latest N (default: 100, at most {CONFLICTS_PER_PAGE})"
-_NOTHING_WRITTEN = (
-    "That value was already current, so the row is unchanged. If the mesh has a device with an older release, "
-    "resolve the conflict on the other author's device too."
-)
 
 
 @argument("--table", metavar="NAME", help="only conflicts in this table")
@@ -121,7 +117,7 @@ async def _resolve(options: argparse.Namespace) -> int:
     print_result(receipt, options.output, printable(text.strip()), has_values=True)
     # Resolving two writes to one cell creates no event if the chosen value was already current.
     if receipt.event is None and receipt.kind == "write" and not options.as_json:
-        print(_NOTHING_WRITTEN)
+        print("That value was already current, so the row is unchanged.")
     return 0
 
 

@@ -38,12 +38,7 @@ async def _open(options: argparse.Namespace) -> DashboardView:
         if not isinstance(running, ControlClient):
             connect.check_reachable(options)  # raises if an application runs the node without a control socket
             raise NotFoundError("the dashboard needs a running node; start one with `meshnode up`")
-        try:
-            return await running.open_dashboard()
-        except NotFoundError as error:
-            raise NotFoundError(
-                "the running node serves no dashboard because it is an older release; stop it and run `meshnode up`"
-            ) from error
+        return await running.open_dashboard()
 
 
 def browse(home: Path, page: str) -> bool:

@@ -7,8 +7,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Sequence
 
-import msgspec
-
 from meshnode.api.views.doctor import FAIL, PASS, WARN, DoctorView, FindingView, worst
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument
@@ -18,10 +16,8 @@ from meshnode.cli.progress import status_line
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError
 from meshnode.features.doctor.service import CHECKS, ProgressCallback, select_checks
-from meshnode.features.doctor.software import evaluate_program
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
-from meshnode.home.network_settings import SOFTWARE
 from meshnode.model.formatting import pluralize
 from meshnode.node.offline_doctor import diagnose_offline
 
@@ -55,7 +51,7 @@ async def _doctor(options: argparse.Namespace, tell: ProgressCallback) -> Doctor
         running = await ControlClient.connect(Home(path, Config()))  # its config.toml may be invalid
         if running is not None:
             async with asyncio.timeout(TIMEOUT_S):
-                return _with_version_check(await running.doctor(options.checks), options.checks)
+                return await running.doctor(options.checks)
     except TimeoutError:
         unanswered = f"the node is running but did not answer within {TIMEOUT_S:.0f} s"
     except BusyError as error:
@@ -66,14 +62,6 @@ async def _doctor(options: argparse.Namespace, tell: ProgressCallback) -> Doctor
     return await diagnose_offline(
         path, options.checks, passphrase=passphrase_from_options(options), unanswered=unanswered, tell=tell
     )
-
-
-def _with_version_check(found: DoctorView, checks: Sequence[str]) -> DoctorView:
-    """Add the comparison of this program's version with the running node's."""
-    if checks and "versions" not in checks:  # an empty selection means all checks
-        return found
-    findings = (*found.findings, *evaluate_program(found.software, SOFTWARE))
-    return msgspec.structs.replace(found, findings=findings, verdict=worst(findings))
 
 
 def _print(found: DoctorView) -> None:

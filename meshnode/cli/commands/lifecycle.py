@@ -234,11 +234,14 @@ async def run_stop(options: argparse.Namespace) -> None:
     This succeeds if no node is running. A node inside an application is not stopped. An installed service starts again
     at the next login or boot; `meshnode service remove` prevents that.
     """
-    async with connect.open_for_config(options, "stop") as (home, node):
-        if not isinstance(node, ControlClient):
-            print_result({"stopped": False}, options.output, "No node is running.")
-            return
-        await node.stop()
+    home = connect.home_without_config(options)
+    # After an upgrade, this command is the way to replace the older node.
+    found = await acquire_lock_or(home.lock_path, "stop", lambda: ControlClient.connect(home, any_version=True))
+    if isinstance(found, HomeLock):
+        found.release()
+        print_result({"stopped": False}, options.output, "No node is running.")
+        return
+    await found.stop()
     # The node holds the home's lock until it has closed its database.
     (await acquire_lock(home.lock_path, "stop", wait_s=_STOP_S)).release()
     print_result({"stopped": True}, options.output, "The node has stopped.")

@@ -159,7 +159,7 @@ def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *, alon
         return connect.read(options, lambda node: node.preview_retirement(site, at_ms=at_ms, alone=alone)).warnings
     except UsageError:
         raise
-    except MeshError as error:  # an older running node has no preview; a lost device must still be retired
+    except MeshError as error:  # a lost device must be retired all the same
         return [f"could not check whether this retirement loses data: {error}"]
 
 

@@ -168,21 +168,17 @@ async def _selected_pages(
         hidden=options.hidden,
         timeout_s=options.timeout,
     )
-    page = None
-    try:
-        keeps_stored_order = is_plain and not options.hidden and options.as_json
-        # A query for no rows still warns if an adopted file hides some.
-        needs_find_rows = not keeps_stored_order or any([each.warnings async for each in find(limit=0)])
-        if needs_find_rows:
-            async for page in find(limit=options.limit):
-                yield page.rows
-            print_warnings(page.warnings if page else [])
-            return
-    except NotFoundError:  # a running node of an older release has only `rows`
-        if page or not is_plain:  # `rows` would repeat what was printed, or ignore the options
-            raise
-    async for rows in _pages(operations, table.table, options.limit):
-        yield rows
+    keeps_stored_order = is_plain and not options.hidden and options.as_json
+    # A query for no rows still warns if an adopted file hides some.
+    needs_find_rows = not keeps_stored_order or any([each.warnings async for each in find(limit=0)])
+    if needs_find_rows:
+        page = None
+        async for page in find(limit=options.limit):
+            yield page.rows
+        print_warnings(page.warnings if page else [])
+    else:
+        async for rows in _pages(operations, table.table, options.limit):
+            yield rows
 
 
 def _order_terms(text: str, table: TableView) -> list[str]:

@@ -138,9 +138,8 @@ def _print_definition(details: TableDetails) -> None:
     )
 
 
-def _rules(texts: list[str]) -> dict[str, str] | None:
-    """Parse `--merge`. None keeps the request valid for a running node of an earlier release."""
-    return _pairs(texts, "merge rule", "COLUMN=RULE, such as body=text") or None
+def _rules(texts: list[str]) -> dict[str, str]:
+    return _pairs(texts, "merge rule", "COLUMN=RULE, such as body=text")
 
 
 def _pairs(texts: list[str], what: str, form: str) -> dict[str, str]:

@@ -454,8 +454,9 @@ def attach(
     platform's data folder). Writes return once the node has them on disk and, with `shown`, the copy does too.
 
     Entering waits until the copy is up to date. It raises TransportError if no node runs for `patience_s` seconds,
-    BusyError if another process has attached the file, ConfigError if the file belongs to another schema, another mesh
-    or a node, and RegistrationError if one of the app's own tables has the name of a table in the schema.
+    BusyError if the node stays older than this program for that long or another process has attached the file,
+    ConfigError if the file belongs to another schema, another mesh or a node, and RegistrationError if one of the app's
+    own tables has the name of a table in the schema.
     """
     place = home if isinstance(home, Home) else Home(Path(home) if home is not None else default_home())
     path = Path(database).expanduser().absolute()

@@ -221,7 +221,7 @@ class Projection:
 
 
 def _reports_erasure(position: CopyPosition, page: ProjectionPage) -> bool:
-    """Return whether the node has erased a row since a position. 0.4.0 does not count its erasures."""
+    """Return whether the node has erased a row since a position. Its stored feed may predate the count."""
     return page.erasures != position.erasures or any(each.change.op == changes.FORGET for each in page.changes)
 
 

@@ -95,12 +95,5 @@ def _versions(facts: VersionFacts) -> Iterator[FindingView]:
         yield warned("versions", found, WAL_RESET_ADVICE)
 
 
-def evaluate_program(node: str, program: str) -> list[FindingView]:
-    """Warn if the running node's version differs from this program's. `node` is empty if it is unknown."""
-    if node in ("", program):
-        return []
-    return [warned("versions", f"the node runs {node}, but this program is {program}", "restart the node")]
-
-
 def _text(version: tuple[int, ...]) -> str:
     return ".".join(map(str, version))

@@ -32,22 +32,22 @@ async def test_json_and_jsonl_output(home: Home, node: MemoryNode) -> None:
     assert (last["line"], last["verdict"], last["software"]) == ("summary", "warn", node.software)
 
 
-async def test_version_mismatch_is_reported(home: Home, node: MemoryNode) -> None:
-    node.software = "meshnode/0.0.1"
-    shown = await meshnode("doctor", home=home.path)
-    assert "the node runs meshnode/0.0.1" in shown.out
+async def test_an_older_node_is_reported(home: Home, node: MemoryNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("meshnode.control.app.__version__", "0.5.9")
+    shown = await meshnode("doctor", "node", home=home.path)
+    assert (shown.code, "older than this program" in shown.out) == (1, True)
 
 
 async def test_unresponsive_node_fails_and_other_checks_still_run(
     home: Home, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def older(checks: object) -> None:
-        raise NotFoundError("this node has no such operation: is its meshnode older?")
+    async def fail(checks: object) -> None:
+        raise NotFoundError("the report is gone")
 
-    monkeypatch.setattr(node, "doctor", older)
+    monkeypatch.setattr(node, "doctor", fail)
     shown = await meshnode("doctor", "node", "disk", home=home.path)
     assert (shown.code, shown.err) == (1, "")
-    assert "is its meshnode older?" in shown.out
+    assert "the report is gone" in shown.out
     assert "pass  disk" in shown.out
 
 

@@ -57,6 +57,26 @@ async def rows_of(app: Attached, table: str = "items") -> dict[str, Item]:
     return {row.id: row async for row in app.table(table, Item).rows()}
 
 
+async def test_an_app_waits_for_an_older_node_to_be_replaced(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app = attach(tmp_path / "app.db", schema="todo", home=node.home, patience_s=PATIENCE_S)
+
+    async def use() -> None:
+        async with app:
+            await app.table("items", Item).create(key="id")
+
+    async def is_refused() -> bool:
+        return app._follower is not None and "older than this program" in str(app._follower.error)
+
+    monkeypatch.setattr("meshnode.control.app.__version__", "0.5.10")
+    using = asyncio.create_task(use())
+    await eventually(is_refused)
+    monkeypatch.setattr("meshnode.control.app.__version__", "10.0.0")  # a newer node will do
+    await using
+    assert [table.table for table in await node.tables()] == ["todo.items"]
+
+
 async def test_two_apps_have_their_own_schemas_and_files(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as notes, attached(tmp_path, node.home.path, "tasks") as tasks:
         items = await notes.table("items", Item).create(key="id")

@@ -473,12 +473,6 @@ def test_problems_are_reported_with_advice(case: str) -> None:
     assert all("\n" not in each.found + each.todo for each in findings)
 
 
-def test_version_mismatch_with_the_node_warns() -> None:
-    assert software.evaluate_program("meshnode/1", "meshnode/1") == []
-    (finding,) = software.evaluate_program("meshnode/1", "meshnode/2")
-    assert finding.verdict == "warn"
-
-
 async def test_a_release_candidate_number_is_not_a_patch_level(tmp_path: Path) -> None:
     context = DiagnosticContext(Home(tmp_path), NOW)
     version = "3.14.0rc2 (main, Aug 14 2025, 12:00:00) [GCC 14.2.0]"

@@ -72,9 +72,6 @@ def _authors(conflicts: Sequence[ConflictView]) -> dict[str, str]:
 async def _resolve(web: Web, request: Request, form: Form) -> Response:
     """Decide the cards whose space-separated ids the form has: by a preferred device, a choice or a typed value."""
     ids = form.get("id", "")
-    if "site" in form:  # as a page of an earlier release posts it
-        await web.operations.resolve_conflict(ids, prefer=form["site"])
-        return _respond(web, request, "The conflict is resolved.")
     if "versions" in form and await _has_other_versions(web, ids, form["versions"]):
         return _respond(web, request, _SAVED_AGAIN, kind="info")
     prefer = form.get("prefer") or None
