@@ -20,6 +20,26 @@ VOUCH = "sovm/ssp-vouch-v1"
 ROLE = "sovm/ssp-role-v1"
 RETIREMENT = "sovm/ssp-retirement-v1"
 BINDING = "sovm/ssp-transport-binding-v1"
+SCHEMA_RECORDS = {"sovm/ssp-table-v1", "sovm/ssp-version-v1", "sovm/ssp-cut-v1"}
+FEATURES = [  # protocol §13
+    "offer",
+    "verify",
+    "void",
+    "covering",
+    "live",
+    "deflate",
+    "progress",
+    "schema",
+    "backlog",
+    "iroh",
+    "blobs",
+    "state",
+    "checksums",
+    "ancestry",
+    "deleted",
+    "changesets",
+    "zstd",
+]
 
 Frame = dict[str, Any]
 Hlc = tuple[int, int]
@@ -76,58 +96,6 @@ def _is_entry(value: Any) -> bool:
     return names and all(map(_is_uint, value[3:]))
 
 
-_is_t = _is_text
-
-SHAPES: dict[str, Callable[[Any], bool]] = {
-    "hello": _exactly(
-        t=_is_t,
-        v=lambda value: value == 1,
-        site=_is_site,
-        name=_is_label,
-        software=_is_label,
-        incarnation=_is_bytes(16),
-        boot=_is_bytes(8),
-        wall=_is_uint,
-        hlc=_is_hlc,
-        scope=_list_of(_is_text),
-        features=_list_of(_is_text),
-        inbound=lambda value: value is None or _is_inbound(value),
-        max_hlc=_map_of(_is_site, _is_hlc),
-    ),
-    "ack": _exactly(
-        t=_is_t,
-        epoch=_is_epoch,
-        no=_is_uint,
-        digest=_is_bytes(32),
-        hlc=_is_hlc,
-        rejected=_list_of(_is_uint),
-        held=_is_uint,
-        dropped=_is_uint,
-    ),
-    "nak": _exactly(t=_is_t, epoch=_is_epoch, expected=_is_uint, reason=_is_label),
-    "watermarks": _exactly(t=_is_t, after=_exactly(epoch=_is_epoch, no=_is_uint), entries=_list_of(_is_entry)),
-    "request": lambda value: (
-        (
-            _exactly(t=_is_t, id=_is_epoch, what=_is_text, schema=_is_text, table=_is_text)(value)
-            and value["what"] == "table"
-        )
-        or (_exactly(t=_is_t, id=_is_epoch, what=_is_text, site=_is_site)(value) and value["what"] == "site")
-    ),
-    "bye": _exactly(t=_is_t, code=_is_uint, reason=_is_label),
-    "introduce": _exactly(t=_is_t, records=_list_of(_is_bytes())),
-    "open": _exactly(t=_is_t, epoch=_is_epoch, next=_is_uint),
-    "batch": _exactly(
-        t=_is_t, epoch=_is_epoch, no=_is_uint, clock=_map_of(_is_site, _is_uint), events=_list_of(_is_bytes())
-    ),
-    "live": _exactly(
-        t=_is_t, epoch=_is_epoch, no=_is_uint, clock=_map_of(_is_site, _is_uint), events=_list_of(_is_bytes())
-    ),
-    "records": _exactly(t=_is_t, epoch=_is_epoch, no=_is_uint, records=_list_of(_is_bytes())),
-    "answered": _exactly(t=_is_t, epoch=_is_epoch, no=_is_uint, id=_is_epoch),
-}
-CONTROL = {"introduce", "hello", "ack", "nak", "watermarks", "links", "request", "bye"}
-
-
 def _is_offered(value: Any) -> bool:
     """Validate an offer's `events`: per author, ascending delta-encoded times; at most 1024 (protocol §14)."""
     return (
@@ -152,15 +120,88 @@ def _is_ascending(most: int) -> Callable[[Any], bool]:
     return lambda value: type(value) is list and len(value) <= most and value == sorted(set(value))
 
 
-# The `offer` feature (protocol §14) adds two frames, and a key that appears only in the ack of an offer.
-OFFER_SHAPES: dict[str, Callable[[Any], bool]] = {
-    "offer": _exactly(t=_is_t, epoch=_is_epoch, no=_is_uint, events=_is_offered),
-    "links": _exactly(t=_is_t, sites=lambda value: _list_of(_is_site)(value) and _is_ascending(64)(value)),
-    "ack": lambda value: (
-        SHAPES["ack"]({name: item for name, item in value.items() if name != "wanted"})
-        and ("wanted" not in value or (_list_of(_is_uint)(value["wanted"]) and _is_ascending(1024)(value["wanted"])))
+def _with_optional(check: Callable[[Any], bool], key: str, is_valid: Callable[[Any], bool]) -> Callable[[Any], bool]:
+    return lambda value: (
+        check({name: item for name, item in value.items() if name != key})
+        and (key not in value or is_valid(value[key]))
+    )
+
+
+def _items(*checks: Callable[[Any], bool]) -> Callable[[Any], bool]:
+    return lambda value: (
+        type(value) is list
+        and len(value) == len(checks)
+        and all(check(item) for check, item in zip(checks, value, strict=True))
+    )
+
+
+def _is_bool(value: Any) -> bool:
+    return type(value) is bool
+
+
+_is_t = _is_text
+_is_ack = _exactly(
+    t=_is_t,
+    epoch=_is_epoch,
+    no=_is_uint,
+    digest=_is_bytes(32),
+    hlc=_is_hlc,
+    rejected=_list_of(_is_uint),
+    held=_is_uint,
+    dropped=_is_uint,
+)
+_is_batch = _exactly(
+    t=_is_t, epoch=_is_epoch, no=_is_uint, clock=_map_of(_is_site, _is_uint), events=_list_of(_is_bytes())
+)
+_is_phase = _exactly(
+    stage=lambda value: value in ("state", "history", "done"),
+    done=_is_uint,
+    total=_is_uint,
+    until=_is_hlc,
+    omits=_is_bool,
+)
+_is_table_request = _with_optional(
+    _exactly(t=_is_t, id=_is_epoch, what=lambda value: value == "table", schema=_is_text, table=_is_text),
+    "covering",
+    lambda value: value is True,
+)
+_is_site_request = _exactly(t=_is_t, id=_is_epoch, what=lambda value: value == "site", site=_is_site)
+
+SHAPES: dict[str, Callable[[Any], bool]] = {
+    "hello": _exactly(
+        t=_is_t,
+        v=lambda value: value == 1,
+        site=_is_site,
+        name=_is_label,
+        software=_is_label,
+        incarnation=_is_bytes(16),
+        boot=_is_bytes(8),
+        wall=_is_uint,
+        hlc=_is_hlc,
+        scope=_list_of(_is_text),
+        features=_list_of(_is_text),
+        inbound=lambda value: value is None or _is_inbound(value),
+        max_hlc=_map_of(_is_site, _is_hlc),
     ),
+    "ack": _with_optional(_is_ack, "wanted", lambda value: _list_of(_is_uint)(value) and _is_ascending(1024)(value)),
+    "nak": _exactly(t=_is_t, epoch=_is_epoch, expected=_is_uint, reason=_is_label),
+    "watermarks": _exactly(t=_is_t, after=_exactly(epoch=_is_epoch, no=_is_uint), entries=_list_of(_is_entry)),
+    "request": lambda value: _is_table_request(value) or _is_site_request(value),
+    "bye": _exactly(t=_is_t, code=_is_uint, reason=_is_label),
+    "introduce": _exactly(t=_is_t, records=_list_of(_is_bytes())),
+    "links": _exactly(t=_is_t, sites=lambda value: _list_of(_is_site)(value) and _is_ascending(64)(value)),
+    "progress": _exactly(t=_is_t, have=_map_of(_is_site, _items(_is_uint, _is_bytes())), reports=_list_of(_is_bytes())),
+    "backlog": _exactly(t=_is_t, events=_is_uint),
+    "iroh": _exactly(t=_is_t, records=_list_of(_is_bytes())),
+    "checksums-ask": _exactly(t=_is_t, id=_is_epoch, rescan=_list_of(_items(_is_text, _is_text))),
+    "open": _exactly(t=_is_t, epoch=_is_epoch, next=_is_uint),
+    "batch": _with_optional(_is_batch, "phase", _is_phase),
+    "live": _is_batch,
+    "offer": _exactly(t=_is_t, epoch=_is_epoch, no=_is_uint, events=_is_offered),
+    "records": _exactly(t=_is_t, epoch=_is_epoch, no=_is_uint, records=_list_of(_is_bytes())),
+    "answered": _exactly(t=_is_t, epoch=_is_epoch, no=_is_uint, id=_is_epoch),
 }
+CONTROL = SHAPES.keys() - {"open", "batch", "live", "offer", "records", "answered"}
 
 
 def offered(*events: tuple[bytes, Hlc, bytes]) -> Frame:

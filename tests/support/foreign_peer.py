@@ -18,7 +18,8 @@ from typing import Any
 from support.foreign_bytes import (
     CONTROL,
     EVENT,
-    OFFER_SHAPES,
+    FEATURES,
+    SCHEMA_RECORDS,
     SHAPES,
     VOUCH,
     Frame,
@@ -116,7 +117,7 @@ class Foreigner:
     def learn(self, record: bytes) -> tuple[str, bytes, Frame]:
         """Verify a record against the known keys, then store it and any key that it vouches for."""
         content_type, signer, payload = opened(self.mesh, record, self.keys.__getitem__)
-        assert len(record) <= 16 * 1024
+        assert len(record) <= (256 if content_type in SCHEMA_RECORDS else 16) * 1024
         if content_type == VOUCH:
             assert digest(payload["public_key"])[:16] == payload["site"]
             self.keys[payload["site"]] = payload["public_key"]
@@ -163,11 +164,13 @@ class Foreigner:
             yield Link(self, wire, opened_by_us=True)
 
     @asynccontextmanager
-    async def greeted(self, port: int, **hello: Any) -> AsyncIterator[Link]:
-        """Connect to the node and exchange hello frames."""
+    async def greeted(self, port: int, *, links: bool = True, **hello: Any) -> AsyncIterator[Link]:
+        """Connect to the node and exchange hello frames. With `links`, then report that no other site is connected."""
         async with self.dial(port) as link:
             link.hello(**hello)
             await link.greeting()
+            if links:
+                link.say({"t": "links", "sites": []})
             yield link
 
     def greeting(self, **changes: Any) -> Frame:
@@ -183,7 +186,7 @@ class Foreigner:
             "wall": now_ms(),
             "hlc": [now_ms(), 0],
             "scope": [],
-            "features": [],
+            "features": FEATURES,
             "inbound": self.inbound.claim() if self.inbound else None,
             "max_hlc": {},
         }
@@ -202,7 +205,6 @@ class Link:
         self.theirs: Frame = {}  # the node's hello
         self.opened: Frame | None = None  # the node's last `open` on this connection
         self._expected = 0
-        self.features: set[str] = set()  # advertised by this peer
         self.deflated = 0  # number of compressed batches received
         self.lost = False  # allow gaps: after a nak, other frames may arrive before the requested one
 
@@ -221,7 +223,6 @@ class Link:
 
     def hello(self, **changes: Any) -> None:
         """Send hello with the given fields overridden. A value of `...` omits the field."""
-        self.features = {name for name in changes.get("features", []) if type(name) is str}
         self.say(self.peer.greeting(**changes))
 
     def show(self, frame: Frame | bytes) -> bytes:
@@ -281,6 +282,7 @@ class Link:
         """Receive the node's hello."""
         await self.control("hello")
         assert self.theirs["site"] == self.peer.node
+        assert set(FEATURES) <= set(self.theirs["features"])
         return self.theirs
 
     async def control(self, t: str) -> Frame:
@@ -306,7 +308,7 @@ class Link:
         assert data[0] is not None
         frame = strictly(data[0])
         assert frame["t"] in CONTROL, f"{frame['t']} on the control stream"
-        assert self._shapes[frame["t"]](frame), f"not as protocol §8 spells it: {frame}"
+        assert SHAPES[frame["t"]](frame), f"not as protocol §8 spells it: {frame}"
         if frame["t"] == "introduce":
             assert not self.log, "an introduce comes once, before hello"
             assert len(data[0]) <= 64 * 1024
@@ -334,7 +336,7 @@ class Link:
         assert frame["t"] not in CONTROL, f"{frame['t']} on the event stream"
         if "deflated" in frame:
             self._inflate(frame)
-        assert self._shapes[frame["t"]](frame), f"not as protocol §8 spells it: {frame}"
+        assert SHAPES[frame["t"]](frame), f"not as protocol §8 spells it: {frame}"
         if frame["t"] == "open":
             self.opened, self._expected = frame, frame["next"]
             held = self.peer.inbound
@@ -350,15 +352,8 @@ class Link:
             self._check_batch(frame)
         return Got(frame, data[0])
 
-    @property
-    def _shapes(self) -> dict[str, Any]:
-        """The frame validators for the negotiated features. Frames of other features are invalid."""
-        offers = "offer" in self.features.intersection(self.theirs.get("features", ()))
-        return SHAPES | (OFFER_SHAPES if offers else {})
-
     def _inflate(self, frame: Frame) -> None:
         """Decompress a batch, asserting that it is one DEFLATE stream and shorter than the plain form."""
-        assert "deflate" in self.features.intersection(self.theirs["features"])
         assert frame["t"] == "batch"
         assert "events" not in frame
         packed = frame.pop("deflated")
@@ -373,7 +368,8 @@ class Link:
     @staticmethod
     def _check_batch(frame: Frame) -> None:
         events = frame["events"]
-        assert 1 <= len(events) <= 512
+        assert len(events) <= 512
+        assert events or "phase" in frame, "only a batch that ends a stage is empty"
         assert len(events) == 1 or sum(map(len, events)) <= 256 * 1024
 
     async def opening(self) -> Frame:
