@@ -154,10 +154,9 @@ def test_contents_of_the_protocol_list_every_section():
     assert re.findall(r"^(\d+)\. \[(.*)\]\(#", protocol, re.M) == re.findall(r"^## (\d+)\. (.*)", protocol, re.M)
 
 
-def test_every_feature_has_a_protocol_section():
-    features = {value for name, value in vars(frames).items() if name.startswith("FEATURE_")}
-    assert features
-    assert features <= set(re.findall(r"^## \d+\. Feature `(.*)`", read(PROTOCOL), re.MULTILINE))
+def test_the_protocol_lists_every_feature():
+    compatibility = read(PROTOCOL).partition("## 13. ")[2].partition("## 14. ")[0]
+    assert set(re.findall(r"\| `(\w+)` \| §", compatibility)) == set(frames.FEATURES)
 
 
 def test_readme_has_the_install_and_test_commands():
