@@ -16,6 +16,7 @@ CONFLICT: Final = "conflict"  # only of a whole file, and of a peer that syncs i
 OFFLINE: Final = "offline"
 TABLES_DIFFER: Final = "tables differ"
 STALLED: Final = "stalled"
+NEEDS_UPGRADE: Final = "needs upgrade"
 RETIRED: Final = "retired"
 LEFT_IN_FOLDER: Final = "left in the folder"  # a detail of `OFFLINE`
 

@@ -174,14 +174,12 @@ class Membership(msgspec.Struct, frozen=True):
                 hlc = tick(Hlc(hlc.physical, void.logical), 0)  # a void spares the counters above its `logical`
         return hlc
 
-    def unsendable(self, now_ms: int, *, knows_voids: bool) -> frozenset[bytes]:
-        """Return the ids of the records that a peer would reject or misread (protocol §16).
+    def voids_and_voided(self) -> frozenset[bytes]:
+        """Return the ids of the voids, and of the records that they cancel (protocol §16)."""
+        return self.void_ids.union(self.voided)
 
-        A peer without feature `void` would apply cancelled records. A peer with that feature rejects them only while
-        they are future-dated.
-        """
-        if not knows_voids:
-            return self.void_ids.union(self.voided)
+    def unsendable(self, now_ms: int) -> frozenset[bytes]:
+        """Return the ids of the cancelled records that a peer would reject, because they are still future-dated."""
         return frozenset(each for each, issued in self.voided.items() if beyond_skew(issued.physical, now_ms))
 
     def role_at(self, site: bytes, hlc: Hlc) -> str | None:

@@ -1,4 +1,4 @@
-"""Progress reports: a member's signed statement of the events and records that it holds (feature `progress`)."""
+"""Progress reports: a member's signed statement of the events and records that it holds (protocol §20)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The signed statements of feature `schema`: a member's table definitions, file versions and history cuts.
+"""Schema records, the signed statements about a member's table definitions, file versions and history cuts.
 
 They describe their signer's tables only. A mesh's view of a table is derived from the statements of all members.
 """

@@ -92,7 +92,6 @@ class PeerHello(msgspec.Struct, frozen=True):
     hello: Hello
     scope: Scope  # the tables that the peer wants; filters every sending job
     clock_offset_ms: int  # the peer's wall clock minus ours
-    features: frozenset[str] = frozenset()  # supported by both sides
     holds_of_ours: Hlc = ZERO  # our newest event that the peer has, even if it is beyond the skew bound
 
 
@@ -114,19 +113,19 @@ class PeerWatermarks(msgspec.Struct, frozen=True):
 
 
 class PeerCompares(msgspec.Struct, frozen=True):
-    """A frame for `features.reconcile` (feature `verify`); it does not affect delivery."""
+    """A frame for `features.reconcile` (protocol §15); it does not affect delivery."""
 
     frame: CompareFrame
 
 
 class PeerIrohRecords(msgspec.Struct, frozen=True):
-    """A frame for the node's iroh directory (feature `iroh`); it does not affect delivery."""
+    """A frame for the node's iroh directory (protocol §23); it does not affect delivery."""
 
     frame: IrohRecords
 
 
 class PeerProgress(msgspec.Struct, frozen=True):
-    """A frame for the node's `features.progress.gossip` (feature `progress`); it does not affect delivery."""
+    """A frame for the node's `features.progress.gossip` (protocol §20); it does not affect delivery."""
 
     frame: Progress
 

@@ -22,7 +22,7 @@ from meshnode.model.hlc import ZERO, Hlc, beyond_skew
 from meshnode.model.scope import Scope, parse_scope_untrusted
 from meshnode.sync.effects import Effect, Notice, RolledBack, SendControl
 from meshnode.wire.frame_decoder import decode_control_untrusted
-from meshnode.wire.frames import FEATURE_COVERING, VERSION, WHAT_SITE, Frame, Hello, Inbound, Request, encode_frame
+from meshnode.wire.frames import FEATURES, NO_HISTORY, VERSION, WHAT_SITE, Frame, Hello, Inbound, Request, encode_frame
 from meshnode.wire.stream_state import LinkState, OutboundStream, ReplacedEpoch, Staged
 
 
@@ -34,7 +34,7 @@ class HelloInfo(msgspec.Struct, frozen=True, kw_only=True):
     software: str
     boot: bytes  # random for each run of the network; reveals a restart or a second copy of a device
     scope: tuple[str, ...] = ()  # patterns of the tables that this node wants
-    features: tuple[str, ...] = ()
+    wants_history: bool = True  # in a catch-up
     introduce: tuple[bytes, ...] = ()  # our membership records, for a peer that does not know us yet
 
 
@@ -57,17 +57,10 @@ def own_hello(greeting: HelloInfo, state: LinkState, inbound: Inbound | None, no
         wall=now_ms,
         hlc=state.hlc,
         scope=greeting.scope,
-        features=greeting.features,
+        features=FEATURES if greeting.wants_history else (*FEATURES, NO_HISTORY),
         inbound=inbound,
         max_hlc=dict(state.max_hlc),
     )
-
-
-def without_covering(body: bytes) -> bytes:
-    """Remove `covering` from an encoded request, for a peer that lacks that feature and would reject the key."""
-    request = decode_control_untrusted(body, frozenset({FEATURE_COVERING}))
-    assert isinstance(request, Request)
-    return encode_frame(msgspec.structs.replace(request, covering=None))
 
 
 def check_hello_untrusted(hello: Hello, peer: bytes) -> Scope:
@@ -204,8 +197,7 @@ class RestoreDetector:
         return [RolledBack(claimed)]
 
     def _own_history_requests(self, outstanding: Iterable[bytes]) -> frozenset[bytes]:
-        # Stored requests may use the feature `covering`, whether or not this peer supports it.
-        decoded = (decode_control_untrusted(body, frozenset({FEATURE_COVERING})) for body in outstanding)
+        decoded = map(decode_control_untrusted, outstanding)
         return frozenset(
             each.id
             for each in decoded

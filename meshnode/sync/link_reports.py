@@ -1,4 +1,4 @@
-"""Decide when to tell a peer its backlog (feature `backlog`) and this node's connections (protocol §14). Pure."""
+"""Decide when to tell a peer its backlog (protocol §22) and this node's connections (§14). Pure."""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ def _check_indexes_untrusted(ack: Ack, staged: Staged) -> None:
 class Sender:
     """The in-memory state of one outbound stream. Stopping or pausing it changes no stored state."""
 
-    def __init__(self, outbound: OutboundStream | None, past_epochs: Iterable[bytes]) -> None:
+    def __init__(self, outbound: OutboundStream | None, past_epochs: Iterable[bytes], *, offers_first: bool) -> None:
         # The stored stream, including acks that no job has settled yet.
         self._epoch: bytes | None = None
         self._settled_no = 0
@@ -104,8 +104,8 @@ class Sender:
         self._watermarks_asked = False  # the running job was asked to return them
         self._watermarks_blocked = False  # they cannot be reported until the next ack or cycle
         self._watermarks_at = 0
-        # Feature `offer`.
-        self._offer_delay: OfferDelay | None = None
+        # Offers of relayed events.
+        self._offer_delay = OfferDelay(first=offers_first)
         self.peer_links: frozenset[bytes] | None = None  # the peer's connections, as it reported them
         # Backoff for rejected events.
         self._has_rejections = False
@@ -115,7 +115,6 @@ class Sender:
         # Flow control and live events.
         self._window = SendWindow()
         self._has_backlog = False  # there was more to stage than there was room
-        self._supports_live = False  # feature `live` was negotiated
         self._live_after = 0  # events up to this log position are no longer sent live
         # Whether jobs may start.
         self._busy = False
@@ -165,7 +164,7 @@ class Sender:
             due.append(self._rescan_at)
         if self._can_report_watermarks:
             due.append(self._watermarks_at)
-        if self._offer_delay is not None and self._offer_delay.next_timer is not None:
+        if self._offer_delay.next_timer is not None:
             due.append(self._offer_delay.next_timer)
         return min(due)
 
@@ -176,23 +175,19 @@ class Sender:
 
     @property
     def _wants_report(self) -> bool:
-        """Whether to report watermarks. With offers, that waits until the peer has listed its connections."""
+        """Whether to report watermarks. That waits until the peer has listed its connections."""
         # No offer is sent before then, and the peer would mistake the report for the end of our backlog.
-        return self._watermarks_wanted and (self._offer_delay is None or self.peer_links is not None)
+        return self._watermarks_wanted and self.peer_links is not None
 
     # --- Inputs.
 
-    def hello_received(self, inbound: Inbound | None, now_ms: int, *, live: bool = False) -> list[Effect]:
+    def hello_received(self, inbound: Inbound | None, now_ms: int) -> list[Effect]:
         """Resume the epoch or start a new one, according to the peer's hello (protocol §8, "Resuming")."""
         self._has_hello = True
-        self._supports_live = self._live_wanted = live
+        self._live_wanted = True
         self._peer_position = inbound
         self._cycle_at = now_ms + CYCLE_MS
         return self._resume_or_restart(now_ms)
-
-    def enable_offers(self, *, first: bool) -> None:
-        """Enable offers of relayed events. `first` says whether this side offers before the peer."""
-        self._offer_delay = OfferDelay(first=first)
 
     def set_peer_links(self, sites: frozenset[bytes]) -> None:
         """Record the peer's connections. If it lost one, stop delaying that author's events: it needs them from us."""
@@ -204,9 +199,8 @@ class Sender:
             self._watermarks_wanted = True
 
     def hurry(self) -> None:
-        if self._offer_delay is not None:
-            self._offer_delay.hurry()
-            self._stage_wanted = True
+        self._offer_delay.hurry()
+        self._stage_wanted = True
 
     def ack_untrusted(self, ack: Ack, now_ms: int) -> None:
         """Settle the oldest frame, or ignore a stale ack. Any other ack raises ProtocolError (protocol §8)."""
@@ -259,7 +253,7 @@ class Sender:
         if self._has_rejections and self.idle and _is_due(self._retry_at, now_ms, CYCLE_MS):
             self._retry_rejected = True
         self._stage_wanted = True
-        self._live_wanted = self._supports_live
+        self._live_wanted = True
         self._rescan_at = None
 
     def log_grew_by_peer(self, now_ms: int) -> None:
@@ -313,7 +307,7 @@ class Sender:
             self._start_cycle(now_ms)
         if self._rescan_at is not None and _is_due(self._rescan_at, now_ms, RESCAN_MS):
             self.log_grew(now_ms)
-        if self._offer_delay is not None and self._offer_delay.end_if_due(now_ms):
+        if self._offer_delay.end_if_due(now_ms):
             self._stage_wanted = True
         job = self._next_job(now_ms)
         if job is None:
@@ -343,7 +337,7 @@ class Sender:
                 self._watermarks_wanted = True
                 self._watermarks_at = now_ms
         # `seen_to` is set if the job scanned the log for offers. Events left `waiting` start the delay.
-        if self._offer_delay is not None and result.seen_to is not None:
+        if result.seen_to is not None:
             self._offer_delay.log_scanned(result.seen_to, now_ms, waiting=result.waiting, more=result.more)
         new_frames = self._track_staged(result.frames)
         if self._opening is not None or self._resend_from is not None or self._paused:
@@ -375,7 +369,7 @@ class Sender:
         self._resend_from = None
         self._stage_wanted = self._retry_rejected = True
         self._live_after = 0
-        self._live_wanted = self._supports_live
+        self._live_wanted = True
         self._window.forget_all()
         return [] if self._paused else [self._open_frame()]
 
@@ -396,9 +390,6 @@ class Sender:
         can_resume = self._epoch is not None and (self._sent_open or self._same_stream() or self._just_rewound(now_ms))
         if not can_resume:
             self._schedule_epoch("genesis", now_ms)
-            return []
-        if not self._supports_live and any(each.live for each in self._unsettled):
-            self._schedule_epoch("settled", now_ms, forced=False)  # the peer no longer supports live frames
             return []
         self._resend_from = self._settled_no + 1 if self._unsettled else None
         return [self._open_frame()]
@@ -430,8 +421,7 @@ class Sender:
         self._cycle_at = now_ms + CYCLE_MS
         self._stage_wanted = True
         self._watermarks_blocked = False
-        if self._offer_delay is not None:  # earlier reports left out the authors whose offers were delayed
-            self._watermarks_wanted = True
+        self._watermarks_wanted = True  # earlier reports left out the authors whose offers were delayed
         if not self._has_rejections:
             self._retry_backoff_ms = 0
         self._retry_rejected = self._retry_rejected or _is_due(self._retry_at, now_ms, CYCLE_MS)
@@ -461,13 +451,11 @@ class Sender:
     def _room(self) -> int:
         """Return how many backlog frames may be staged. Part of the window is reserved for live frames."""
         live_in_flight = sum(each.live for each in self._unsettled)
-        reserved = max(LIVE_FRAMES - live_in_flight, 0) if self._supports_live else 0
+        reserved = max(LIVE_FRAMES - live_in_flight, 0)
         free = WINDOW_FRAMES - len(self._unsettled) - reserved
         return max(min(free, self._window.room), 0)
 
     def _live_room(self) -> int:
-        if not self._supports_live:
-            return 0
         live = sum(each.live for each in self._unsettled)
         return min(LIVE_FRAMES - live, WINDOW_FRAMES - len(self._unsettled))
 
@@ -490,7 +478,7 @@ class Sender:
             live_after=self._live_after,
             live_room=live_room,
             linked=self.peer_links,
-            offer_to=0 if self._offer_delay is None else self._offer_delay.due_to,
+            offer_to=self._offer_delay.due_to,
         )
         self._acks.clear()
         if live_room:

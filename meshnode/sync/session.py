@@ -16,7 +16,7 @@ closed    `_closed`           are ignored
 ========  ==================  ===================================================================
 
 Frames must be kept because the peer does not wait for this node's disk, and because QUIC does not order one stream
-against another: events can arrive before the hello that lists their features.
+against another: events can arrive before the hello.
 
 Inputs that can cause work go through `_process`, which turns a ProtocolError into a `Close` and then starts the jobs
 that are due.
@@ -57,7 +57,6 @@ from meshnode.sync.handshake import (
     holds_more,
     own_hello,
     truncate_label,
-    without_covering,
     without_skew,
 )
 from meshnode.sync.link_reports import LinkReporter
@@ -66,22 +65,11 @@ from meshnode.sync.sender import Sender
 from meshnode.sync.watermarks import ReceivedWatermarks, SentWatermarks
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.frames import (
-    FEATURE_BACKLOG,
-    FEATURE_CHECKSUMS,
-    FEATURE_COVERING,
-    FEATURE_DELETED,
-    FEATURE_IROH,
-    FEATURE_LIVE,
-    FEATURE_OFFER,
-    FEATURE_PROGRESS,
-    FEATURE_VERIFY,
+    FEATURES,
     Ack,
     Bye,
-    ChecksumsRequest,
-    ChecksumsResponse,
     CompareFrame,
     ControlFrame,
-    DeletedFrame,
     Hello,
     Introduce,
     IrohRecords,
@@ -91,7 +79,6 @@ from meshnode.wire.frames import (
     Pending,
     Progress,
     Request,
-    WatermarkEntry,
     Watermarks,
     digest,
 )
@@ -115,6 +102,7 @@ class SyncSession:
     def __init__(self, greeting: HelloInfo, peer: bytes, *, admitted: bool = True) -> None:
         self.peer = peer
         self.hello: Hello | None = None
+        self.outdated_hello: Hello | None = None  # one that was refused because it lacks a feature
         self.counts = FrameCounts()  # the driver may replace this with the node's shared counters
         self._greeting = greeting
         self._admitted = admitted
@@ -131,7 +119,6 @@ class SyncSession:
         self._early = EarlyFrames()
         self._restore_detector = RestoreDetector(greeting.site)
         self._requested: dict[bytes, None] = {}  # our history requests on this connection, as CBOR; an ordered set
-        self._features: frozenset[str] = frozenset()  # listed by both sides
         self._links = LinkReporter(peer)
         self._sent_watermarks = SentWatermarks()
         self._received_watermarks = ReceivedWatermarks()
@@ -186,25 +173,19 @@ class SyncSession:
 
     @property
     def awaits_backlog(self) -> bool:
-        """Whether older events may be missing even if the newest are here, since feature `live` sends those first."""
-        return FEATURE_LIVE in self._features and self._receiver.awaits_backlog(self._received_watermarks)
-
-    @property
-    def compares(self) -> bool:
-        return FEATURE_VERIFY in self._features
+        """Whether older events may be missing even if the newest are here, since `live` frames send those first."""
+        return self.hello is not None and self._receiver.awaits_backlog(self._received_watermarks)
 
     def next_timer(self) -> int | None:
         """Return when `timer` is next due, in wall-clock milliseconds, or None."""
-        if self._closed or self._leaving or self._sender is None:
+        if self._closed or self._leaving or self._sender is None or self.hello is None:
             return None
-        due = [self._sender.next_timer(), self._sent_watermarks.next_timer()]
-        if self._uses_offers:
-            due.append(self._links.next_timer())
+        due = [self._sender.next_timer(), self._sent_watermarks.next_timer(), self._links.next_timer()]
         return min((each for each in due if each is not None), default=None)
 
     @property
     def peer_links(self) -> frozenset[bytes] | None:
-        """The peer's connections, or None if it has not reported them (feature `offer`)."""
+        """The peer's connections, or None if it has not reported them (protocol §14)."""
         return self._sender.peer_links if self._sender else None
 
     # --- Inputs from the connection.
@@ -225,7 +206,8 @@ class SyncSession:
         self._admitted = True
         self._control.set_limit(FRAME_BYTES)  # a non-member's frames had a lower limit
         self._state = state
-        self._sender = Sender(state.outbound, state.past_epochs)
+        # The smaller site id offers sooner, so that the two sides do not offer each other the same events.
+        self._sender = Sender(state.outbound, state.past_epochs, offers_first=self._greeting.site < self.peer)
         self._receiver = Receiver(state.inbound, state.link)
         effects: list[Effect] = []
         if state.outbound_fault is not None:  # our stored stream is unreadable, but receiving still works
@@ -286,22 +268,9 @@ class SyncSession:
         self._requested.update(dict.fromkeys(fresh))
         return [] if self.hello is None or self._closed else self._send_requests(fresh)
 
-    def send_comparison(self, message: CompareFrame) -> list[Effect]:
-        """Send a frame that compares data or fetches deleted rows, if the peer supports that frame's feature."""
-        if isinstance(message, DeletedFrame):
-            return self._send_if_supported(FEATURE_DELETED, message)
-        if isinstance(message, ChecksumsRequest | ChecksumsResponse):
-            return self._send_if_supported(FEATURE_CHECKSUMS, message)
-        return self._send_if_supported(FEATURE_VERIFY, message)
-
-    def send_progress(self, message: Progress) -> list[Effect]:
-        return self._send_if_supported(FEATURE_PROGRESS, message)
-
-    def send_backlog(self, events: int) -> list[Effect]:
-        return self._send_if_supported(FEATURE_BACKLOG, Pending(events))
-
-    def send_iroh_records(self, message: IrohRecords) -> list[Effect]:
-        return self._send_if_supported(FEATURE_IROH, message)
+    def send(self, message: CompareFrame | Progress | Pending | IrohRecords) -> list[Effect]:
+        """Send a frame that does not affect delivery. It is dropped before the peer's hello and after the end."""
+        return [] if self.hello is None or self._closed else [control_message(message)]
 
     def publish(self, allowed: bool, now_ms: int) -> list[Effect]:
         """Allow or pause sending events. It pauses while another copy of this device may be running (protocol §8.8)."""
@@ -380,7 +349,7 @@ class SyncSession:
 
     def _control_frame_untrusted(self, cbor: bytes, now_ms: int) -> list[Effect]:
         """Decode and handle one control frame, enforcing the order: an optional introduce, the hello, then the rest."""
-        message = decode_control_untrusted(cbor, self._features)
+        message = decode_control_untrusted(cbor)
         self.counts.received(cbor)
         if isinstance(message, Introduce):
             return self._introduce_untrusted(message)
@@ -426,32 +395,31 @@ class SyncSession:
         return [Introduced(tuple(message.records))]
 
     def _hello_untrusted(self, hello: Hello, now_ms: int) -> list[Effect]:
-        """Agree on features, check for a restore of this node, send our requests and resume the outbound stream."""
+        """Check for a restore of this node, send our requests and resume the outbound stream."""
         if self.hello is not None:
             raise ProtocolError("a second hello")
         scope = check_hello_untrusted(hello, self.peer)
+        if not set(FEATURES).issubset(hello.features):
+            self.outdated_hello = hello
+            # The peer shows this reason in its own status.
+            raise ProtocolError(f"meshnode is too old to sync: upgrade it on {hello.name}", CloseCode.VERSION)
         # If the peer has a newer event by this device (`claimed`) than we do (`known`), we were restored.
         claimed = hello.max_hlc.get(self._greeting.site, ZERO)
         hello, skewed = without_skew(hello, now_ms)
         self.hello = hello
-        self._features = frozenset(hello.features).intersection(self._greeting.features)
         known = max(self._state.own_newest, dict(self._state.max_hlc).get(self._greeting.site, ZERO))
         outstanding = (*self._requested, *self._state.requests)
         self._restore_detector.hello_received(
             claimed, skewed=self._greeting.site not in hello.max_hlc, known=known, outstanding=outstanding
         )
-        effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, self._features, claimed)]
+        effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, claimed)]
         effects.extend(hello_effects(hello, skewed, known, self._greeting.site, now_ms))
         if holds_more(hello.inbound, self._state.outbound, self._state.past_epochs):
             effects.append(RolledBack(None, everything=True))  # the lost frames may have included offers
         # Send the requests that were made before this hello, and then the stored ones that are not among them.
         effects.extend(self._send_requests(self._requested))
         effects.extend(self.requests(self._state.requests, now_ms))
-        if self._uses_offers:
-            # The smaller site id offers sooner, so that the two sides do not offer each other the same events.
-            self._started_sender().enable_offers(first=self._greeting.site < self.peer)
-        live = FEATURE_LIVE in self._features
-        effects.extend(self._started_sender().hello_received(hello.inbound, now_ms, live=live))
+        effects.extend(self._started_sender().hello_received(hello.inbound, now_ms))
         self._started_sender().want_watermarks()
         return effects + self._event_frames_untrusted(self._early.take_events())
 
@@ -484,7 +452,7 @@ class SyncSession:
 
     def _event_frame_untrusted(self, cbor: bytes) -> list[Effect]:
         """Pass a frame of the event stream to the receiver. An `open` names the epoch of the frames that follow."""
-        message = decode_events_untrusted(cbor, self._features)
+        message = decode_events_untrusted(cbor)
         self.counts.received(cbor)
         if isinstance(message, Open):
             self._receiver.open_untrusted(message)
@@ -492,10 +460,6 @@ class SyncSession:
         return self._receiver.frame_untrusted(message, digest(cbor), len(cbor))
 
     # --- Helpers.
-
-    @property
-    def _uses_offers(self) -> bool:
-        return FEATURE_OFFER in self._features
 
     def _committed(self, result: CommitResult | None) -> list[Effect]:
         """Acknowledge committed frames, and request our own history if the peer has events that we lost."""
@@ -511,11 +475,9 @@ class SyncSession:
         if not self._started_sender().is_stalled:
             self.stopped = ""  # clears the reason for an earlier stop
         if result is not None and result.watermarks is not None:
-            entries: Sequence[WatermarkEntry] = result.watermarks
-            if self._uses_offers:
-                # These authors reach the peer without a relay, so their watermarks can wait.
-                direct = {self._greeting.site, self.peer, *(self.peer_links or ())}
-                entries = self._sent_watermarks.select_due(entries, direct, now_ms)
+            # These authors reach the peer without a relay, so their watermarks can wait.
+            direct = {self._greeting.site, self.peer, *(self.peer_links or ())}
+            entries = self._sent_watermarks.select_due(result.watermarks, direct, now_ms)
             # The report names our last staged frame, because the peer may adopt it only once it has that frame.
             effects.extend(
                 map(control_message, self._sent_watermarks.messages(entries, *self._started_sender().last_staged))
@@ -523,16 +485,12 @@ class SyncSession:
         return effects
 
     def _report_links(self, now_ms: int) -> list[Effect]:
-        """Tell a peer with feature `offer` whom we are connected to, if due. The first report may be empty."""
-        report = self._links.due(now_ms) if self._uses_offers and self.hello is not None else None
+        """Tell the peer whom we are connected to, if due. The first report may be empty."""
+        report = self._links.due(now_ms) if self.hello is not None else None
         return [] if report is None else [control_message(report)]
 
     def _send_requests(self, bodies: Iterable[bytes]) -> list[Effect]:
-        """Send stored requests, without fields that the peer does not support."""
-        return [
-            SendControl(frame(body if FEATURE_COVERING in self._features else without_covering(body)))
-            for body in bodies
-        ]
+        return [SendControl(frame(body)) for body in bodies]
 
     def _stop_sending(self, reason: str) -> list[Effect]:
         self._started_sender().stop()
@@ -562,9 +520,6 @@ class SyncSession:
             return []
         effects = [*self._time_passed(now_ms), *self._report_links(now_ms)]
         return [*effects, *self._receiver.pump(self._received_watermarks), *self._sender.pump(now_ms)]
-
-    def _send_if_supported(self, feature: str, message: ControlFrame) -> list[Effect]:
-        return [control_message(message)] if feature in self._features and not self._closed else []
 
     def _time_passed(self, now_ms: int) -> Iterator[Effect]:
         """Release our delayed watermarks if they are due, and accept the peer's that were too far in the future."""

@@ -1,4 +1,4 @@
-"""The data model of set reconciliation between two members (feature `verify`, protocol §15). Pure.
+"""The data model of set reconciliation between two members (protocol §15). Pure.
 
 Each side has three sets of 16-byte *items*: events, row states, and *frozen* rows, which depend on events below a
 horizon. An item is a keyed BLAKE3 hash of an event's bytes, or of a row's key, clocks and values. The hash key derives
@@ -45,14 +45,14 @@ class ColumnDescriptor(NamedTuple):
 
 
 class Checksum(NamedTuple):
-    """A checksum, which can be compared with another of the same `shape` (feature `checksums`)."""
+    """A checksum, which can be compared with another of the same `shape` (protocol §26)."""
 
     shape: bytes
     value: int
 
 
 class TableChecksums(NamedTuple):
-    """What one device shows of a table (feature `checksums`)."""
+    """What one device shows of a table (protocol §26)."""
 
     schema: str
     name: str

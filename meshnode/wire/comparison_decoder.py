@@ -1,4 +1,4 @@
-"""Validate the frames of the features `verify`, `checksums` and `deleted` (protocol §15, §26, §28).
+"""Validate the frames that compare events, compare checksums and fetch deleted rows (protocol §15, §26, §28).
 
 All input is untrusted, and only ProtocolError is raised. The initiator checks that a response matches its request.
 """

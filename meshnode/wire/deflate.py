@@ -1,4 +1,4 @@
-"""Feature `deflate`: the events of a batch as raw DEFLATE of their CBOR array (protocol §19)."""
+"""Compress the events of a batch as raw DEFLATE of their CBOR array (protocol §19)."""
 
 from __future__ import annotations
 

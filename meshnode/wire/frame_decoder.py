@@ -39,8 +39,6 @@ from meshnode.wire.field_decoder import (
 )
 from meshnode.wire.offer_encoding import offered_untrusted
 
-NO_FEATURES: Final[frozenset[str]] = frozenset()
-
 
 def _events(value: Any) -> list[bytes]:
     events = byte_strings(value)
@@ -108,23 +106,17 @@ def _hello(value: dict[str, Any]) -> frames.Hello:
 
 def _request(value: dict[str, Any]) -> frames.Request:
     """Read a request to resend the events of a table or of an author, as its field `what` says."""
-    what = value.get("what")
+    what, covering = value.get("what"), value.pop("covering", None)
     if what != frames.WHAT_TABLE and what != frames.WHAT_SITE:
         raise ProtocolError("field `what` must be table or site")
-    request: frames.Request = (_TABLE_REQUEST if what == frames.WHAT_TABLE else _SITE_REQUEST)(value)
-    return request
-
-
-def _covering_request(value: dict[str, Any]) -> frames.Request:
-    """Read a request that may ask for only the events behind a table's current rows (feature `covering`)."""
-    covering = value.pop("covering", None)
-    if covering is not None and (covering is not True or value.get("what") != frames.WHAT_TABLE):
+    if covering is not None and (covering is not True or what != frames.WHAT_TABLE):
         raise ProtocolError("covering must be true, and is allowed only in a table request")
-    return structs.replace(_request(value), covering=covering)
+    request: frames.Request = (_TABLE_REQUEST if what == frames.WHAT_TABLE else _SITE_REQUEST)(value)
+    return structs.replace(request, covering=covering)
 
 
 def _if_key(key: str, read_with: FieldReader, read_without: FieldReader) -> FieldReader:
-    """Return a reader for a frame to which a feature may add a key."""
+    """Return a reader for a frame with an optional key."""
     return lambda value: (read_with if key in value else read_without)(value)
 
 
@@ -188,37 +180,30 @@ _PROGRESS: Final = struct(
 _CONTROL: Final[Mapping[str, FieldReader]] = {
     "introduce": struct(frames.Introduce, {"records": _RECORDS}),
     "hello": _hello,
-    "ack": _ACK,
+    "ack": _if_key("wanted", _OFFER_ACK, _ACK),
     "nak": struct(frames.Nak, {"epoch": _EPOCH, "expected": u64, "reason": _LABEL}),
     "watermarks": struct(frames.Watermarks, {"after": _AFTER, "entries": array(_watermark)}),
     "request": _request,
     "bye": struct(frames.Bye, {"code": u64, "reason": _LABEL}),
+    "links": struct(frames.Links, {"sites": _ascending(_SITE, limits.LINKED_SITES)}),
+    "progress": _PROGRESS,
+    "backlog": struct(frames.Pending, {"events": unsigned(0, limits.COUNTER_MAX)}),
+    "iroh": struct(frames.IrohRecords, {"records": byte_string_array(limits.IROH_RECORDS)}),
+    **COMPARE_FRAMES,
+    **CHECKSUM_FRAMES,
+    **DELETED_FRAMES,
 }
-_CONTROL_BY_FEATURE: Final[Mapping[str, Mapping[str, FieldReader]]] = {
-    frames.FEATURE_COVERING: {"request": _covering_request},
-    frames.FEATURE_OFFER: {
-        "ack": _if_key("wanted", _OFFER_ACK, _ACK),
-        "links": struct(frames.Links, {"sites": _ascending(_SITE, limits.LINKED_SITES)}),
-    },
-    frames.FEATURE_VERIFY: COMPARE_FRAMES,
-    frames.FEATURE_CHECKSUMS: CHECKSUM_FRAMES,
-    frames.FEATURE_DELETED: DELETED_FRAMES,
-    frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
-    frames.FEATURE_BACKLOG: {"backlog": struct(frames.Pending, {"events": unsigned(0, limits.COUNTER_MAX)})},
-    frames.FEATURE_IROH: {"iroh": struct(frames.IrohRecords, {"records": byte_string_array(limits.IROH_RECORDS)})},
-}
-_EVENTS: Final[Mapping[str, FieldReader]] = {
+_BUNDLED_EVENTS: Final[Mapping[str, FieldReader]] = {
     "open": struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),
     "batch": _PLAIN_BATCH,
     "records": struct(frames.Records, {"epoch": _EPOCH, "no": _NUMBER, "records": byte_strings}),
     "answered": struct(frames.Answered, {"epoch": _EPOCH, "no": _NUMBER, "id": _REQUEST_ID}),
 }
-_EVENTS_BY_FEATURE: Final[Mapping[str, Mapping[str, FieldReader]]] = {
-    frames.FEATURE_STATE: {"batch": _if_key("phase", _PHASED_BATCH, _PLAIN_BATCH)},
-    frames.FEATURE_LIVE: {"live": struct(frames.Live, _BATCH)},
-    frames.FEATURE_OFFER: {
-        "offer": struct(frames.Offer, {"epoch": _EPOCH, "no": _NUMBER, "events": offered_untrusted})
-    },
+_EVENTS: Final[Mapping[str, FieldReader]] = {
+    **_BUNDLED_EVENTS,
+    "batch": _if_key("phase", _PHASED_BATCH, _PLAIN_BATCH),
+    "live": struct(frames.Live, _BATCH),
+    "offer": struct(frames.Offer, {"epoch": _EPOCH, "no": _NUMBER, "events": offered_untrusted}),
 }
 _PAIRING: Final[Mapping[str, FieldReader]] = {
     "pair-hello": struct(frames.PairHello, {"invite": byte_string(frames.INVITE_ID_BYTES), "nonce": _NONCE}),
@@ -247,16 +232,7 @@ _NEARBY: Final[Mapping[str, FieldReader]] = {
 _SIZE_LIMITS: Final[Mapping[str, int]] = {"hello": limits.HELLO_BYTES, "introduce": limits.INTRODUCE_BYTES}
 
 
-def _readers_for(
-    plain: Mapping[str, FieldReader], more: Mapping[str, Mapping[str, FieldReader]], features: frozenset[str]
-) -> Mapping[str, FieldReader]:
-    reads = dict(plain)
-    for feature in features:
-        reads.update(more.get(feature, {}))
-    return reads
-
-
-def _decode(data: bytes, reads: Mapping[str, FieldReader], items: int, *, inflate: bool = False) -> Any:
+def _decode(data: bytes, reads: Mapping[str, FieldReader], items: int) -> Any:
     """Decode a frame with the reader that `reads` has for its tag. `items` limits its CBOR items."""
     try:
         cbor.check_items_untrusted(data, items)
@@ -270,7 +246,7 @@ def _decode(data: bytes, reads: Mapping[str, FieldReader], items: int, *, inflat
         raise ProtocolError(f"unexpected frame type: {tag[:32]!r}" if type(tag) is str else "a frame's t must be text")
     if len(data) > _SIZE_LIMITS.get(tag, len(data)):
         raise ProtocolError(f"{tag}: {len(data)} bytes exceed the limit of {_SIZE_LIMITS[tag]}", CloseCode.LIMIT)
-    if inflate and tag == "batch" and "deflated" in value:
+    if tag == "batch" and "deflated" in value:
         _inflate_events(value)
     try:
         return reads[tag](value)
@@ -290,9 +266,8 @@ def _inflate_events(value: dict[str, Any]) -> None:
         raise ProtocolError(f"deflated does not contain deterministic CBOR: {error}") from None
 
 
-def decode_control_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.ControlFrame:
-    reads = _readers_for(_CONTROL, _CONTROL_BY_FEATURE, features)
-    return cast("frames.ControlFrame", _decode(data, reads, limits.CONTROL_FRAME_ITEMS))
+def decode_control_untrusted(data: bytes) -> frames.ControlFrame:
+    return cast("frames.ControlFrame", _decode(data, _CONTROL, limits.CONTROL_FRAME_ITEMS))
 
 
 def boot_in_untrusted(control: bytes) -> bytes | None:
@@ -308,10 +283,13 @@ def boot_in_untrusted(control: bytes) -> bytes | None:
     return None
 
 
-def decode_events_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.EventFrame:
-    reads = _readers_for(_EVENTS, _EVENTS_BY_FEATURE, features)
-    inflate = frames.FEATURE_DEFLATE in features
-    return cast("frames.EventFrame", _decode(data, reads, limits.EVENT_FRAME_ITEMS, inflate=inflate))
+def decode_events_untrusted(data: bytes) -> frames.EventFrame:
+    return cast("frames.EventFrame", _decode(data, _EVENTS, limits.EVENT_FRAME_ITEMS))
+
+
+def decode_bundled_events_untrusted(data: bytes) -> frames.EventFrame:
+    """Decode an event frame of a bundle, which has no offers, live frames or catch-ups (protocol §8.12)."""
+    return cast("frames.EventFrame", _decode(data, _BUNDLED_EVENTS, limits.EVENT_FRAME_ITEMS))
 
 
 def decode_pairing_untrusted(data: bytes) -> frames.PairingFrame:

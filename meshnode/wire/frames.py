@@ -27,49 +27,32 @@ MAC_BYTES: Final = 32
 
 OFFERED_ID_BYTES: Final = 16
 
-FEATURE_DEFLATE: Final = "deflate"
-FEATURE_COVERING: Final = "covering"  # a table may be requested without its superseded events
-FEATURE_LIVE: Final = "live"
-FEATURE_OFFER: Final = "offer"
-FEATURE_VERIFY: Final = "verify"
-FEATURE_VOID: Final = "void"
-FEATURE_PROGRESS: Final = "progress"
-FEATURE_SCHEMA: Final = "schema"
-FEATURE_BACKLOG: Final = "backlog"
-FEATURE_IROH: Final = "iroh"
-FEATURE_BLOBS: Final = "blobs"
-FEATURE_STATE: Final = "state"  # current rows may be sent before their history
-FEATURE_CHECKSUMS: Final = "checksums"
-FEATURE_ANCESTRY: Final = "ancestry"
-FEATURE_DELETED: Final = "deleted"  # the last values of deleted rows may be requested
-FEATURE_CHANGESETS: Final = "changesets"  # a sender says when the rest of a changeset will not come
-FEATURE_ZSTD: Final = "zstd"  # the parts of blobs may be compressed
 FEATURES: Final = (
-    FEATURE_DEFLATE,
-    FEATURE_COVERING,
-    FEATURE_LIVE,
-    FEATURE_OFFER,
-    FEATURE_VERIFY,
-    FEATURE_VOID,
-    FEATURE_PROGRESS,
-    FEATURE_SCHEMA,
-    FEATURE_BACKLOG,
-    FEATURE_IROH,
-    FEATURE_BLOBS,
-    FEATURE_STATE,
-    FEATURE_CHECKSUMS,
-    FEATURE_ANCESTRY,
-    FEATURE_DELETED,
-    FEATURE_CHANGESETS,
-    FEATURE_ZSTD,
+    "deflate",
+    "covering",
+    "live",
+    "offer",
+    "verify",
+    "void",
+    "progress",
+    "schema",
+    "backlog",
+    "iroh",
+    "blobs",
+    "state",
+    "checksums",
+    "ancestry",
+    "deleted",
+    "changesets",
+    "zstd",
 )
-"""The features that this implementation lists in its hello."""
+"""The parts of the protocol. Every hello lists them all, and a peer that lacks one is refused (protocol §13)."""
 
 ALL_TABLES: Final = ("*", "*")
-"""The schema and table of a watermark entry that only ends its author's changesets (feature `changesets`)."""
+"""The schema and table of a watermark entry that only ends its author's changesets (protocol §30)."""
 
 NO_HISTORY: Final = "no-history"
-"""Listed among the features by a node that wants a catch-up without history (feature `state`)."""
+"""Listed among the features by a node that wants a catch-up without history (protocol §25)."""
 
 WHAT_TABLE: Final = "table"
 WHAT_SITE: Final = "site"
@@ -155,7 +138,7 @@ class Watermarks(Frame, frozen=True, tag="watermarks"):
 class Request(Frame, frozen=True, tag="request"):
     """Requests the history of a table (either name may be `*`) or of a site.
 
-    With `covering`, only the events that determine the current rows are needed (feature `covering`).
+    With `covering`, only the events that determine the current rows are needed (protocol §17).
     """
 
     id: bytes
@@ -167,32 +150,32 @@ class Request(Frame, frozen=True, tag="request"):
 
 
 class Links(Frame, frozen=True, tag="links"):
-    """Lists the other sites that the sender is connected to (feature `offer`)."""
+    """Lists the other sites that the sender is connected to (protocol §14)."""
 
     sites: tuple[bytes, ...]
 
 
 class Progress(Frame, frozen=True, tag="progress"):
-    """Versions of the progress reports that the sender has, and reports that the peer lacks (feature `progress`)."""
+    """Versions of the progress reports that the sender has, and reports that the peer lacks (protocol §20)."""
 
     have: dict[bytes, ReportVersion]
     reports: tuple[bytes, ...]
 
 
 class Pending(Frame, frozen=True, tag="backlog"):
-    """The number of events that the sender has yet to deliver, for display only (feature `backlog`)."""
+    """The number of events that the sender has yet to deliver, for display only (protocol §22)."""
 
     events: int
 
 
 class IrohRecords(Frame, frozen=True, tag="iroh"):
-    """Members' signed iroh addresses that the peer may lack (feature `iroh`)."""
+    """Members' signed iroh addresses that the peer may lack (protocol §23)."""
 
     records: tuple[bytes, ...]
 
 
 class Compare(Frame, frozen=True, tag="compare"):
-    """Opens a comparison, or accepts one under the same id, and lists the sender's tables (feature `verify`)."""
+    """Opens a comparison, or accepts one under the same id, and lists the sender's tables (protocol §15)."""
 
     id: bytes
     nonce: bytes
@@ -227,7 +210,7 @@ class CompareEnd(Frame, frozen=True, tag="compare-end"):
 
 
 class ChecksumsRequest(Frame, frozen=True, tag="checksums-ask"):
-    """Asks what the peer shows (feature `checksums`). It first reads the rows of the tables in `rescan`."""
+    """Asks what the peer shows (protocol §26). It first reads the rows of the tables in `rescan`."""
 
     id: bytes
     rescan: tuple[tuple[str, str], ...]
@@ -261,7 +244,7 @@ class LastValues(NamedTuple):
 
 
 class DeletedRequest(Frame, frozen=True, tag="deleted-ask"):
-    """Asks for the last values of deleted rows (feature `deleted`). The peer may pass it on, except to `asked`."""
+    """Asks for the last values of deleted rows (protocol §28). The peer may pass it on, except to `asked`."""
 
     id: bytes
     rows: tuple[DeletedRow, ...]
@@ -300,7 +283,7 @@ class Stage(StrEnum):
 
 
 class Phase(msgspec.Struct, frozen=True):
-    """The progress of a catch-up after a batch (feature `state`)."""
+    """The progress of a catch-up after a batch (protocol §25)."""
 
     stage: Stage
     done: int
@@ -320,7 +303,7 @@ class BatchFrame(Frame, frozen=True, tag="batch"):
 
 
 class DeflatedBatch(Frame, frozen=True, tag="batch"):
-    """The wire form of a compressed batch (feature `deflate`). It is decoded as a `BatchFrame`."""
+    """The wire form of a compressed batch (protocol §19). It is decoded as a `BatchFrame`."""
 
     epoch: bytes
     no: int
@@ -330,7 +313,7 @@ class DeflatedBatch(Frame, frozen=True, tag="batch"):
 
 
 class Live(Frame, frozen=True, tag="live"):
-    """The sender's newest own events, sent ahead of the backlog, which repeats them in order (feature `live`)."""
+    """The sender's newest own events, sent ahead of the backlog, which repeats them in order (protocol §18)."""
 
     epoch: bytes
     no: int
@@ -339,7 +322,7 @@ class Live(Frame, frozen=True, tag="live"):
 
 
 class Offer(Frame, frozen=True, tag="offer"):
-    """Lists events that the receiver may already have (feature `offer`); see `wire.offer_encoding`."""
+    """Lists events that the receiver may already have (protocol §14); see `wire.offer_encoding`."""
 
     epoch: bytes
     no: int
@@ -347,7 +330,7 @@ class Offer(Frame, frozen=True, tag="offer"):
 
 
 class Records(Frame, frozen=True, tag="records"):
-    """Signed membership records and, with feature `schema`, schema records."""
+    """Signed membership records and schema records."""
 
     epoch: bytes
     no: int

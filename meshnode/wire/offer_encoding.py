@@ -1,4 +1,4 @@
-"""Identify offered events by author, HLC and the first half of the event id (protocol §14, feature `offer`).
+"""Identify offered events by author, HLC and the first half of the event id (protocol §14).
 
 The HLC lets the receiver look events up in index order. A match needs the same author and HLC, and only the author can
 sign such an event, so no member can suppress another's events. Two events with one author and HLC differ in 128 bits of

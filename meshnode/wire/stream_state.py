@@ -44,7 +44,7 @@ class Staged(msgspec.Struct, frozen=True):
     no: int
     digest: bytes
     items: int  # the number of events or records, which bounds the indexes in its ack
-    live: bool = False  # sent ahead of the backlog (feature `live`)
+    live: bool = False  # sent ahead of the backlog (protocol §18)
     offers: bool = False  # the frame is an offer
 
 

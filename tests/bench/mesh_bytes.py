@@ -20,8 +20,6 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 from support.mesh_bytes import NODES, SINGLE_WRITES, Measured, batches, singles
 from support.quic_mesh import measure_over_quic
 
-from meshnode.wire.frames import FEATURE_OFFER, FEATURES
-
 
 def _figures(measured: Measured) -> dict[str, object]:
     """Return the ratios, strictest first, and the underlying counts."""
@@ -36,10 +34,9 @@ def _figures(measured: Measured) -> dict[str, object]:
 
 def _in_memory(writes: int) -> dict[str, dict[str, object]]:
     results = {}
-    for name, features in (("all features", FEATURES), ("no deflate", (FEATURE_OFFER,)), ("plain", ())):
-        for kind, measure, options in (("batches", batches, {}), ("singles", singles, {"writes": writes})):
-            with tempfile.TemporaryDirectory() as folder:
-                results[f"{kind}, {name}"] = _figures(measure(Path(folder), features=features, **options))
+    for kind, measure, options in (("batches", batches, {}), ("singles", singles, {"writes": writes})):
+        with tempfile.TemporaryDirectory() as folder:
+            results[kind] = _figures(measure(Path(folder), **options))
     return results
 
 

@@ -29,6 +29,7 @@ from meshnode.limits import (
     EVENT_BYTES,
     FRAME_BYTES,
     LINK_WINDOW_BYTES,
+    LIVE_FRAMES,
     UNCOMMITTED_BYTES,
     WINDOW_FRAMES,
 )
@@ -161,7 +162,7 @@ async def test_a_peer_that_never_acknowledges_costs_its_window_and_no_more(tmp_p
             await here.put(f"k{number}", "x" * 200_000)
         peer = await here.member()
         async with peer.greeted(here.port) as link:
-            frames = [await link.got() for _ in range(WINDOW_FRAMES)]
+            frames = [await link.got() for _ in range(WINDOW_FRAMES - LIVE_FRAMES)]
             for number in range(3 * WINDOW_FRAMES):
                 await here.put(f"later{number}", "x" * 200_000)
             link.open()
@@ -175,7 +176,7 @@ async def test_a_peer_that_never_acknowledges_costs_its_window_and_no_more(tmp_p
             assert size <= WINDOW_FRAMES * (BATCH_BYTES + EVENT_BYTES)
             assert here.node._network is not None
             (driver,) = here.node._network._drivers.values()
-            assert driver.session.in_flight == WINDOW_FRAMES
+            assert driver.session.in_flight == len(frames)
             assert driver.link.buffered == 0, "nothing waits in memory to be sent"
 
 

@@ -1,10 +1,10 @@
-"""The feature `deflate`, checked by an independent peer (protocol §19)."""
+"""Compressed batches, checked by an independent peer (protocol §19)."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from support.foreign_bytes import digest, encode
+from support.foreign_bytes import encode
 from support.foreign_node import running
 from support.foreign_peer import Got, Link
 
@@ -16,18 +16,14 @@ async def until(link: Link, t: str) -> Got:
     return got
 
 
-async def test_batches_are_deflated_for_a_peer_that_can_inflate_them(tmp_path: Path) -> None:
+async def test_batches_are_deflated(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
-        peer, plain = await here.member(), await here.member("plain")
+        peer = await here.member()
         async with here.node.transaction() as rows:
             for number in range(40):
                 rows.put("notes", {"id": f"n{number}"}, {"title": "the same text " * 4})
-        async with peer.greeted(here.port, features=["deflate"]) as link:
+        async with peer.greeted(here.port) as link:
             deflated = await until(link, "batch")
             assert link.deflated == 1
             assert len(link.events_in([deflated])) == 40
-        async with plain.greeted(here.port) as link:
-            batch = await until(link, "batch")
-            assert batch.frame["events"] == deflated.frame["events"]
-            assert len(batch.data) > 2 * len(deflated.data)
-            assert digest(encode(batch.frame)) == digest(batch.data)
+            assert len(encode(deflated.frame)) > 2 * len(deflated.data)

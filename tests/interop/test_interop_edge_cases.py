@@ -131,11 +131,10 @@ async def test_counters_of_the_frontier_saturate(tmp_path: Path) -> None:
             await link.took_until("records")
             link.open()
             await link.offered(peer.event({"id": "x"}, {}), clock={peer.site.site: 2**64 - 1})
-            await here.put("a")
-            assert (await link.took()).frame["clock"][peer.site.site] == COUNTER_MAX
             await link.offered(peer.event({"id": "x"}, {}), clock={peer.site.site: 3})
-            await here.put("b")
-            assert (await link.took()).frame["clock"][peer.site.site] == COUNTER_MAX
+        other = await here.member("other")
+        async with other.greeted(here.port) as link:
+            assert (await link.took_until("batch"))[-1].frame["clock"][peer.site.site] == COUNTER_MAX
 
 
 async def test_groups_of_unknown_tables_are_bounded(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.foreign_bytes import encode, framed
+from support.foreign_bytes import FEATURES, encode, framed
 from support.foreign_node import running
 from support.foreign_peer import Link
 from support.foreign_wire import Ended
@@ -159,7 +159,7 @@ async def test_a_hello_may_have_extra_keys_up_to_its_size_limit(tmp_path: Path) 
     async with running(tmp_path) as here:
         peer = await here.member()
         scope = ["*.*", "!main.a.b", "main.*", "*.notes"]
-        hello = peer.greeting(more={"a": [1]}, features=["unheard", "of"], scope=scope, filler=b"")
+        hello = peer.greeting(more={"a": [1]}, features=[*FEATURES, "unheard", "of"], scope=scope, filler=b"")
         filler = bytes(64 * 1024 - len(encode(hello)) - 2)
         hello["filler"] = filler[: 64 * 1024 - len(encode(hello | {"filler": filler})) or None]
         assert len(encode(hello)) == 64 * 1024

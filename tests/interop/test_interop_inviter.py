@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.foreign_bytes import Site
+from support.foreign_bytes import SCHEMA_RECORDS, Site
 from support.foreign_node import running
 from support.foreign_pairing import Inviter, found, invite_text
 from support.foreign_peer import Foreigner, Link
@@ -58,7 +58,9 @@ async def test_a_device_joins_and_comes_back_as_a_member(tmp_path: Path) -> None
             await link.greeting()
             frames = await link.took_until("records")
             records = [record for got in frames for record in got.frame.get("records", [])]
-            assert set(records) == {vouch, *peer.records}
+            expected = {vouch, *peer.records}
+            peer.learn_all([vouch])
+            assert {each for each in records if peer.learn(each)[0] not in SCHEMA_RECORDS} == expected
             link.open()
             await link.offered(peer.event({"id": "a"}, {"title": "from the founder's first device"}))
             assert await here.title("a") == "from the founder's first device"

@@ -1,4 +1,4 @@
-"""The feature `offer`, seen by an independent peer on the wire (protocol §14)."""
+"""Offers, seen by an independent peer on the wire (protocol §14)."""
 
 from __future__ import annotations
 
@@ -13,9 +13,6 @@ from support.foreign_peer import Foreigner, Got, Link
 from support.seeded import random_bytes
 
 pytestmark = pytest.mark.slow
-
-OFFER = {"features": ["offer"]}
-DEFLATE = {"features": ["deflate"]}
 
 
 async def brought(here: Here, author: Foreigner, *titles: str) -> list[tuple[bytes, Any, bytes]]:
@@ -52,8 +49,7 @@ async def test_events_of_others_are_offered_and_only_what_is_wanted_is_sent(tmp_
     async with running(tmp_path) as here:
         peer, author = await here.member(), await here.member("author")
         events = await brought(here, author, "one", "two", "three")
-        async with peer.greeted(here.port, **OFFER) as link:
-            link.say({"t": "links", "sites": []})
+        async with peer.greeted(here.port) as link:
             got = await until(link, "offer")
             assert got.frame["events"] == offered(*events)
             assert short_ids(got.frame) == names(events)
@@ -67,7 +63,7 @@ async def test_events_of_others_are_offered_and_only_what_is_wanted_is_sent(tmp_
 async def test_the_nodes_own_events_are_sent_at_once(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
-        async with peer.greeted(here.port, **OFFER) as link:
+        async with peer.greeted(here.port, links=False) as link:
             await link.took_until("records")
             await here.put("own")
             batch = await until(link, "batch")
@@ -79,7 +75,7 @@ async def test_the_nodes_own_events_are_sent_at_once(tmp_path: Path) -> None:
 async def test_links_are_reported_after_the_hello_and_on_change(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, other = await here.member(), await here.member("other")
-        async with peer.greeted(here.port, **OFFER) as link:
+        async with peer.greeted(here.port, links=False) as link:
             assert (await link.control("links"))["sites"] == []
             assert [frame["t"] for frame in link.log[:2]] == ["hello", "links"]
             async with other.greeted(here.port):
@@ -91,7 +87,7 @@ async def test_an_event_waits_while_its_author_is_linked_and_is_offered_once_tha
     async with running(tmp_path) as here:
         peer, author = await here.member(), await here.member("author")
         events = await brought(here, author, "one")
-        async with peer.greeted(here.port, **OFFER) as link:
+        async with peer.greeted(here.port, links=False) as link:
             await link.took_until("records")
             await nothing_is_offered(link)  # the peer has not reported its connections yet
             link.say({"t": "links", "sites": [author.site.site]})
@@ -107,7 +103,7 @@ async def test_the_node_wants_uncommitted_events_and_repeats_its_ack(tmp_path: P
         known = await brought(here, author, "known")
         hlc = author.hlc()
         news = [(author.site.site, hlc, author.event({"id": "new"}, {"title": "new"}, hlc))]
-        async with peer.greeted(here.port, **OFFER) as link:
+        async with peer.greeted(here.port, links=False) as link:
             await link.took_until("records")
             link.open()
             sent = link.offer("offer", events=offered(*known, *news))
@@ -125,36 +121,20 @@ async def test_an_offer_is_replayed_byte_for_byte(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, author = await here.member(), await here.member("author")
         await brought(here, author, "one")
-        async with peer.greeted(here.port, **OFFER) as link:
-            link.say({"t": "links", "sites": []})
+        async with peer.greeted(here.port) as link:
             got = await until(link, "offer")
-    async with running(tmp_path) as here, peer.greeted(here.port, **OFFER) as link:
+    async with running(tmp_path) as here, peer.greeted(here.port, links=False) as link:
         again = await until(link, "offer")
         assert again.data == got.data
         link.keep(again)
         assert len((await until(link, "batch")).frame["events"]) == 1
 
 
-async def test_an_offer_to_a_peer_that_came_back_without_the_feature_is_sent_whole(tmp_path: Path) -> None:
-    async with running(tmp_path) as here:
-        peer, author = await here.member(), await here.member("author")
-        events = await brought(here, author, "one")
-        async with peer.greeted(here.port, **OFFER) as link:
-            link.say({"t": "links", "sites": []})
-            got = await until(link, "offer")
-            epoch = got.frame["epoch"]
-        async with peer.greeted(here.port) as link:
-            batch = await until(link, "batch")
-            assert batch.frame["events"] == [events[0][2]]
-            assert batch.frame["epoch"] != epoch, "what was staged is discarded"
-
-
 async def test_a_watermark_comes_after_the_events_that_were_wanted(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, author = await here.member(), await here.member("author")
         events = await brought(here, author, "one")
-        async with peer.greeted(here.port, **OFFER) as link:
-            link.say({"t": "links", "sites": []})
+        async with peer.greeted(here.port) as link:
             got = await until(link, "offer")
             await link.wire.ping()
             link.keep(got)
@@ -174,10 +154,6 @@ async def test_a_watermark_comes_after_the_events_that_were_wanted(tmp_path: Pat
             ]
 
 
-WELL_FORMED: tuple[Callable[[Link], Any], ...] = (
-    lambda link: link.offer("offer", events={bytes(16): [1, 0, bytes(16)]}),
-    lambda link: link.say({"t": "links", "sites": []}),
-)
 BAD_OFFERS: dict[str, tuple[int, Callable[[Link], Any]]] = {
     "no events": (1, lambda link: link.offer("offer", events={})),
     "an author without events": (1, lambda link: link.offer("offer", events={bytes(16): []})),
@@ -192,7 +168,7 @@ async def test_malformed_offer_frames_close_the_connection(tmp_path: Path) -> No
     async with running(tmp_path) as here:
         peer = await here.member()
         for case, (code, say) in BAD_OFFERS.items():
-            async with peer.greeted(here.port, **OFFER) as link:
+            async with peer.greeted(here.port, links=False) as link:
                 link.open()
                 say(link)
                 assert (await link.wire.end())[0] == code, case
@@ -205,18 +181,6 @@ async def test_an_ack_that_does_not_match_the_offer_closes_the_connection(tmp_pa
         await brought(here, author, "one")
         for changes in ({"wanted": [1]}, {"wanted": [0, 0]}, {"rejected": [0]}):
             peer = await here.member()
-            async with peer.greeted(here.port, **OFFER) as link:
-                link.say({"t": "links", "sites": []})
+            async with peer.greeted(here.port) as link:
                 link.ack(await until(link, "offer"), **changes)
                 assert (await link.wire.end())[0] == 1, changes
-
-
-async def test_without_the_feature_its_frames_are_unknown(tmp_path: Path) -> None:
-    async with running(tmp_path) as here:
-        peer = await here.member()
-        for say in WELL_FORMED:
-            async with peer.greeted(here.port, **DEFLATE) as link:
-                link.open()
-                say(link)
-                assert (await link.wire.end())[0] == 1
-            peer.last, peer.epoch = None, random_bytes(8)

@@ -35,8 +35,8 @@ async def test_revoked_events_are_purged(tmp_path: Path) -> None:
             early = author.event({"id": "a"}, {"title": "early"}, cutoff)
             await link.offered(early, author.event({"id": "a"}, {"title": "late"}, late))
             assert await here.title("a") == "late"
-            while sum(len(link.events_in([got])) for got in [await link.took()]) < 2:
-                pass  # both events are relayed before one is purged
+            relayed = await link.answered(what="site", site=author.site.site)
+            assert len(link.events_in(relayed)) == 2  # both events are relayed before one is purged
             record = here.recovery().retirement(peer.mesh, author.site, cutoff, author.hlc())
             await link.acked(link.offer("records", records=[record]))
             answer = await link.answered(what="site", site=author.site.site)

@@ -11,7 +11,7 @@ from support.foreign_node import running
 from support.foreign_peer import Foreigner, Got, Inbound, Link
 from support.seeded import random_bytes
 
-from meshnode.limits import WINDOW_FRAMES
+from meshnode.limits import LIVE_FRAMES, WINDOW_FRAMES
 
 pytestmark = pytest.mark.slow
 
@@ -63,7 +63,7 @@ async def test_records_and_events_arrive_and_verify(tmp_path: Path) -> None:
             seen = []
             for record in frames[0].frame["records"]:
                 content_type, signer, payload = peer.learn(record)
-                seen.append((content_type, signer, payload["site"]))
+                seen.append((content_type, signer, payload.get("site")))
             founder = digest(peer.founder)[:16]
             assert (VOUCH, founder, peer.node) in seen
             assert (ROLE, founder, peer.node) in seen
@@ -128,9 +128,9 @@ CLAIMS: dict[str, Any] = {
 
 
 async def test_absent_or_older_state_gets_a_new_epoch_at_genesis_once_a_minute(tmp_path: Path) -> None:
-    async with running(tmp_path) as here:
-        await here.put("a")
-        for case, claim in CLAIMS.items():
+    for case, claim in CLAIMS.items():
+        async with running(tmp_path / case) as here:
+            await here.put("a")
             peer = await here.member()
             async with peer.greeted(here.port) as link:
                 before = await link.took_until("batch")
@@ -232,14 +232,13 @@ async def test_rejected_records_are_offered_again(tmp_path: Path) -> None:
             assert again.frame["records"] == got.frame["records"][:1]
 
 
-@pytest.mark.parametrize("index", [3, 2**63])
-async def test_an_index_beyond_the_frame_is_a_protocol_error(tmp_path: Path, index: int) -> None:
+@pytest.mark.parametrize("beyond", [0, 2**63])
+async def test_an_index_beyond_the_frame_is_a_protocol_error(tmp_path: Path, beyond: int) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as link:
             got = await link.got()
-            assert len(got.frame["records"]) == 3
-            link.ack(got, rejected=[index])
+            link.ack(got, rejected=[len(got.frame["records"]) + beyond])
             assert (await link.wire.end())[0] == 1
 
 
@@ -308,7 +307,7 @@ async def test_at_most_a_window_is_in_flight(tmp_path: Path) -> None:
             await here.put(f"k{number}", f"{number}" * 200_000)
         peer = await here.member()
         async with peer.greeted(here.port) as link:
-            frames = [await link.got() for _ in range(WINDOW_FRAMES)]
+            frames = [await link.got() for _ in range(WINDOW_FRAMES - LIVE_FRAMES)]
             await quiet(link)
             settled = 0
             while settled < len(frames):
@@ -370,7 +369,8 @@ async def test_a_request_is_answered_at_the_next_link(tmp_path: Path) -> None:
             await link.took_until("batch")
             request = {"t": "request", "id": b"01234567", "what": "site", "site": peer.node}
             link.say(request)
-            answer = [await link.got(), await link.got()]
+            answer = [await link.got() for _ in range(3)]
+            assert [got.t for got in answer] == ["records", "batch", "answered"]
             assert answer[-1].frame["id"] == b"01234567"
         async with peer.greeted(here.port) as link:
             assert [(await link.got()).data for _ in answer] == [got.data for got in answer]
@@ -437,9 +437,11 @@ async def test_the_frontier_is_ticked_and_merged_but_not_invented(tmp_path: Path
             clock = {peer.site.site: 41, stranger: 5, peer.node: 1000}
             await link.offered(peer.event({"id": "x"}, {}), clock=clock)
             await here.put("a")
-            assert (await link.took()).frame["clock"] == {peer.site.site: 41, peer.node: 1}
-            await here.put("b")
-            assert (await link.took()).frame["clock"] == {peer.site.site: 41, peer.node: 2}
+            assert (await link.took()).frame["clock"] == {peer.node: 1}, "a peer is not told its own counter"
+        other = await here.member("other")
+        async with other.greeted(here.port) as link:
+            clock = (await link.took_until("batch"))[-1].frame["clock"]
+            assert clock == {peer.site.site: 41, peer.node: 2}
 
 
 async def test_a_node_restored_from_an_old_copy_asks_for_its_own_events(tmp_path: Path) -> None:

@@ -29,7 +29,6 @@ from meshnode.wire.stream_state import PATH
 from support.engines import Bench
 
 NONCES = (b"n" * 16, b"m" * 16)
-FEATURE = frozenset({"verify"})
 
 
 class SetSide:
@@ -86,7 +85,7 @@ class Exchanged:
             data = encode_frame(each)
             self.bytes += len(data)
             self.frames += 1
-            decoded = decode_control_untrusted(data, FEATURE)
+            decoded = decode_control_untrusted(data)
             assert isinstance(decoded, CompareRequest | CompareResponse)
             read.append(decoded.of)
         return read[0], read[1]

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from meshnode.model.event import Event
-from meshnode.wire.frames import FEATURES, BatchFrame, encode_frame
+from meshnode.wire.frames import BatchFrame, encode_frame
 from support.timed_mesh import TimedMesh, Traffic, full, write_batch
 
 NODES = 8
@@ -48,19 +48,19 @@ def title(row: str) -> str:
     return f"title of {row}"
 
 
-def singles(folder: Path, *, features: tuple[str, ...] = FEATURES, writes: int = SINGLE_WRITES) -> Measured:
+def singles(folder: Path, *, writes: int = SINGLE_WRITES) -> Measured:
     """Measure one write per second, with the nodes taking turns."""
-    return _measured(folder, features, [[f"n{number:06}"] for number in range(writes)], SINGLE_EVERY_MS)
+    return _measured(folder, [[f"n{number:06}"] for number in range(writes)], SINGLE_EVERY_MS)
 
 
-def batches(folder: Path, *, features: tuple[str, ...] = FEATURES, count: int = BATCHES) -> Measured:
+def batches(folder: Path, *, count: int = BATCHES) -> Measured:
     """Measure one batch every five seconds, with the nodes taking turns."""
     rows = [[f"n{batch:03}{row:03}" for row in range(BATCH_EVENTS)] for batch in range(count)]
-    return _measured(folder, features, rows, BATCH_EVERY_MS)
+    return _measured(folder, rows, BATCH_EVERY_MS)
 
 
-def _measured(folder: Path, features: tuple[str, ...], writes: Sequence[Sequence[str]], every_ms: int) -> Measured:
-    mesh = TimedMesh(folder, NODES, full(NODES), features=features)
+def _measured(folder: Path, writes: Sequence[Sequence[str]], every_ms: int) -> Measured:
+    mesh = TimedMesh(folder, NODES, full(NODES))
     mesh.run(SETTLED_MS)
     mesh.forget_sent()
     events: list[list[Event]] = []

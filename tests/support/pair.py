@@ -48,7 +48,6 @@ from meshnode.sync.effects import (
 )
 from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import SyncSession
-from meshnode.wire.frames import FEATURES
 from meshnode.wire.stream_state import PATH
 from support.mesh_context import TestTime
 from support.records import FOUNDER, MESH_ID, founding, site_key, vouch
@@ -64,10 +63,10 @@ class Stopped(Exception):
 class Node:
     """A device with its database, in-memory state and sessions."""
 
-    def __init__(self, folder: Path, number: int, time: TestTime, features: tuple[str, ...] = FEATURES) -> None:
+    def __init__(self, folder: Path, number: int, time: TestTime) -> None:
         self.folder, self.number, self.time = folder, number, time
         self.key: SiteKey = site_key(number)
-        self.features: tuple[str, ...] = features
+        self.wants_history = True
         self.ends: list[End] = []
         self.notices: list[Notice] = []
         self.fuse: int | None = None  # statements until the process dies
@@ -262,7 +261,7 @@ class End:
             software="test",
             boot=bytes(8),
             scope=node.scope.patterns,
-            features=node.features,
+            wants_history=node.wants_history,
             introduce=introduce,
         )
         self.admitted = node.context.membership.key_of(peer.site) is not None
@@ -295,9 +294,7 @@ class End:
                 case Introduced(records):
                     self._introduced(records)
                 case PeerHello():
-                    self.lane = Lane(
-                        self.node.context, self.peer.site, PeerFilter.of(effect.hello, effect.scope, effect.features)
-                    )
+                    self.lane = Lane(self.node.context, self.peer.site, PeerFilter.of(effect.hello, effect.scope))
                     with self.node.context.transaction() as tx:
                         save_hello(self.node.context, tx, effect.hello, effect.clock_offset_ms)
                     self.node.tell_links()
@@ -414,10 +411,10 @@ def settle(wires: list[Wire], limit: int = 10_000) -> None:
     raise AssertionError("the links do not come to rest")
 
 
-def mesh(folder: Path, count: int, *, tables: bool = True, features: tuple[str, ...] = FEATURES) -> list[Node]:
+def mesh(folder: Path, count: int, *, tables: bool = True) -> list[Node]:
     """Create the nodes of one mesh, by default with the test table."""
     time = TestTime()
-    nodes = [Node(folder / str(number), number, time, features) for number in range(1, count + 1)]
+    nodes = [Node(folder / str(number), number, time) for number in range(1, count + 1)]
     first = nodes[0]
     records = [*founding(first.key), *(vouch(first.key, node.key, 2 + node.number) for node in nodes[1:])]
     for node in nodes:

@@ -21,7 +21,6 @@ from meshnode.model.scope import Scope
 from meshnode.model.verdict import ValidationResult
 from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import SendControl, SendEvents
-from meshnode.wire.frames import FEATURES
 from support.pair import End, Node, Wire, mesh, settle
 
 _HEAD = 4  # size of the length prefix
@@ -55,10 +54,8 @@ class Traffic:
 class TimedMesh:
     """Nodes connected in the given pairs."""
 
-    def __init__(
-        self, folder: Path, count: int, pairs: Iterable[tuple[int, int]], *, features: tuple[str, ...] = FEATURES
-    ) -> None:
-        self.nodes = mesh(folder, count, features=features)
+    def __init__(self, folder: Path, count: int, pairs: Iterable[tuple[int, int]]) -> None:
+        self.nodes = mesh(folder, count)
         self.wires = {pair: Wire(self.nodes[pair[0]], self.nodes[pair[1]]) for pair in pairs}
 
     @property

@@ -44,6 +44,7 @@ from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import SyncSession
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.frames import (
+    FEATURES,
     Ack,
     After,
     BatchFrame,
@@ -52,6 +53,7 @@ from meshnode.wire.frames import (
     Hello,
     Inbound,
     Introduce,
+    Links,
     Live,
     Nak,
     Open,
@@ -80,6 +82,7 @@ OWN, PEER, THIRD = b"o" * 16, b"p" * 16, b"t" * 16
 EPOCH, NEXT_EPOCH, PEER_EPOCH = b"epoch--1", b"epoch--2", b"peer-epo"
 GREETING = HelloInfo(site=OWN, name="own", software="test", boot=bytes(8))
 
+BACKLOG_FRAMES = WINDOW_FRAMES - LIVE_FRAMES
 HELLO = Hello(
     site=PEER,
     name="peer",
@@ -89,7 +92,7 @@ HELLO = Hello(
     wall=NOW,
     hlc=Hlc(NOW, 0),
     scope=(),
-    features=(),
+    features=FEATURES,
     inbound=None,
     max_hlc={},
 )
@@ -158,7 +161,9 @@ def started(state: LinkState | None = None, **changes: Any) -> SyncSession:
 def resumed(*frames: StagedFrame) -> SyncSession:
     """Return a resumed session that has resent these frames and has nothing else to stage."""
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
-    session = started(state, inbound=Inbound(EPOCH, 1, b""))
+    session = SyncSession(GREETING, PEER)
+    session.start(state, NOW)
+    session.control_untrusted(hello(inbound=Inbound(EPOCH, 1, b"")) + wire(Links(())), NOW)
     if frames:
         session.resent(frames, NOW)
     session.advanced(AdvanceResult(0, (), False, ()), NOW)
@@ -294,10 +299,10 @@ def test_a_first_contact_opens_an_epoch_at_genesis_and_stages() -> None:
     assert only(NewEpoch, session.control_untrusted(hello(), NOW)) == NewEpoch(None, "genesis")
     effects = session.epoch_opened(OutboundStream(EPOCH, 0, b"", (), 0), NOW)
     assert sent_events(effects) == [Open(epoch=EPOCH, next=1)]
-    assert only(Advance, effects).room == WINDOW_FRAMES
+    assert only(Advance, effects).room == BACKLOG_FRAMES
     effects = session.advanced(AdvanceResult(0, (staged(1), staged(2)), True), NOW)
     assert [each.no for each in sent_events(effects)] == [1, 2]  # type: ignore[union-attr]
-    assert only(Advance, effects).room == WINDOW_FRAMES - 2
+    assert only(Advance, effects).room == BACKLOG_FRAMES - 2
 
 
 def test_a_matching_hello_resends_unsettled_frames_and_settles_nothing() -> None:
@@ -407,7 +412,8 @@ def test_the_window_is_never_exceeded_and_acks_open_it() -> None:
     frames = [staged(no) for no in range(1, WINDOW_FRAMES + 1)]
     session = resumed(*frames)
     assert jobs(session.log_grew(NOW)) == []
-    assert only(Advance, session.control_untrusted(ack(frames[0]), NOW)).room == 1
+    job = only(Advance, session.control_untrusted(ack(frames[0]), NOW))
+    assert job.room + job.live_room == 1
 
 
 def test_acks_that_come_while_a_job_runs_are_settled_together() -> None:
@@ -432,9 +438,9 @@ def test_opting_out_discards_at_once_and_opting_in_stages_what_the_store_queued(
     session = resumed(staged(1))
     assert only(NewEpoch, session.policy_changed(NOW, widened=False)).at == "settled"
     session = resumed(staged(1))
-    assert only(Advance, session.policy_changed(NOW, widened=True)).room == WINDOW_FRAMES - 1
+    assert only(Advance, session.policy_changed(NOW, widened=True)).room == BACKLOG_FRAMES - 1
     session = resumed()
-    assert only(Advance, session.policy_changed(NOW, widened=False)).room == WINDOW_FRAMES
+    assert only(Advance, session.policy_changed(NOW, widened=False)).room == BACKLOG_FRAMES
 
 
 def test_an_ack_that_comes_while_its_epoch_is_replaced_settles_nothing_in_the_new_one() -> None:
@@ -533,7 +539,7 @@ def test_a_flood_of_requests_is_bounded() -> None:
 
 def test_changed_watermarks_are_sent_once_everything_is_staged() -> None:
     session = resumed()
-    entry = WatermarkEntry(OWN, "main", "notes", NOW, 1)
+    entry = WatermarkEntry(b"r" * 16, "main", "notes", NOW, 1)  # those of a relayed author are not postponed
     job = only(Advance, session.log_grew(NOW + 1_000))
     assert job.watermarks
     told = controls(session.advanced(AdvanceResult(4, (), False, (entry,)), NOW + 1_000))
@@ -769,11 +775,11 @@ def test_events_from_the_peer_are_scanned_after_a_delay() -> None:
 
 
 def live_session(*frames: StagedFrame) -> SyncSession:
-    """Return a `resumed` session with the feature `live`, after its first scan for live events."""
-    session = SyncSession(replace(GREETING, features=("live",)), PEER)
+    """Return a `resumed` session after its first scan for live events."""
+    session = SyncSession(GREETING, PEER)
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
     session.start(state, NOW)
-    session.control_untrusted(hello(inbound=Inbound(EPOCH, 1, b""), features=("live",)), NOW)
+    session.control_untrusted(hello(inbound=Inbound(EPOCH, 1, b"")), NOW)
     if frames:
         session.resent(frames, NOW)
     session.advanced(AdvanceResult(0, (), False, (), 7), NOW)
@@ -815,13 +821,19 @@ def test_labels_are_truncated_to_the_frame_limit() -> None:
     assert bye.reason == "ü" * 64
 
 
-def test_an_agreed_feature_is_understood() -> None:
-    session = SyncSession(replace(GREETING, features=("deflate",)), PEER)
+def test_an_unknown_feature_is_ignored() -> None:
+    session = SyncSession(GREETING, PEER)
     session.start(LinkState(None, InboundStream(PEER_EPOCH, 1, b"")), NOW)
-    session.control_untrusted(hello(features=("deflate", "other")), NOW)
+    session.control_untrusted(hello(features=(*FEATURES, "other")), NOW)
     packed = zlib.compress(cbor.encode([b"x"]), wbits=-zlib.MAX_WBITS)
     data = frame(cbor.encode({"t": "batch", "epoch": PEER_EPOCH, "no": 1, "clock": {}, "deflated": packed}))
     (accepted,) = only(Commit, session.events_untrusted(data, NOW)).frames
     assert accepted.content.events == [b"x"]
-    plain = started(LinkState(None, InboundStream(PEER_EPOCH, 1, b"")), features=("deflate",))
-    assert closes(plain.events_untrusted(data, NOW)) == CloseCode.PROTOCOL_ERROR
+
+
+@pytest.mark.parametrize("missing", FEATURES)
+def test_a_peer_that_lacks_a_feature_is_refused(missing: str) -> None:
+    session = SyncSession(GREETING, PEER)
+    session.start(LinkState(None, None), NOW)
+    effects = session.control_untrusted(hello(features=tuple(each for each in FEATURES if each != missing)), NOW)
+    assert effects == [Close(CloseCode.VERSION, "meshnode is too old to sync: upgrade it on peer")]

@@ -11,7 +11,7 @@ from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import CloseCode
 from meshnode.limits import IDLE_WATERMARKS_MS, LINKED_SITES, LINKS_MS, OFFER_WAIT_MS, QUIET_WATERMARKS_MS
 from meshnode.model.hlc import Hlc
-from meshnode.sync.effects import Advance, Close, Effect, PeerHello, RolledBack, SendControl
+from meshnode.sync.effects import Advance, Close, Effect, RolledBack, SendControl
 from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.send_window import EVERYTHING, OfferDelay
 from meshnode.sync.session import SyncSession
@@ -35,8 +35,7 @@ from meshnode.wire.stream_state import AdvanceResult, LinkState, OutboundStream,
 NOW = 1_800_000_000_000
 OWN, PEER, THIRD, FOURTH = b"o" * 16, b"p" * 16, b"t" * 16, b"u" * 16
 EPOCH = b"epoch--1"
-GREETING = HelloInfo(site=OWN, name="own", software="test", boot=bytes(8), features=FEATURES)
-AGREED = frozenset(FEATURES)
+GREETING = HelloInfo(site=OWN, name="own", software="test", boot=bytes(8))
 HELLO = Hello(
     site=PEER,
     name="peer",
@@ -67,7 +66,7 @@ def ack(each: Staged, **changes: Any) -> bytes:
 
 def controls(effects: list[Effect]) -> list[Frame]:
     data = b"".join(effect.data for effect in effects if isinstance(effect, SendControl))
-    return [decode_control_untrusted(each, AGREED) for each in FrameReader().feed(data)]
+    return [decode_control_untrusted(each) for each in FrameReader().feed(data)]
 
 
 def told(effects: list[Effect]) -> list[tuple[bytes, ...]]:
@@ -113,7 +112,6 @@ def test_links_are_reported_after_the_hello_even_if_empty() -> None:
     assert told(effects) == []
     effects = session.control_untrusted(wire(HELLO), NOW)
     assert told(effects) == [(THIRD, FOURTH)]
-    assert next(each for each in effects if isinstance(each, PeerHello)).features == AGREED
     alone = SyncSession(GREETING, PEER)
     alone.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
     assert told(alone.control_untrusted(wire(HELLO), NOW)) == [()]
@@ -136,16 +134,6 @@ def test_the_list_of_links_is_truncated_to_the_limit() -> None:
     session = rested()
     sites = [number.to_bytes(16, "big") for number in range(LINKED_SITES + 1)]
     assert told(session.linked(sites, NOW + LINKS_MS)) == [tuple(sites[:LINKED_SITES])]
-
-
-def test_offer_frames_require_the_negotiated_feature() -> None:
-    session = rested(features=("deflate",))
-    assert told(session.linked([THIRD], NOW + LINKS_MS)) == []
-    job = advance(session.log_grew(NOW + LINKS_MS))
-    assert (job.linked, job.offer_to) == (None, 0)
-    effects = session.control_untrusted(wire(Links(())), NOW)
-    assert isinstance(effects[-1], Close)
-    assert effects[-1].code is CloseCode.PROTOCOL_ERROR
 
 
 # --- Timing of delayed offers.
@@ -309,11 +297,10 @@ def test_deferred_watermarks_are_sent_without_further_input() -> None:
 # --- A restored node.
 
 
-@pytest.mark.parametrize("features", [FEATURES, ("deflate",)])
-def test_a_node_that_lost_part_of_its_stream_requests_everything(features: tuple[str, ...]) -> None:
+def test_a_node_that_lost_part_of_its_stream_requests_everything() -> None:
     session = SyncSession(GREETING, PEER)
     session.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
-    more = replace(HELLO, features=features, inbound=Inbound(EPOCH, 3, b"d" * 32))
+    more = replace(HELLO, inbound=Inbound(EPOCH, 3, b"d" * 32))
     effects = session.control_untrusted(wire(more), NOW)
     assert RolledBack(None, everything=True) in effects
 
@@ -323,5 +310,5 @@ def test_lost_frames_are_detected_in_earlier_epochs(last_no: int, lost: bool) ->
     session = SyncSession(GREETING, PEER)
     stream = OutboundStream(b"another.", 0, b"", (), 0)
     session.start(LinkState(stream, None, past_epochs={EPOCH: last_no}), NOW)
-    more = replace(HELLO, features=FEATURES, inbound=Inbound(EPOCH, 3, b"d" * 32))
+    more = replace(HELLO, inbound=Inbound(EPOCH, 3, b"d" * 32))
     assert (RolledBack(None, everything=True) in session.control_untrusted(wire(more), NOW)) is lost

@@ -6,9 +6,8 @@ from meshnode.errors import ProtocolError
 from meshnode.limits import COMPARED_TABLES
 from meshnode.wire.comparison import Checksum, TableChecksums
 from meshnode.wire.frame_decoder import decode_control_untrusted
-from meshnode.wire.frames import FEATURE_CHECKSUMS, ChecksumsRequest, ChecksumsResponse, encode_frame
+from meshnode.wire.frames import ChecksumsRequest, ChecksumsResponse, encode_frame
 
-AGREED = frozenset({FEATURE_CHECKSUMS})
 ID = bytes(8)
 SUM = Checksum(bytes(8), 2**64 - 1)
 TABLE = TableChecksums("main", "t", SUM, (SUM,), None, current=True, erased=False, has_horizon=False)
@@ -18,10 +17,8 @@ TABLE = TableChecksums("main", "t", SUM, (SUM,), None, current=True, erased=Fals
     "frame",
     [ChecksumsRequest(ID, (("main", "t"),)), ChecksumsResponse(ID, True, (TABLE,)), ChecksumsResponse(ID, False, None)],
 )
-def test_a_frame_is_decoded_only_with_the_feature(frame):
-    assert decode_control_untrusted(encode_frame(frame), AGREED) == frame
-    with pytest.raises(ProtocolError, match="unexpected frame type"):
-        decode_control_untrusted(encode_frame(frame))
+def test_a_frame_round_trips(frame):
+    assert decode_control_untrusted(encode_frame(frame)) == frame
 
 
 @pytest.mark.parametrize(
@@ -36,4 +33,4 @@ def test_a_frame_is_decoded_only_with_the_feature(frame):
 )
 def test_a_malformed_frame_is_a_protocol_error(frame):
     with pytest.raises(ProtocolError):
-        decode_control_untrusted(encode_frame(frame), AGREED)
+        decode_control_untrusted(encode_frame(frame))

@@ -20,7 +20,6 @@ from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import Compare, CompareEnd, CompareFrame, CompareRequest, CompareResponse, encode_frame
 from meshnode.wire.range_tree import CHILDREN_BYTES, DEPTH, LEAVES
 
-FEATURE = frozenset({"verify"})
 ID, ITEM, SHAPE = b"i" * 8, b"x" * 16, b"s" * 8
 EVENT = EventName(words.EVENTS, 3, b"s" * 16, 5, 6, b"e" * 32, b"\xa0", ("a", "b"), words.PENDING)
 ROW = RowName(words.FROZEN, 0, b"\xa0", Hlc(1, 2), Hlc(3, 4), ITEM, words.WITHHELD)
@@ -47,11 +46,9 @@ FRAMES: dict[str, CompareFrame] = {
 
 
 @pytest.mark.parametrize("name", FRAMES)
-def test_frames_round_trip_if_the_feature_is_negotiated(name: str) -> None:
+def test_frames_round_trip(name: str) -> None:
     data = encode_frame(FRAMES[name])
-    assert decode_control_untrusted(data, FEATURE) == FRAMES[name]
-    with pytest.raises(ProtocolError):
-        decode_control_untrusted(data)
+    assert decode_control_untrusted(data) == FRAMES[name]
 
 
 def plain(name: str) -> dict[str, Any]:
@@ -114,27 +111,25 @@ TOO_MANY: dict[str, dict[str, Any]] = {
 @pytest.mark.parametrize("name", REFUSED)
 def test_malformed_frames_are_protocol_errors(name: str) -> None:
     with pytest.raises(ProtocolError) as refused:
-        decode_control_untrusted(cbor.encode(REFUSED[name]), FEATURE)
+        decode_control_untrusted(cbor.encode(REFUSED[name]))
     assert refused.value.code is CloseCode.PROTOCOL_ERROR
 
 
 @pytest.mark.parametrize("name", TOO_MANY)
 def test_oversized_lists_exceed_the_limit(name: str) -> None:
     with pytest.raises(ProtocolError) as refused:
-        decode_control_untrusted(cbor.encode(TOO_MANY[name]), FEATURE)
+        decode_control_untrusted(cbor.encode(TOO_MANY[name]))
     assert refused.value.code is CloseCode.LIMIT
 
 
 @given(st.sampled_from(sorted(FRAMES)), st.sampled_from(["of", "tables", "what", "hlc", "id"]), cbor_values)
 def test_no_value_raises_anything_but_a_protocol_error(name: str, field: str, value: Any) -> None:
     with suppress(ProtocolError):
-        decode_control_untrusted(cbor.encode({**plain(name), field: value}), FEATURE)
+        decode_control_untrusted(cbor.encode({**plain(name), field: value}))
 
 
 def test_a_list_of_items_is_bounded() -> None:
     most = CompareResponse(ID, 1, words.ITEMS, (ITEM * COMPARED_ITEMS,))
-    assert decode_control_untrusted(encode_frame(most), FEATURE) == most
+    assert decode_control_untrusted(encode_frame(most)) == most
     with pytest.raises(ProtocolError):
-        decode_control_untrusted(
-            encode_frame(CompareResponse(ID, 1, words.ITEMS, (ITEM * (COMPARED_ITEMS + 1),))), FEATURE
-        )
+        decode_control_untrusted(encode_frame(CompareResponse(ID, 1, words.ITEMS, (ITEM * (COMPARED_ITEMS + 1),))))

@@ -5,9 +5,8 @@ import pytest
 from meshnode.errors import ProtocolError
 from meshnode.limits import BATCH_EVENTS, DELETED_ROWS
 from meshnode.wire.frame_decoder import decode_control_untrusted
-from meshnode.wire.frames import FEATURE_DELETED, DeletedRequest, DeletedResponse, DeletedRow, LastValues, encode_frame
+from meshnode.wire.frames import DeletedRequest, DeletedResponse, DeletedRow, LastValues, encode_frame
 
-AGREED = frozenset({FEATURE_DELETED})
 ID, SITE = bytes(8), bytes(16)
 ROW = DeletedRow("main", "t", b"key", bytes(64), bytes(64))
 
@@ -16,10 +15,8 @@ ROW = DeletedRow("main", "t", b"key", bytes(64), bytes(64))
     "frame",
     [DeletedRequest(ID, (ROW,), (SITE,)), DeletedResponse(ID, (LastValues((b"event",), False, True, (SITE,)),))],
 )
-def test_a_frame_is_read_only_if_the_feature_is_agreed(frame):
-    assert decode_control_untrusted(encode_frame(frame), AGREED) == frame
-    with pytest.raises(ProtocolError, match="unexpected frame type"):
-        decode_control_untrusted(encode_frame(frame))
+def test_a_frame_round_trips(frame):
+    assert decode_control_untrusted(encode_frame(frame)) == frame
 
 
 @pytest.mark.parametrize(
@@ -34,4 +31,4 @@ def test_a_frame_is_read_only_if_the_feature_is_agreed(frame):
 )
 def test_an_invalid_frame_is_refused(frame):
     with pytest.raises(ProtocolError):
-        decode_control_untrusted(encode_frame(frame), AGREED)
+        decode_control_untrusted(encode_frame(frame))

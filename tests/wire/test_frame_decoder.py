@@ -27,10 +27,14 @@ from meshnode.limits import (
 )
 from meshnode.model.hlc import Hlc
 from meshnode.wire import frames
-from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted, decode_pairing_untrusted
+from meshnode.wire.frame_decoder import (
+    decode_bundled_events_untrusted,
+    decode_control_untrusted,
+    decode_events_untrusted,
+    decode_pairing_untrusted,
+)
 
 E8, S16, D32, SIG = b"e" * 8, b"s" * 16, b"d" * 32, b"g" * 64
-DEFLATE = frozenset({frames.FEATURE_DEFLATE})
 
 HELLO = frames.Hello(
     site=S16,
@@ -243,13 +247,11 @@ def pack(data: bytes) -> bytes:
     return deflater.compress(data) + deflater.flush()
 
 
-def test_deflate_requires_the_negotiated_feature() -> None:
+def test_a_batch_may_be_deflated() -> None:
     data = deflated(pack(cbor.encode([b"one", b"two"])))
-    assert decode_events_untrusted(data, DEFLATE).events == [b"one", b"two"]  # type: ignore[union-attr]
-    with pytest.raises(ProtocolError):
-        decode_events_untrusted(data)
+    assert decode_events_untrusted(data).events == [b"one", b"two"]  # type: ignore[union-attr]
     plain_batch = frames.encode_frame(EVENTS[1])
-    assert decode_events_untrusted(plain_batch, DEFLATE) == EVENTS[1]
+    assert decode_events_untrusted(plain_batch) == EVENTS[1]
 
 
 @pytest.mark.parametrize(
@@ -271,18 +273,18 @@ def test_deflate_requires_the_negotiated_feature() -> None:
 )
 def test_bad_deflate(packed: Any) -> None:
     with pytest.raises(ProtocolError):
-        decode_events_untrusted(deflated(packed), DEFLATE)
+        decode_events_untrusted(deflated(packed))
 
 
 def test_a_batch_cannot_have_both_deflated_and_plain_events() -> None:
     with pytest.raises(ProtocolError):
-        decode_events_untrusted(deflated(pack(b"\x80"), events=[]), DEFLATE)
+        decode_events_untrusted(deflated(pack(b"\x80"), events=[]))
 
 
 def test_a_deflate_bomb_uses_bounded_memory() -> None:
     bomb = deflated(pack(b"\x00" * (4 * DEFLATED_BYTES)))
     with pytest.raises(ProtocolError) as raised:
-        decode_events_untrusted(bomb, DEFLATE)
+        decode_events_untrusted(bomb)
     assert raised.value.code is CloseCode.LIMIT
 
 
@@ -324,7 +326,7 @@ def test_a_frame_with_too_many_items_is_rejected_cheaply(nested: bytes, decode: 
 def test_deflated_item_count_is_limited() -> None:
     for count, why in ((EVENT_FRAME_ITEMS - 1, "events"), (EVENT_FRAME_ITEMS, "items")):
         with pytest.raises(ProtocolError, match=why):
-            decode_events_untrusted(deflated(pack(cbor.head(0x80, count) + b"\x80" * count)), DEFLATE)
+            decode_events_untrusted(deflated(pack(cbor.head(0x80, count) + b"\x80" * count)))
 
 
 @law
@@ -343,19 +345,34 @@ def test_items_are_counted_as_they_nest(value: Any) -> None:
         cbor.check_items_untrusted(data, items(value) - 1)
 
 
-COVERING = frozenset({frames.FEATURE_COVERING})
-
-
-def test_covering_requires_the_negotiated_feature() -> None:
+def test_only_a_table_request_may_ask_for_a_covering_set() -> None:
     asked = frames.Request(E8, "table", schema="*", table="t", covering=True)
     data = frames.encode_frame(asked)
-    assert decode_control_untrusted(data, COVERING) == asked
-    with pytest.raises(ProtocolError, match="keys other than"):
-        decode_control_untrusted(data)
+    assert decode_control_untrusted(data) == asked
     bare = frames.Request(E8, "table", schema="*", table="t")
-    assert decode_control_untrusted(frames.encode_frame(bare), COVERING) == bare
+    assert decode_control_untrusted(frames.encode_frame(bare)) == bare
     site = {"t": "request", "id": E8, "what": "site", "site": S16}
     table = {"t": "request", "id": E8, "what": "table", "schema": "*", "table": "t"}
     for wrong in ({**site, "covering": True}, *({**table, "covering": each} for each in (False, 1, "x", [], {}, b""))):
         with pytest.raises(ProtocolError):
-            decode_control_untrusted(cbor.encode(wrong), COVERING)
+            decode_control_untrusted(cbor.encode(wrong))
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        frames.Live(epoch=E8, no=1, clock={}, events=[b"x"]),
+        frames.Offer(epoch=E8, no=1, events={S16: [1, 0, S16]}),
+        frames.BatchFrame(
+            epoch=E8,
+            no=1,
+            clock={},
+            events=[],
+            phase=frames.Phase(stage=frames.Stage.DONE, done=0, total=0, until=Hlc(0, 0), omits=False),
+        ),
+    ],
+)
+def test_a_bundle_cannot_have_the_frames_that_only_connections_use(frame: frames.Frame) -> None:
+    assert type(decode_events_untrusted(frames.encode_frame(frame))) is type(frame)
+    with pytest.raises(ProtocolError):
+        decode_bundled_events_untrusted(frames.encode_frame(frame))

@@ -14,13 +14,12 @@ from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import LINKED_SITES, OFFER_EVENTS
 from meshnode.model.hlc import U64_MAX, Hlc
 from meshnode.wire import frames
-from meshnode.wire.frame_decoder import NO_FEATURES, decode_control_untrusted, decode_events_untrusted
+from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.offer_encoding import OfferedEvent, pack, unpack
 
 E8, D32 = b"e" * 8, b"d" * 32
 A, B = b"a" * 16, b"b" * 16
 ID, LATER_ID = b"i" * 16, b"j" * 16
-AGREED = frozenset({frames.FEATURE_OFFER})
 
 OFFER = frames.Offer(E8, 1, {A: (5, 0, ID, 0, 1, ID, 3, 0, ID), B: (U64_MAX, U64_MAX, LATER_ID)})
 LINKS = frames.Links((A, B))
@@ -28,10 +27,10 @@ ACK = frames.Ack(E8, 1, D32, Hlc(1, 2), (), 0, 0, wanted=(0, 3))
 DECODERS = {"offer": decode_events_untrusted, "links": decode_control_untrusted, "ack": decode_control_untrusted}
 
 
-def decode(data: bytes, features: frozenset[str] = AGREED) -> Any:
+def decode(data: bytes) -> Any:
     value = cbor.decode_untrusted(data)
     assert isinstance(value, dict)
-    return DECODERS[value["t"]](data, features)  # type: ignore[index]
+    return DECODERS[value["t"]](data)  # type: ignore[index]
 
 
 def changed(frame: frames.Frame, **fields: Any) -> bytes:
@@ -43,14 +42,6 @@ def changed(frame: frames.Frame, **fields: Any) -> bytes:
 @pytest.mark.parametrize("frame", [OFFER, LINKS, ACK, frames.Links(()), frames.Ack(E8, 1, D32, Hlc(1, 2), (), 0, 0)])
 def test_frames_round_trip_if_the_feature_is_negotiated(frame: frames.Frame) -> None:
     assert decode(frames.encode_frame(frame)) == frame
-
-
-@pytest.mark.parametrize("frame", [OFFER, LINKS, ACK])
-def test_frames_are_rejected_without_the_feature(frame: frames.Frame) -> None:
-    for features in (NO_FEATURES, frozenset({frames.FEATURE_DEFLATE})):
-        with pytest.raises(ProtocolError) as raised:
-            decode(frames.encode_frame(frame), features)
-        assert raised.value.code is CloseCode.PROTOCOL_ERROR
 
 
 @pytest.mark.parametrize(

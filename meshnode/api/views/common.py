@@ -138,7 +138,7 @@ class PeerView(View, frozen=True, kw_only=True):
     behind: int = 0  # events that this node holds and the peer has not acknowledged
     unconfirmed: int = 0  # events to be offered later, because the peer should get them from their authors
     ahead: int = 0  # groups in which the peer reported newer events, plus unanswered requests
-    incoming: int = 0  # events that the peer has yet to send in a large transfer; older releases do not say
+    incoming: int = 0  # events that the peer has yet to send in a large transfer
     in_flight: int = 0  # frames staged and not yet acknowledged
     stuck: bool = False  # sync is stalled until unreadable delivery state is repaired
     note: str = ""  # why sync is not progressing, if known
@@ -157,6 +157,7 @@ class PeerView(View, frozen=True, kw_only=True):
     confirmed_ms: int | None = None  # when it last said what it has, directly or in a report
     relay: str = ""  # if it is not connected: the name of a connected member that is connected to it now
     differences: list[str] = []  # how its rows differed at the last `wait`, although they were sent again
+    needs_upgrade: bool = False  # its meshnode is too old, so its connections are refused
 
     @property
     def is_delivered(self) -> bool:

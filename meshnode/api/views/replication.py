@@ -34,8 +34,8 @@ class SyncStateView(Struct, frozen=True, kw_only=True):
     name: str
     linked: bool = False
     path: str
-    cursor: int  # acknowledged log position; covers only local events if `offer_cursor` is set
-    offer_cursor: int | None = None  # the same for other authors' events, if they are offered before being sent
+    cursor: int  # acknowledged log position of this device's events
+    offer_cursor: int | None = None  # the same for other authors' events
     record_cursor: int
     settled_no: int  # the last frame that it acknowledged
     staged: list[StagedView] = []

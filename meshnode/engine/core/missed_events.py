@@ -17,7 +17,7 @@ resends without being asked. Either way, the events go through the sender's rese
 | The policy shares more, keys start to resolve, | `resend_table`           | A covering set, for every peer           |
 | or a purge invalidates a sent covering set     |                          |                                          |
 | `wait` finds that a table differs              | `exchange_covering`      | A covering set, in both directions       |
-| A peer with feature `void` connects            | `resend_skipped_records` | Records that older versions cannot take  |
+| A peer connects, and there are voids           | `resend_skipped_records` | Records that were dated in the future    |
 | A peer requests a site                         | `resend_schema_records`  | That site's definitions and versions     |
 | A stream rewinds during an answer              | `restart_answers`        | The part of the answer already sent      |
 
@@ -263,12 +263,12 @@ def exchange_covering(context: Context, tx: Tx, peer: bytes, schema: str, table:
     ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
 
 
-def resend_skipped_records(context: Context, tx: Tx, peer: bytes, now_ms: int) -> None:
-    """Queue the records that earlier connections may have skipped because the peer lacked feature `void`.
+def resend_skipped_records(context: Context, tx: Tx, peer: bytes) -> None:
+    """Queue the *voids*, which cancel wrongly dated changes, and the records that they cancel.
 
-    These are the *voids*, which cancel wrongly dated changes, and the records that they cancel.
+    The stream skips the latter while they are dated in the future.
     """
-    skipped = records.positions(tx, context.membership.unsendable(now_ms, knows_voids=False))
+    skipped = records.positions(tx, context.membership.voids_and_voided())
     stream = Stream(peer, context.sites.number(tx, peer), PATH)
     resend_queue.add(tx, stream, resend_queue.RECORD, skipped, waiting=False)
 

@@ -25,8 +25,7 @@ class _Key(NamedTuple):
     """A cache key: everything that determines a batch, apart from the log rows."""
 
     after: int  # the log position that the batch follows
-    peer_no: int  # the site whose events are excluded; 0 if `author_no` is set
-    author_no: int | None  # if set, the only site whose events are included
+    author_no: int  # the only site whose events are included
     filter: str
     most: int  # the limit on events
     version: int  # SQLite's data_version
@@ -58,15 +57,15 @@ class BatchCache(Cache):
         self._contents.clear()
 
     def events_after(
-        self, tx: Tx, position: int, peer_no: int, allowed: TableFilter, last: int, most: int, author_no: int | None
+        self, tx: Tx, position: int, peer_no: int, allowed: TableFilter, last: int, most: int, author_no: int
     ) -> BatchContent:
         """Return up to `most` events after `position` for a peer. The result is shared and must not be modified.
 
-        `last` is the end of the log. `author_no` selects one author; without it, all but the peer are included.
+        `last` is the end of the log. `author_no` selects one author.
         """
         version = fetch_cached(tx, "PRAGMA data_version")[0][0]
         # One author's events are the same for every peer, so the key leaves the peer out.
-        key = _Key(position, 0 if author_no is not None else peer_no, author_no, allowed.text, most, version)
+        key = _Key(position, author_no, allowed.text, most, version)
         if tx.log_touched:  # this transaction has changed or deleted log rows
             self.log_changed()
         content = self._contents.get(key)

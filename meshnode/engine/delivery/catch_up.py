@@ -1,4 +1,4 @@
-"""Send a peer that is far behind the current rows first, and then their history (protocol §25, feature `state`).
+"""Send a peer that is far behind the current rows first, and then their history (protocol §25).
 
 Like live events, the current state goes ahead of the cursors without moving them. The stream then reads the log in
 order as usual, and only skips what went ahead on this connection, or history that the peer declined.
@@ -51,7 +51,7 @@ from meshnode.store.tables.affinity import acceptance
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.whole_rows import is_whole
-from meshnode.wire.frames import FEATURE_STATE, Phase, Stage
+from meshnode.wire.frames import Phase, Stage
 from meshnode.wire.stream_state import Settlement
 
 HISTORY_SHARE: Final = 4  # a catch-up pays off if one in this many events of the backlog may be history
@@ -153,10 +153,6 @@ class CatchUp:
         tx = self._tx
         peer = self._stream.peer
         progress = catch_ups.sending(tx, peer)
-        if FEATURE_STATE not in self._peer_filter.features:  # the peer does not support catch-ups, so abandon any
-            if progress is not None:
-                catch_ups.save_sending(tx, peer, None)
-            return plan
         is_sending_state = progress is not None and not progress.state_sent
         may_begin = may_begin and not (is_sending_state or self._has_partial_state())
         if may_begin and self._is_worthwhile(progress.last if progress else 0):

@@ -37,12 +37,6 @@ def record_phase_untrusted(context: Context, tx: Tx, peer: bytes, epoch: bytes, 
         history_gaps.record(tx, None, Gap(history_gaps.ARRIVING, phase.until.physical, phase.until.physical))
 
 
-def abandon(tx: Tx, peer: bytes) -> None:
-    """Stop expecting phases from a peer that no longer supports catch-ups. Its next watermarks end the catch-up."""
-    if (before := catch_ups.receiving(tx, peer)) is not None:
-        catch_ups.save_receiving(tx, peer, replace(before, epoch=b""))  # matches no stream; see `end_if_abandoned`
-
-
 def end_if_abandoned(tx: Tx, stream: Stream) -> None:
     """End a catch-up of another epoch or path, now that the peer has sent its whole backlog on this stream."""
     catch_up = catch_ups.receiving(tx, stream.peer)

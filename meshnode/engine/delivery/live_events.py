@@ -1,4 +1,4 @@
-"""Choose the new events of this node that may overtake a backlog (protocol §18, feature `live`)."""
+"""Choose the new events of this node that may overtake a backlog (protocol §18)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decide which relayed events to offer to a peer now and which to delay (protocol §14, feature `offer`).
+"""Decide which relayed events to offer to a peer now and which to delay (protocol §14).
 
 An event is delayed if the peer is connected to its author, or to a site that gave it to this node, because the peer
 will probably get it there. In a chain of relays, the one next to the author never defers to another relay. An urgent

@@ -41,7 +41,7 @@ from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log.watermarks import Watermark, all_watermarks
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import EPOCH_BYTES, FEATURE_CHANGESETS, Request, WatermarkEntry
+from meshnode.wire.frames import EPOCH_BYTES, Request, WatermarkEntry
 from meshnode.wire.stream_state import PATH, AdvanceResult, OutboundStream, ReplacedEpoch, Settlement, StagedFrame
 
 REPLACED_KEPT: Final = 64  # frames of earlier epochs from which a peer can still resume
@@ -77,7 +77,7 @@ def advance(
 
     Up to `live_room` extra frames carry own events beyond `live_after` ahead of a backlog. `linked` is the sites that
     the peer is connected to, or None if unknown. Offers up to position `offer_to` are due (protocol §14).
-    `offered` is the peer's scope and features. With `watermarks`, the result includes ours once all is staged.
+    `offered` is what the peer wants. With `watermarks`, the result includes ours once all is staged.
 
     Raises CorruptStateError if the data to stage is unreadable. The acks still settle, and the cursor stops before it.
     """
@@ -95,10 +95,6 @@ def advance(
         if retry:  # the events that the peer rejected become due again
             resend_queue.start_cycle(tx, stream, outbound.cursor)
         frames = outbound_stream.read_frames(tx, stream, [each for each in in_flight if each.no > known_no])
-        if not in_flight:
-            outbound = _with_offer_mode(outbound, offers=offered.offers)
-        elif offered.offers != outbound.offers:
-            room = live_room = 0  # frames staged in the other offer mode must settle first
         stager = FrameStager(
             context, tx, stream, outbound, in_flight, offered, batch=batch, linked=linked, offer_to=offer_to
         )
@@ -171,11 +167,11 @@ def reopen(context: Context, tx: Tx, stream: Stream) -> None:
     outbound_stream.write_outbound(tx, stream, _next_epoch(context, tx, stream, before, SETTLED))
 
 
-def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, offers: bool = False) -> bool:
+def queue_answer(context: Context, peer: bytes, path: str, request: Request) -> bool:
     """Start a backfill for a peer's request, followed by `answered`. Return False if it has too many requests.
 
-    `offers` says that the stream only offers relayed events by ID. An answer must carry them in full, so the backfill
-    then includes those that the stream has yet to reach.
+    The stream only offers relayed events by ID. An answer must carry them in full, so the backfill includes those that
+    the stream has yet to reach.
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
@@ -190,9 +186,8 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
         last = context.next_position - 1
         names = request.schema or WILDCARD, request.table or WILDCARD
         wanted = BackfillSelector(*names, request.site or b"", covering=bool(request.covering), own=True)
-        # `passed` says how far the stream has sent this node's events and other sites'. It sends later ones itself.
-        relayed_to = last if offers else passed.others
-        backfills.add(tx, stream, wanted, passed=passed.own, passed_others=relayed_to, last=last)
+        # The stream itself sends those of this node's events that it has not passed yet.
+        backfills.add(tx, stream, wanted, passed=passed.own, passed_others=last, last=last)
         if request.site is None:  # it asks for tables, rather than for one author's events
             ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
         else:
@@ -282,29 +277,20 @@ def _log_positions(row: StagedRow, indexes: Sequence[int]) -> list[int]:
 
 def _remember_delivered(peer_cache: PeerCache, row: StagedRow, ack: Settlement) -> None:
     """Remember events delivered ahead of the offer cursor, so that they are not offered later."""
-    if row.offer_cursor_after is None:  # the stream makes no offers
-        return
     rejected = set(ack.rejected)
     for index, position in enumerate(row.items.positions):
         if index not in rejected and position > row.offer_cursor_after:
             peer_cache.add_position(position)
 
 
-def _with_offer_mode(outbound: Outbound, *, offers: bool) -> Outbound:
-    """Turn offers on or off while nothing is in flight. Turning them off resumes from the lower cursor."""
-    if offers == outbound.offers:
-        return outbound
-    return replace(outbound, cursor=min(outbound.cursors), offer_cursor=outbound.cursor if offers else None)
-
-
 def _is_worth_writing(before: Outbound, after: Outbound, *, at_once: bool) -> bool:
-    """Return whether to store the cursors. With offers they skip rows constantly, so small skips are not stored.
+    """Return whether to store the cursors. They skip rows constantly, so small skips are not stored.
 
     `at_once` stores any change, because the next job resumes from it or `wait` must see it.
     """
     if before == after:
         return False
-    if at_once or before.offer_cursor is None or after.offer_cursor is None:
+    if at_once:
         return True
     skipped = max(after.cursor - before.cursor, after.offer_cursor - before.offer_cursor)
     only_cursors_moved = replace(before, cursor=after.cursor, offer_cursor=after.offer_cursor) == after
@@ -334,7 +320,9 @@ def _with_starting_point(
     return replace(outbound, rewound_ms=now_ms if had_progress else before.rewound_ms)
 
 
-def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection[bytes]) -> tuple[WatermarkEntry, ...]:
+def claimable(
+    context: Context, tx: Tx, offered: PeerFilter, waiting: Collection[bytes], *, for_bundle: bool = False
+) -> tuple[WatermarkEntry, ...]:
     """Return the watermarks to report to a peer, within its scope (SSP/1 §14.2).
 
     To fail closed, this omits groups that the policy accepts only in part, own groups while this node may lack own
@@ -360,6 +348,6 @@ def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection
         for each in sent
         if context.policy.days(context.tables.entry(tx, each.schema, each.table).table_class) == inf
     ]
-    if FEATURE_CHANGESETS in offered.features:
+    if not for_bundle:
         entries += closing_entries(tx, sent, entries)
     return tuple(entries)

@@ -11,7 +11,7 @@ from meshnode.model.scope import Scope
 from meshnode.store.delivery import policies
 from meshnode.store.sqlite.database import Tx, fetch_cached
 from meshnode.store.sqlite.u64 import from_sql
-from meshnode.wire.frames import FEATURE_OFFER, NO_HISTORY, Hello
+from meshnode.wire.frames import NO_HISTORY, Hello
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
@@ -20,20 +20,14 @@ _FOR_EVER: Final = 0
 
 
 class PeerFilter(msgspec.Struct, frozen=True):
-    """A peer's scope and features on one connection. The local policy is read afresh each time frames are sent."""
+    """What a peer wants on one connection. The local policy is read afresh each time frames are sent."""
 
     scope: Scope = msgspec.field(default_factory=Scope)
-    features: frozenset[str] = frozenset()  # negotiated with the peer
     history: bool = True  # whether it wants the history in a catch-up
 
     @classmethod
-    def of(cls, hello: Hello, scope: Scope, features: frozenset[str]) -> PeerFilter:
-        return cls(scope, features, NO_HISTORY not in hello.features)
-
-    @property
-    def offers(self) -> bool:
-        """Whether relayed events are offered before they are sent (protocol §14)."""
-        return FEATURE_OFFER in self.features
+    def of(cls, hello: Hello, scope: Scope) -> PeerFilter:
+        return cls(scope, NO_HISTORY not in hello.features)
 
 
 class TableFilter:
@@ -42,7 +36,7 @@ class TableFilter:
     __slots__ = ("_budget_ms", "_expires_ms", "_now_ms", "_offered", "_oldest", "_policy", "_tx", "text")
 
     def __init__(self, tx: Tx, offered: PeerFilter, policy: Policy, generation: int, now_ms: int) -> None:
-        self.text = f"{generation}{list(offered.scope.patterns)!r}{sorted(offered.features)!r}"
+        self.text = f"{generation}{list(offered.scope.patterns)!r}"
         self._tx = tx
         self._offered = offered
         self._policy = policy

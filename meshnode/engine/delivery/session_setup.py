@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from meshnode.engine.conflicts.causality import Concurrency
-from meshnode.engine.core.ancestry_periods import note_old_hello
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import (
     request_everything,
@@ -11,7 +10,6 @@ from meshnode.engine.core.missed_events import (
     request_lost_events,
     resend_skipped_records,
 )
-from meshnode.engine.delivery import catch_up_receiver
 from meshnode.engine.delivery.catch_up import CatchUpPlans
 from meshnode.engine.delivery.offer_planner import PeerCaches
 from meshnode.engine.delivery.outbox import reopen, stream_of
@@ -20,15 +18,13 @@ from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, FRONTIER_SITES
 from meshnode.model.hlc import ZERO, Hlc, future_limit
 from meshnode.model.scope import Scope
-from meshnode.store.blobs import holders
 from meshnode.store.delivery import frontier, inbound, outbound_stream, peer_watermarks, peers
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.log import event_log, history_gaps, notices
-from meshnode.store.log.history_gaps import Gap
+from meshnode.store.log import event_log, notices
 from meshnode.store.log.watermarks import abandon_rejected, all_watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import FEATURE_ANCESTRY, FEATURE_BLOBS, FEATURE_SCHEMA, FEATURE_STATE, FEATURE_VOID, Hello
+from meshnode.wire.frames import Hello
 from meshnode.wire.stream_state import LinkState, OutboundStream
 
 MAX_HLC_SITES = 1024  # sites listed in our hello, newest first; keeps the frame well below its size limit
@@ -71,30 +67,19 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
 
 
 def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> None:
-    """Store an accepted hello, and adjust to the peer's features and clock. Call this before staging frames for it."""
+    """Store an accepted hello, and adjust to the peer's clock. Call this before staging frames for it."""
     row = peers.PeerRow(hello.site, hello.name, hello.software, context.env.wall_ms(), clock_offset_ms)
     peers.save_hello(tx, row, Scope(tuple(hello.scope)))
     _save_announced(context, tx, hello, row.last_seen_ms)
-    has_blobs = FEATURE_BLOBS in hello.features
-    holders.set_supported(tx, context.sites.number(tx, hello.site), hello.hlc.physical, supported=has_blobs)
-    if has_blobs:
-        notices.end(tx, "blob-unsupported", hello.site)
-    if FEATURE_ANCESTRY not in hello.features:
-        note_old_hello(context, tx, hello.site)  # records that this member runs an older release
-    if FEATURE_SCHEMA not in hello.features:  # such a peer cannot tell us which history it has removed
-        gap = Gap(history_gaps.OLD_PEER, row.last_seen_ms, row.last_seen_ms, hello.site)
-        history_gaps.record(tx, None, gap)
+    notices.end(tx, "blob-unsupported", hello.site)  # earlier releases stored it
     if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
         notices.end(tx, "clock-offset", hello.site)  # the clocks agree again
     if hello.hlc != ZERO:
         # A peer's HLC is above all its events, so it has lost any later ones that we rejected (protocol §6).
         limit = future_limit(max(hello.hlc.physical, row.last_seen_ms))
         abandon_rejected(tx, context.sites.number(tx, hello.site), above=limit)
-    if FEATURE_STATE not in hello.features:
-        catch_up_receiver.abandon(tx, hello.site)  # after a downgrade, the peer cannot finish a catch-up that it began
-    # Records that cancel wrongly dated writes were skipped if the peer used to run an older release.
-    if context.membership.void_ids and FEATURE_VOID in hello.features:
-        resend_skipped_records(context, tx, hello.site, row.last_seen_ms)
+    if context.membership.void_ids:
+        resend_skipped_records(context, tx, hello.site)
     try:
         # Conflict detection must know which of our events peers have, even those sent before a restore.
         Concurrency(context, tx).note_peer_has_ours(hello.max_hlc.get(context.site, ZERO))

@@ -58,13 +58,6 @@ class LiveCursor(msgspec.Struct):
     room: int = 0
 
 
-def _schema_filter(context: Context, tx: Tx, offered: PeerFilter) -> SchemaFilter:
-    """Return the filter for the schema records, such as table definitions, that this peer may receive."""
-    # Without the feature, no schema record is sent.
-    signers = context.membership.by_site if frames.FEATURE_SCHEMA in offered.features else ()
-    return SchemaFilter(tx, context.policy, offered.scope.contains, signers)
-
-
 def _no_events() -> BatchContent:
     """Return the content of a frame that only marks the end of a catch-up's stage."""
     return BatchContent(offers.FrameContent.after(0))
@@ -105,19 +98,17 @@ class FrameStager:
         self._log_scan_pending = False  # the scan limit was hit on filtered rows; continue in the next transaction
         self._offer_scan_pending = False  # the offer scan is unfinished; continue in the next transaction
         self._stored_offer_cursor = at.offer_cursor  # the offer cursor stored with the latest frame
-        self._offers_settled_to = outbound.offer_cursor or 0  # wanted events up to here are queued or staged
+        self._offers_settled_to = outbound.offer_cursor  # wanted events up to here are queued or staged
         self._in_flight = bool(staged)  # frames of earlier transactions await their acks
         self._backfill_stepped = False  # this transaction has run its one backfill step
         self._backfill_pending = False  # a backfill needs more steps
         self._stopped_at: int | None = None  # the position after which own events wait for an offer, if they do
         self._cut_unstaged = False  # a backfill has signed a history cut, which must precede its events
         self._offers_in_flight = [each.items for each in staged if each.items.kind == outbound_stream.OFFERED]
-        self._features = offered.features
+        self._own_no = context.sites.number(tx, context.site)  # only this site's events are sent without an offer
         self._allowed = TableFilter.now(context, tx, offered)
-        self._schema = _schema_filter(context, tx, offered)
-        unsendable = context.membership.unsendable(
-            context.env.wall_ms(), knows_voids=frames.FEATURE_VOID in offered.features
-        )
+        self._schema = SchemaFilter(tx, context.policy, offered.scope.contains, context.membership.by_site)
+        unsendable = context.membership.unsendable(context.env.wall_ms())
         self._records = offers.RecordFilter(unsendable, self._schema)
         self._linked = linked  # the sites that the peer is connected to; None if unknown
         self._offer_to = offer_to  # delayed offers are due up to this log position
@@ -130,7 +121,7 @@ class FrameStager:
 
         `cursor` moves past filtered events even if nothing is staged.
         """
-        if room > 0 and self.offer_cursor is not None:
+        if room > 0:
             # Scan first, so that the frames store the new offer cursor.
             self._scan_offers(self._begin_offering(self.offer_cursor))
         # A changed filter may allow schema records that the stream has already skipped.
@@ -199,8 +190,7 @@ class FrameStager:
             return True
         if position in self._peer_cache.sent_live or self._catch_up.went_ahead(position):
             return True
-        is_offered = self.offer_cursor is not None and event.site != self._context.site
-        sent_to = self._offers_settled_to if is_offered else self.cursor
+        sent_to = self.cursor if event.site == self._context.site else self._offers_settled_to
         return position <= sent_to and not resend_queue.contains(self._tx, self._stream, position)
 
     @property
@@ -212,21 +202,16 @@ class FrameStager:
 
         Also moves the cursor past filtered events. A live frame stores that cursor like any other frame.
         """
-        author = self._only_author
+        author = self._own_no
         upcoming = offers.events_after(self._tx, self.cursor, self._stream.no, self._allowed, end, 1, author_no=author)
         self.cursor = upcoming.positions[0] - 1 if upcoming.positions else upcoming.scanned_to
         backlog = end - self.cursor
-        if author is not None and backlog > LIVE_BACKLOG:  # delayed offers do not count
+        if backlog > LIVE_BACKLOG:  # delayed offers do not count
             backlog = len(offers.newest_of(self._tx, author, self.cursor, LIVE_BACKLOG + 1))
         return max(backlog, end - self._in_order_to) > LIVE_BACKLOG or self._has_many_resends()
 
     def _has_many_resends(self) -> bool:
         return len(resend_queue.due(self._tx, self._stream, resend_queue.EVENT, LIVE_BACKLOG + 1)) > LIVE_BACKLOG
-
-    @property
-    def _only_author(self) -> int | None:
-        """The number of the only site whose events are sent without an offer, or None if offers are off."""
-        return None if self.offer_cursor is None else self._context.sites.number(self._tx, self._context.site)
 
     def with_cursors(self, outbound: Outbound) -> Outbound:
         """Return `outbound` with its cursors past the skipped rows. Valid only if nothing is in flight."""
@@ -303,11 +288,11 @@ class FrameStager:
 
     def _own_events_before(self, position: int) -> offers.FrameContent:
         """Return the next own events that belong before a queued one, which may be an edit of their rows."""
-        last, author = min(position, self._in_order_to), self._only_author
-        if author is None or last <= self.cursor or self._catch_up.is_running:
+        last = min(position, self._in_order_to)
+        if last <= self.cursor or self._catch_up.is_running:
             return offers.FrameContent([], [], self.cursor, exhausted=True)
         query = self._tx, self.cursor, self._stream.no, self._allowed, self._context.next_position - 1, self._batch
-        return offers.events_after(*query, author_no=author, up_to=last)
+        return offers.events_after(*query, author_no=self._own_no, up_to=last)
 
     def _backfill(self) -> bool:
         """Refill the resend queue with at most one backfill step per transaction."""
@@ -340,7 +325,7 @@ class FrameStager:
     def _end_history(self) -> bool:
         """Stage the frame that ends a catch-up, once no offer or backfill can add to its history."""
         # History up to the position `omits_to` is skipped only during the catch-up, so the offers must pass it first.
-        offers_left = self.offer_cursor is not None and self.offer_cursor < self._catch_up.omits_to
+        offers_left = self.offer_cursor < self._catch_up.omits_to
         is_pending = offers_left or self._offers_in_flight or self._offer_scan_pending or self._backfill_pending
         if self._catch_up.sends_history and not is_pending:
             self._stage_events(outbound_stream.CAUGHT_UP, _no_events())
@@ -354,11 +339,11 @@ class FrameStager:
             return False
         query = self._tx, self.cursor, self._stream.no, self._allowed, end, self._batch
         if (skip := self._catch_up.skip()) is None:
-            content = self._context.cache(BatchCache).events_after(*query, self._only_author)
+            content = self._context.cache(BatchCache).events_after(*query, self._own_no)
         else:
-            content = BatchContent(offers.events_after(*query, author_no=self._only_author, skip=skip))
+            content = BatchContent(offers.events_after(*query, author_no=self._own_no, skip=skip))
         if self._stopped_at is not None and content.events.scanned_to > last:
-            content = BatchContent(offers.events_after(*query, author_no=self._only_author, up_to=last))
+            content = BatchContent(offers.events_after(*query, author_no=self._own_no, up_to=last))
         batch = content.events
         self.cursor = batch.scanned_to
         if batch.positions:
@@ -368,12 +353,11 @@ class FrameStager:
         return not (batch.exhausted or self._log_scan_pending)
 
     def _has_own_event_after(self, position: int) -> bool:
-        return bool(offers.newest_of(self._tx, self._context.sites.number(self._tx, self._context.site), position, 1))
+        return bool(offers.newest_of(self._tx, self._own_no, position, 1))
 
     def _offers(self) -> bool:
         planner = self._planner
-        if planner is None:  # offers are off for this peer
-            return False
+        assert planner is not None  # `fill` creates it whenever there is room
         if not planner.scanned:
             self._scan_offers(planner)
         if not planner.has_due_events:
@@ -423,22 +407,20 @@ class FrameStager:
         self._store_frame(Items(kind, tuple(batch.positions)), frame)
 
     def _stage_events(self, kind: int, content: BatchContent) -> None:
-        """Stage a frame of events, with this node's vector clock. A peer that takes offers gets only its changes."""
+        """Stage a frame of events, with the changes of this node's vector clock."""
         items = Items(kind, tuple(content.events.positions))
         if self._vector_clock is None:
             self._vector_clock = frontier.read(self._tx)
         clock = frontier.tick(self._vector_clock, self._context.site)
-        if self.offer_cursor is not None:
-            # The peer learns the counters of these sites directly.
-            connected = {self._stream.peer, *(self._linked or ())}
-            clock = self._peer_cache.frontier_delta(clock, self._context.site, connected)
+        connected = {self._stream.peer, *(self._linked or ())}  # the peer learns their counters directly
+        clock = self._peer_cache.frontier_delta(clock, self._context.site, connected)
         no, events = self._no + 1, content.events.data
         frame: frames.Frame
         if kind == outbound_stream.LIVE:
             frame = frames.Live(epoch=self._epoch, no=no, clock=clock, events=events)
         else:
             phase = self._catch_up.phase(items, self._read_to)
-            deflated = content.deflated() if frames.FEATURE_DEFLATE in self._features else None
+            deflated = content.deflated()
             if deflated is not None:
                 frame = frames.DeflatedBatch(epoch=self._epoch, no=no, clock=clock, deflated=deflated, phase=phase)
             else:

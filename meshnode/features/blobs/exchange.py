@@ -31,9 +31,7 @@ from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.util.supervisor import BackgroundTasks, report_success
 from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.blob_frames import Holding
-from meshnode.wire.frames import FEATURE_BLOBS, FEATURE_ZSTD
 
-UNSUPPORTED: Final = "blob-unsupported"
 CONFLICT_VALUE_LOST: Final = "blob-lost"
 UNAVAILABLE_AFTER_S: Final = 5.0  # how long a blob may have no source before it counts as unavailable
 FIRST_RETRY_S: Final = 0.02
@@ -75,7 +73,6 @@ class BlobExchange:
 
         `peer_links` returns the sites that the peer is connected to.
         """
-        link.allow_streams(FEATURE_BLOBS in offered.features)
         pacer = Pacer(self._storage.changed, lambda: not (sends_rows() or self._storage.jobs_waiting()[0]))
         close = partial(link.close, CloseCode.INTERNAL, "internal error")
         self._tasks.spawn(self._run_link(link, offered, pacer, peer_links), close)
@@ -83,7 +80,7 @@ class BlobExchange:
     async def _run_link(self, link: Link, offered: PeerFilter, pacer: Pacer, peer_links: _Links) -> None:
         storage, tasks = self._storage, BackgroundTasks(self._storage.supervisor)
         asking, confirming = Requester(link), Requester(link)
-        downloading = Requester(link, pacer, zstd=FEATURE_ZSTD in offered.features)
+        downloading = Requester(link, pacer)
         server = BlobServer(storage, link, offered, pacer, partial(self._who_lacks, asker=link.site))
         self._sending[link] = server.progress
         downloader = Downloader(storage, link.site, downloading, self._claimed, self._receiving)
@@ -93,13 +90,10 @@ class BlobExchange:
         async def repeat(requester: Requester, work: _Work) -> None:
             await self._repeat(partial(_run_with_recovery, link, requester, work))
 
-        if FEATURE_BLOBS in offered.features:
-            confirm = partial(confirm_blobs, storage, link.site, offered, confirming, server.progress)
-            tasks.start("asking for large values", partial(repeat, asking, fetcher.plan))
-            tasks.start("downloading large values", partial(repeat, downloading, downloader.run))
-            tasks.start("confirming large values", partial(repeat, confirming, confirm))
-        else:
-            tasks.spawn(self._warn_unsupported(link.site, offered))
+        confirm = partial(confirm_blobs, storage, link.site, offered, confirming, server.progress)
+        tasks.start("asking for large values", partial(repeat, asking, fetcher.plan))
+        tasks.start("downloading large values", partial(repeat, downloading, downloader.run))
+        tasks.start("confirming large values", partial(repeat, confirming, confirm))
         try:
             with suppress(TransportError):
                 while True:
@@ -179,19 +173,6 @@ class BlobExchange:
         peer_says_all_lack = any(lack.everyone for peer, lack in lacks if peer != asker)
         is_nowhere = peer_says_all_lack or lacking_sites.issuperset(members)
         return Holding.PEERS_LACK | Holding.ALL_LACK if is_nowhere else Holding.PEERS_LACK
-
-    async def _warn_unsupported(self, peer: bytes, offered: PeerFilter) -> None:
-        """Record a notice once there is a blob that this peer would receive if it could."""
-        while True:
-            version = self._version()
-            if await self._storage.read(lambda tx: unconfirmed(tx, None, offered, wall_ms())):
-                break
-            await self._changed.until(partial(self._differs_from, version))
-        text = (
-            "this device runs a release without large values and attachments, so it shows an earlier value or NULL "
-            "in their place: upgrade it, and they will arrive"
-        )
-        await self._storage.transact(lambda context, tx: context.record_notice(tx, UNSUPPORTED, peer, text), peer)
 
 
 def _record_lost(blobs: list[Blob], context: Context, tx: Tx) -> None:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.features.blobs.wanted import RowNeeds, needed_blobs, replicated_tables, wanted_blobs
 from meshnode.model.blobs import Blob
-from meshnode.store.blobs import content, holders, references, waiting_rows
+from meshnode.store.blobs import content, references, waiting_rows
 from meshnode.store.blobs.content import Problem, StoredBlob
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
@@ -81,10 +81,7 @@ def unconfirmed(tx: Tx, site_no: int | None, offered: PeerFilter, now_ms: int) -
 
 
 def count_unconfirmed(tx: Tx, site: bytes, offered: PeerFilter, now_ms: int) -> int:
-    """Count the blobs that a peer has yet to confirm. A release without blobs never will, so it has none."""
+    """Count the blobs that a peer has yet to confirm."""
     if not references.exist(tx):
         return 0
-    site_no = SiteNumbers().find(tx, site)
-    if site_no is not None and holders.supported_since(tx, site_no) == 0:  # it runs such a release
-        return 0
-    return len(unconfirmed(tx, site_no, offered, now_ms))
+    return len(unconfirmed(tx, SiteNumbers().find(tx, site), offered, now_ms))

@@ -31,7 +31,6 @@ from meshnode.wire.blob_frames import (
     decode_request_untrusted,
     part_size,
 )
-from meshnode.wire.frames import FEATURE_ZSTD
 
 _PARTS_PER_READ: Final = 64
 
@@ -104,7 +103,7 @@ class BlobServer:
                 data = parts.read_part(tx, stored, number) if (stored := servable[blob]) else b""
                 if data is None:
                     damaged.add(blob)
-                elif number != DIGESTS and FEATURE_ZSTD in self._offered.features:
+                elif number != DIGESTS:
                     data = compress_part(data)
                 found.append(Part(blob, number, data or b""))
 

@@ -61,9 +61,8 @@ async def _read_exactly(
 class Requester:
     """Sends requests to a peer, on a stream that is opened when needed. Methods raise TransportError."""
 
-    def __init__(self, link: Link, pacer: Pacer | None = None, *, zstd: bool = False) -> None:
+    def __init__(self, link: Link, pacer: Pacer | None = None) -> None:
         self._link = link
-        self._zstd = zstd  # whether the peer may compress parts
         self._pacer = pacer
         self._stream: SideStream | None = None
 
@@ -82,7 +81,7 @@ class Requester:
     async def part_untrusted(self, size: int) -> bytes:
         """Return the next part, which should have this size, or no bytes if the peer does not serve it."""
         answer = await self._answer_untrusted(BLOB_CHUNK_BYTES)
-        return expand_part_untrusted(answer, size) if self._zstd else answer
+        return expand_part_untrusted(answer, size)
 
     async def _answer_untrusted(self, most: int) -> bytes:
         """Return the next answer. A silent peer must not keep a blob from being fetched elsewhere."""

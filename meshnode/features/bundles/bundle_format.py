@@ -41,12 +41,12 @@ from meshnode.errors import CloseCode, CodecError, EnvelopeError, ProtocolError
 from meshnode.model.site import MESH_TAG_BYTES, SITE_BYTES, SiteKey, site_id_of
 from meshnode.wire import field_decoder, frames
 from meshnode.wire.field_decoder import FieldReader
-from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
+from meshnode.wire.frame_decoder import decode_bundled_events_untrusted, decode_control_untrusted
 
 MAGIC: Final = b"meshnode bundle\n"
 BUNDLE_VERSION: Final = 1
 SEAL_TYPE: Final = "sovm/ssp-bundle-v1"
-SCHEMA_SITE: Final = bytes(16)  # `asks` frames for this site carry schema records, which older readers skip (§21)
+SCHEMA_SITE: Final = bytes(16)  # `asks` frames for this site carry schema records (§21)
 PROBE_SITE: Final = bytes(15) + b"\1"  # likewise for the rollback probes of `peer_cursors`
 
 
@@ -80,9 +80,6 @@ def seal(key: SiteKey, mesh_id: bytes, digest: bytes) -> bytes:
     payload = cbor.encode({"digest": digest})
     return encode_bundle_frame(Seal(cose.seal(SEAL_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)))
 
-
-FEATURES: Final = frozenset({frames.FEATURE_DEFLATE})
-"""The protocol features that a bundle may use."""
 
 Part: TypeAlias = frames.Introduce | BundleRequests | frames.EventFrame | frames.Watermarks
 
@@ -181,7 +178,7 @@ def decode_part_untrusted(data: bytes) -> Part:
     if tag == "asks":
         asks: BundleRequests = _read_fields(tag, _decode_map(data, tag))
         return asks
-    return decode_events_untrusted(data, FEATURES)
+    return decode_bundled_events_untrusted(data)
 
 
 def _tag_in_untrusted(data: bytes) -> str:

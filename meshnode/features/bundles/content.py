@@ -97,7 +97,4 @@ def finish_import(context: Context, tx: Tx, *, peer: bytes, wants: Sequence[Blob
     # The peer has the blobs of all events that it has acknowledged, except those that it asks for.
     holders.add(tx, stream.no, (each.stored.no for each in sent if outbound and each.position <= outbound.cursor))
     holders.remove(tx, stream.no, [stored.no for blob in wants if (stored := content.find(tx, blob))])
-    # Asking for a blob shows that the peer's release supports them.
-    if wants:
-        holders.set_supported(tx, stream.no, context.clock.physical, supported=True)
     content.set_problem(tx, [each.blob for each in wanted_blobs(tx) if not each.problem], content.Problem.UNAVAILABLE)

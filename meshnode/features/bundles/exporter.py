@@ -19,7 +19,6 @@ from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import MembershipError, StoreError, UsageError
 from meshnode.features.bundles import content, peer_cursors
 from meshnode.features.bundles.bundle_format import (
-    FEATURES,
     SCHEMA_SITE,
     Bundle,
     BundleRequests,
@@ -107,7 +106,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
             raise MembershipError("cannot export a bundle for that device: it is retired or is not a member")
         start = start_for_all(context, tx, others) if to is None else start_for(context, tx, to)
         recipients = others if to is None else [to]
-        offered = PeerFilter(peers.scope_of(tx, to) if to is not None else PeerFilter().scope, FEATURES)
+        offered = PeerFilter() if to is None else PeerFilter(peers.scope_of(tx, to))
         vector_clock = frontier.read(tx)
         clock = frontier.tick(vector_clock, own_site)
         frontier.write_local(tx, vector_clock, own_site)
@@ -138,9 +137,9 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
             omitted_author=_NO_AUTHOR if to is None or answers else to_no,
             clock=clock,
             answers=answers,
-            watermarks=claimable(context, tx, offered, ()),
+            watermarks=claimable(context, tx, offered, (), for_bundle=True),
             policy_generation=context.policy_generation,
-            unsendable=membership.unsendable(context.env.wall_ms(), knows_voids=True),
+            unsendable=membership.unsendable(context.env.wall_ms()),
             wants=tuple(content.wants_frames(tx)),
             blobs=tuple(content.blobs_for(context, tx, recipients, offered, whole=not start.cursor)),
         )
@@ -170,7 +169,7 @@ def _probes(context: Context, tx: Tx, recipients: Sequence[bytes]) -> tuple[Bund
 def _with_schema_records(
     context: Context, tx: Tx, offered: PeerFilter, asks: Sequence[BundleRequests]
 ) -> tuple[BundleRequests, ...]:
-    """Append the table definitions that may be sent, as `asks` frames for a dummy site, which older readers skip.
+    """Append the table definitions that may be sent, as `asks` frames for a dummy site.
 
     Every bundle has them all, because its reader may have skipped those of earlier bundles.
     """

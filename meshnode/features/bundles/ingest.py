@@ -51,7 +51,6 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import (
     ALL_TABLES,
-    FEATURE_COVERING,
     Answered,
     BatchFrame,
     Open,
@@ -60,8 +59,6 @@ from meshnode.wire.frames import (
     WatermarkEntry,
 )
 from meshnode.wire.stream_state import BUNDLE_PATH, AdoptEpoch, PeerWatermark, ReceivedFrame, StoredAck
-
-_COVERING = frozenset({FEATURE_COVERING})
 
 
 class ImportStart(msgspec.Struct, frozen=True):
@@ -142,7 +139,7 @@ def begin_untrusted(
 
 def _requests_untrusted(asks: BundleRequests) -> Iterator[Request]:
     for body in asks.requests:
-        request = decode_control_untrusted(body, _COVERING)
+        request = decode_control_untrusted(body)
         if not isinstance(request, Request):
             raise ProtocolError("an `asks` frame may contain only requests")
         yield request

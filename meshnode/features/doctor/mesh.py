@@ -100,8 +100,10 @@ def _link_findings(status: Status, discovery: DiscoverView) -> list[FindingView]
         for peer in peers
         if peer.relay and peer.state == UP_TO_DATE
     }
-    served = {*by_folder, *relayed}
-    unreachable = [(names[short], each.dial) for short, each in members.items() if not (each.linked or short in served)]
+    outdated = {peer.short for peer in peers if peer.needs_upgrade}  # the status adds a finding for each
+    explained = {*by_folder, *relayed, *outdated}
+    absent = {short: each for short, each in members.items() if not (each.linked or short in explained)}
+    unreachable = [(names[short], each.dial) for short, each in absent.items()]
     unreachable += [(each.address, each.dial) for each in discovery.peers if each.dial.state != "linked"]
     todo = "check that it is running and reachable; see the `interfaces` and `mdns` checks"
     if status.retired:

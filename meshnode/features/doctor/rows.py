@@ -98,9 +98,11 @@ async def check_conflicts(context: DiagnosticContext) -> list[FindingView]:
 
 
 async def check_streams(context: DiagnosticContext) -> list[FindingView]:
-    retired = {peer.site for peer in (await context.status()).peers if peer.retired}
+    peers = (await context.status()).peers
+    retired = {peer.site for peer in peers if peer.retired}
+    outdated = {peer.site for peer in peers if peer.needs_upgrade}  # `links` reports them
     reported = [state for state in await context.require_node.sync_state() if state.site not in retired]
-    findings = [finding for state in reported for finding in _stream_problems(state)]
+    findings = [finding for state in reported if state.site not in outdated for finding in _stream_problems(state)]
     if not reported:
         return passed("streams", "no other devices yet")
     members = {state.site for state in reported}  # bundles have a stream of their own

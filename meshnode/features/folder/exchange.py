@@ -30,7 +30,7 @@ from meshnode.features.blobs.outgoing import unconfirmed
 from meshnode.features.blobs.upload import write_part_untrusted
 from meshnode.features.blobs.wanted import wanted_blobs
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
-from meshnode.features.bundles.bundle_format import FEATURES, decode_part_untrusted
+from meshnode.features.bundles.bundle_format import decode_part_untrusted
 from meshnode.features.bundles.service import BundleService
 from meshnode.features.folder.channel import RETIREMENT_NAME, Channel, EncryptedInput, bundle_name
 from meshnode.limits import BLOB_CHUNK_BYTES, INTRODUCE_BYTES, KIB
@@ -265,7 +265,7 @@ def read_outstanding(tx: Tx, peer: bytes, own_name: str, now_ms: int) -> Outstan
     # A peer that has no site number yet gets -1, which matches nothing.
     stream = Stream(peer, site_no or -1, BUNDLE_PATH)
     requests, answers = sorted(inbound.requests(tx, stream)), sorted(resend_queue.answers(tx, stream))
-    blobs = [each.stored.blob for each in unconfirmed(tx, site_no, PeerFilter(scope, FEATURES), now_ms)]
+    blobs = [each.stored.blob for each in unconfirmed(tx, site_no, PeerFilter(scope), now_ms)]
     wants = sorted(pack_addresses([each.blob]) for each in wanted_blobs(tx))
     scopes = [list(each.patterns) for each in (scope, policies.read(tx).scope)]
     return Outstanding(

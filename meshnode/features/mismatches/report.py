@@ -28,7 +28,6 @@ from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers, removed_clas
 from meshnode.store.tables import file_rows, pending_rows, queries
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.whole_files import TABLE as VERSION_TABLE
-from meshnode.wire.frames import FEATURE_SCHEMA
 
 MISMATCHES_SHOWN: Final = 100  # in a status or the result of `wait`
 
@@ -44,8 +43,9 @@ def find_mismatches(mesh: MeshSnapshot) -> list[MismatchView]:
         ours, unusable = _own_tables(mesh, published.get(mesh.own, {}))
         in_files = {name for tables in (ours, *published.values()) for name, each in tables.items() if each.file}
         for member in mesh.others():
-            # Skip retired members, and those whose release publishes no definitions and would seem to have no tables.
-            if member.cutoff is None and (member.site in published or _supports_definitions(mesh, member.site)):
+            # A member whose definitions have had no chance to arrive would seem to have no tables.
+            is_known = member.site in published or mesh.state_of(member.site).offered is not None
+            if member.cutoff is None and is_known:
                 theirs = published.get(member.site, {})
                 # A device that only stores the rows of an adopted table publishes no definition of it.
                 comparable = {name: each for name, each in ours.items() if name in theirs or name not in in_files}
@@ -66,12 +66,6 @@ def _published(mesh: MeshSnapshot) -> dict[bytes, dict[str, TableDefinition]]:
         if name not in tables or not definition.removed:
             tables[name] = definition
     return by_site
-
-
-def _supports_definitions(mesh: MeshSnapshot, site: bytes) -> bool:
-    """Return whether the member would publish its tables if it had any."""
-    offered = mesh.state_of(site).offered
-    return offered is not None and FEATURE_SCHEMA in offered.features
 
 
 def _own_tables(mesh: MeshSnapshot, published: Tables) -> tuple[Tables, set[str]]:
@@ -154,7 +148,7 @@ def _missing_table(
 def mismatches_from_events(mesh: MeshSnapshot, published: Mapping[bytes, Container[str]]) -> Iterator[MismatchView]:
     """Yield a mismatch for each ignored column and each table with held events that no definition explains.
 
-    An older release publishes no definitions, so its events are the only evidence.
+    Events that an earlier release wrote have no definition, so they are the only evidence.
     """
     tables, adopted = TableNumbers(), pending_rows.adopted_tables(mesh.tx)
 

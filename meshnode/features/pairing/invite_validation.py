@@ -180,7 +180,7 @@ def no_authority_error(context: Context, tx: Tx) -> MembershipError:
 
 def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...]:
     # The joiner may not support void records (protocol §16), so those follow on the first sync connection.
-    unsendable = context.membership.unsendable(context.env.wall_ms(), knows_voids=False)
+    unsendable = context.membership.voids_and_voided()
     others = (data for data in all_records(tx) if blake3_256(data) not in unsendable)
     return _records_that_fit([*load_introduction(context, tx, site_id_of(public_key)), *others])
 

@@ -163,7 +163,7 @@ async def pair_as_guest(
         welcome, host_name = await run_guest(link, parties, ask, name=name, nonce=nonce, now_ms=wall_ms)
     finally:
         await endpoint.close(CloseCode.DONE, "")
-    # The host syncs on the port in its welcome, which before 0.4.0 is not the one that was dialed.
+    # The host syncs on the port in its welcome, which need not be the one that was dialed.
     address = Address(at.host, welcome.port).text()
     return JoinedMesh(welcome.mesh, welcome.founder, host, welcome.records, (address,)), host_name
 

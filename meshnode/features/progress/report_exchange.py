@@ -8,7 +8,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, Protocol
 
-from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.features.progress.gossip import Gossip
 from meshnode.features.progress.report_jobs import active_sites, update_reports
 from meshnode.limits import REPORT_BYTES, REPORT_INTERVAL_MS
@@ -16,7 +15,7 @@ from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage
 from meshnode.sync.session import SyncSession
 from meshnode.util.supervisor import log_failure, report_success
-from meshnode.wire.frames import FEATURE_PROGRESS, Progress
+from meshnode.wire.frames import Progress
 
 ROUND_PAUSE_S: Final = 0.25
 FLUSH_S: Final = 1.0  # the longest that a final report may delay shutdown
@@ -30,7 +29,6 @@ class PeerSession(Protocol):
 
     link: Link
     session: SyncSession
-    offered: PeerFilter
 
     @property
     def peer(self) -> bytes: ...
@@ -51,10 +49,9 @@ class ReportExchange:
         self._postponed_rounds = 0
 
     def connected(self, driver: PeerSession) -> None:
-        if FEATURE_PROGRESS in driver.offered.features:
-            self._drivers[driver.peer] = driver
-            self.gossip.connected(driver.peer)
-            self._send(driver)  # at once, so that even a short connection can end with a report
+        self._drivers[driver.peer] = driver
+        self.gossip.connected(driver.peer)
+        self._send(driver)  # at once, so that even a short connection can end with a report
 
     def disconnected(self, driver: PeerSession) -> None:
         """Remove a connection, unless a newer one has replaced it."""

@@ -43,7 +43,7 @@ from meshnode.store.tables.definition import Column, ReplicatedTable
 from meshnode.util.supervisor import BackgroundTasks, log_failure
 from meshnode.util.tasks import cancel_and_wait, start_tracked
 from meshnode.wire.comparison import ID_BYTES, Checksum, TableChecksums, shape_digest
-from meshnode.wire.frames import FEATURE_BLOBS, FEATURE_CHECKSUMS, ChecksumsRequest, ChecksumsResponse
+from meshnode.wire.frames import ChecksumsRequest, ChecksumsResponse
 from meshnode.wire.stream_state import PATH
 
 _Name: TypeAlias = tuple[str, str]
@@ -79,9 +79,6 @@ class ChecksumExchange:
         """Run one round with a peer. Cancelling this leaves the round running, so that its scans are not wasted."""
         if driver.link.closed:
             return CONNECTION_CLOSED
-        # A peer that cannot receive large values shows earlier ones on purpose.
-        if not {FEATURE_CHECKSUMS, FEATURE_BLOBS} <= driver.offered.features:
-            return RowComparison()
         peer = self._peers.setdefault(driver, _Peer())
         if peer.round is not None and not peer.round.done():  # it began too early to cover the caller's writes
             await asyncio.wait([peer.round])

@@ -66,9 +66,7 @@ class ComparisonCoordinator:
         self._deleted_rows.start(open_drivers)
 
     def open(self, driver: SessionDriver, only: tuple[str, str] | None, on_items: OnItems) -> ComparisonInitiator:
-        """Start a comparison. Raises UsageError if one with this peer is running or the peer lacks the feature."""
-        if not driver.session.compares:
-            raise UsageError("the other device does not support `verify`: upgrade meshnode there")
+        """Start a comparison. Raises UsageError if one with this peer is running."""
         if driver.peer in self._initiators:
             raise UsageError("a comparison with that device is already running: wait for it to finish")
         initiator = ComparisonInitiator(self._storage, driver, only, ScanTask(self._storage, self._scan_lock, on_items))

@@ -68,7 +68,7 @@ from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import SyncSession
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.supervisor import BackgroundTasks
-from meshnode.wire.frames import FEATURE_IROH, FEATURES, NO_HISTORY
+from meshnode.wire.frames import Hello
 from meshnode.wire.stream_state import PATH, CommitResult
 
 BOOT_BYTES = 8  # protocol §8.2
@@ -361,7 +361,7 @@ class Network:
             software=self.settings.software,
             boot=self._boot,
             scope=self._storage.engine.context.policy.scope.patterns,
-            features=FEATURES if self.settings.config.fetch_history else (*FEATURES, NO_HISTORY),
+            wants_history=self.settings.config.fetch_history,
             introduce=() if self._is_known_to(link.site) else self._introduction,
         )
         session = SyncSession(greeting, link.site, admitted=link.admitted)
@@ -370,7 +370,7 @@ class Network:
         driver.allow_sending(self.publishing)
         driver.set_connected_sites(self._connected_sites())  # must be set before the first frame is sent
         self._drivers[link] = driver
-        link.allow_streams(True)  # a blob stream can overtake the peer's hello
+        link.allow_streams()  # a blob stream can overtake the peer's hello
         link.on_moved = partial(self._path_changed, driver)
         # A link is not live yet if, for example, the peer still has to prove that it is a member (`admitted`).
         if link.live:
@@ -432,8 +432,7 @@ class Network:
             lambda: driver.session.is_sending,
             lambda: driver.session.peer_links or frozenset(),
         )
-        if FEATURE_IROH in peer_hello.features:
-            self._iroh_directory.connected(driver)
+        self._iroh_directory.connected(driver)
         self._wake_waiters(driver)
 
     def _path_changed(self, driver: SessionDriver) -> None:
@@ -470,6 +469,8 @@ class Network:
         self._drivers.pop(driver.link, None)
         self._closing.add(driver)
         self._spawn(self._finish_session(driver))
+        if driver.session.outdated_hello is not None:
+            self._spawn(self._save_outdated(driver.session.outdated_hello))
         # The peer still counts as connected if a newer link has replaced this one.
         if not any(other.peer == driver.peer for other in self.open_drivers()):
             state = replace(self._peer_states[driver.peer].disconnected(), note=ending.why)
@@ -510,6 +511,12 @@ class Network:
             await self._storage.transact(
                 lambda context, tx: peers.update_last_seen(tx, driver.peer, context.env.wall_ms()), driver.peer
             )
+
+    async def _save_outdated(self, hello: Hello) -> None:
+        await self._storage.transact(
+            lambda _context, tx: peers.save_outdated(tx, hello.site, hello.software), hello.site
+        )
+        self._storage.changed.notify()
 
     @property
     def recovering(self) -> bool:

@@ -38,6 +38,7 @@ GROUPS_SHOWN: Final = 100  # the largest gaps; for a peer, half behind and half 
 BEHIND: Final = "behind"
 AHEAD: Final = "ahead"
 MISSING: Final = "missing"  # a peer reported newer events that this node lacks
+_OUTDATED: Final = "its meshnode is too old to sync: upgrade it there"
 
 _Names = Callable[[bytes], str]
 
@@ -207,7 +208,8 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
     tx = mesh.tx
     row = mesh.rows.get(member.site)  # from its last hello or bundle; None if there has been no contact
     state = mesh.state_of(member.site)
-    note = state.stopped or state.note
+    outdated = peers.outdated_software(tx, member.site) if member.cutoff is None and not state.linked else None
+    note = state.stopped or state.note if outdated is None else _OUTDATED
     stuck = bool(state.stopped) or (state.has_failed and not state.linked)
     pending, groups = Backlog(), PeerGroups()
     blobs = 0
@@ -242,7 +244,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         address=state.address or next(iter(addresses), None),
         transport=state.transport if state.linked else None,
         opened_by_us=state.opened_by_us,
-        software=row.software if row else "",
+        software=outdated or (row.software if row else ""),
         last_seen_ms=mesh.now_ms if state.linked else row.last_seen_ms if row else None,
         clock_offset_ms=row.clock_offset_ms if row else None,
         behind=pending.events_behind + pending.records_behind + pending.unanswered + pending.backfills,
@@ -259,6 +261,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         confirmed_ms=mesh.confirmed_ms(member.site),
         relay=mesh.live_relay_to(member.site),
         differences=list(state.differences),
+        needs_upgrade=outdated is not None,
     )
     return _with_groups(view, groups)
 

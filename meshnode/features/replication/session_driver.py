@@ -60,7 +60,7 @@ from meshnode.sync.link_reports import BacklogReports
 from meshnode.sync.session import SyncSession
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import ChangeNotifier, EarliestTimer, start_tracked
-from meshnode.wire.frames import FEATURE_BACKLOG, CompareFrame, IrohRecords, Progress
+from meshnode.wire.frames import CompareFrame, IrohRecords, Pending, Progress
 from meshnode.wire.stream_state import PATH, CommitResult, GroupName, PeerWatermark
 
 NOTICE_PAUSE_S = 1.0  # minimum interval between writes of one link's notices
@@ -118,7 +118,7 @@ class SessionDriver:
     ) -> None:
         self.link = link
         self.session = session
-        self.offered = PeerFilter()  # the tables and features that the peer wants; set by its hello
+        self.offered = PeerFilter()  # the tables that the peer wants; set by its hello
         self.differences: tuple[str, ...] = ()  # the lasting ones that the last comparison of rows found
         self._bye_reason = ""
         self._local_error = ""  # a local error, shown to the user but never sent to the peer
@@ -178,13 +178,13 @@ class SessionDriver:
 
     def send_comparison(self, frame: CompareFrame) -> None:
         """Send the peer one frame of a comparison of events and rows, as `verify` and `wait` make."""
-        self._execute(self.session.send_comparison(frame))
+        self._execute(self.session.send(frame))
 
     def send_progress(self, frame: Progress) -> None:
-        self._execute(self.session.send_progress(frame))
+        self._execute(self.session.send(frame))
 
     def send_iroh_records(self, frame: IrohRecords) -> None:
-        self._execute(self.session.send_iroh_records(frame))
+        self._execute(self.session.send(frame))
 
     def allow_sending(self, allowed: bool) -> None:
         self._execute(self.session.publish(allowed, self._now_ms()))
@@ -291,7 +291,7 @@ class SessionDriver:
             self.link.close(error.code, str(error))
 
     def _on_hello(self, effect: PeerHello) -> None:
-        self.offered = PeerFilter.of(effect.hello, effect.scope, effect.features)
+        self.offered = PeerFilter.of(effect.hello, effect.scope)
         # Discovery compares this boot id with the announced one, to notice that the peer has restarted.
         self.link.boot = effect.hello.boot
         self._spawn(
@@ -366,8 +366,6 @@ class SessionDriver:
 
     async def _report_backlog(self) -> None:
         """Tell the peer how many events are still to come, so that it can show progress and prepare to verify them."""
-        if FEATURE_BACKLOG not in self.offered.features:
-            return
         wants = self.offered.scope.contains
         now_ms = self._now_ms()
         context = self._storage.engine.context
@@ -380,7 +378,7 @@ class SessionDriver:
             return  # the outbound stream reports it
         events = pending.events_behind if self.session.is_sending else 0
         if self._backlog_reports.should_report(events):
-            self._execute(self.session.send_backlog(events))
+            self._execute(self.session.send(Pending(events)))
 
     async def _introduce(self, records: tuple[bytes, ...]) -> None:
         """Store the records if they admit the peer (protocol §7.2) or prove that this device is retired (§9.5)."""

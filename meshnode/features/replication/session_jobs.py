@@ -56,7 +56,7 @@ def run_outbound(context: Context, peer: bytes, offered: PeerFilter, job: Outbou
             stream = outbox.open_epoch(context, peer, PATH, expected=job.expected, at=job.at)
             return lambda session, now_ms: session.epoch_opened(stream, now_ms)
         case Answer():
-            stored = outbox.queue_answer(context, peer, PATH, job.request, offers=offered.offers)
+            stored = outbox.queue_answer(context, peer, PATH, job.request)
             return lambda session, now_ms: session.answer_stored(stored, now_ms)
 
 

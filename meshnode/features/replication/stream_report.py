@@ -138,11 +138,10 @@ def _dry_run(tx: Tx, stream: Stream, outbound: Outbound, staged: Sequence[Staged
     offers.records_after(tx, after_staged.record_cursor)
     offers.records_at(tx, resend_queue.due(tx, stream, resend_queue.RECORD, BATCH_EVENTS))
     offers.events_at(tx, resend_queue.due(tx, stream, resend_queue.EVENT, BATCH_EVENTS), allowed)
-    # If the stream offers other sites' events before sending them, those and our own have separate cursors.
-    own_no = own_number(tx) if after_staged.offers else None
-    offers.events_after(tx, after_staged.cursors.own, stream.no, allowed, last, author_no=own_no)
+    own_no = own_number(tx)
     if own_no is not None:
-        relayed = offers.relayed_after(tx, after_staged.cursors.others, last, (own_no, stream.no), allowed)
+        offers.events_after(tx, after_staged.cursor, stream.no, allowed, last, author_no=own_no)
+        relayed = offers.relayed_after(tx, after_staged.offer_cursor, last, (own_no, stream.no), allowed)
         # The scan is lazy, so advance it to the first event that would be offered.
         next((event for _, event in relayed if event is not None), None)
 

@@ -21,7 +21,6 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.supervisor import BackgroundTasks, report_success
 from meshnode.wire.frames import (
-    FEATURE_DELETED,
     REQUEST_ID_BYTES,
     DeletedRequest,
     DeletedResponse,
@@ -54,8 +53,6 @@ class DeletedRowExchange:
 
     async def fetch(self, driver: SessionDriver) -> bool:
         """Ask one member for what this device lacks. Return whether that must be repeated, or has changed anything."""
-        if FEATURE_DELETED not in driver.offered.features:
-            return False
         rows = await self._wanted()
         if not rows:
             return False
@@ -101,7 +98,7 @@ class DeletedRowExchange:
             await asyncio.sleep(PAUSE_S)
 
     def _drivers(self) -> list[SessionDriver]:
-        return [each for each in self._open_drivers() if FEATURE_DELETED in each.offered.features]
+        return [each for each in self._open_drivers() if each.session.hello is not None]
 
     async def _wanted(self) -> list[DeletedRow]:
         return await self._storage.read(lambda tx: DeletedRows(tx).wanted())

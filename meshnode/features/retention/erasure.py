@@ -60,7 +60,7 @@ from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.table_writer import MergedRow, TableWriter
 from meshnode.store.tables.token_keys import complete_key
 from meshnode.wire.frame_decoder import decode_events_untrusted
-from meshnode.wire.frames import FEATURE_DEFLATE, BatchFrame
+from meshnode.wire.frames import BatchFrame
 
 ERASURE_DUE: Final = "erasure-due"  # this notice stays active until the files are clean
 _DEFLATED: Final = cbor.encode("deflated")
@@ -342,7 +342,7 @@ def streams_in_flight(tx: Tx, positions: Container[int], key_bytes: bytes) -> li
 
 def _deflated_contains(frame: bytes, key_bytes: bytes) -> bool:
     try:
-        batch = decode_events_untrusted(frame, frozenset({FEATURE_DEFLATE}))
+        batch = decode_events_untrusted(frame)
     except ProtocolError:
         return True  # an unreadable frame may contain the key
     return isinstance(batch, BatchFrame) and any(key_bytes in event for event in batch.events)

@@ -183,18 +183,14 @@ class UnconfirmedContent:
 
     @cached_property
     def _members(self) -> dict[bytes, tuple[int, TableFilter]]:
-        """The site number and table filter of each other active member, except those whose release lacks blobs.
-
-        Such a member never confirms a blob, and needs none kept: the value's author records its conflicts.
-        """
+        """The site number and table filter of each other active member."""
         context, tx = self._context, self._tx
         active = (each.site for each in context.membership.members() if each.cutoff is None)
         numbers = {site: context.sites.find(tx, site) for site in active if site != context.site}
         return {
             site: (number, TableFilter.now(context, tx, PeerFilter(self._scope_of(site))))
             for site, number in numbers.items()
-            # `supported_since` is 0 for such a release, and None before a member's first hello.
-            if number is not None and holders.supported_since(tx, number) != 0
+            if number is not None
         }
 
     def _was_sent(self, site: bytes, position: int, event: Event) -> bool:

@@ -93,6 +93,7 @@ def _exchange(status: Status, peer: PeerView) -> Exchange:
     return Exchange(
         contact=_contact(status, peer),
         is_delivered=peer.is_delivered or status.retired,  # a retired device has nothing left to exchange
+        is_refused=peer.needs_upgrade,
         is_stalled=peer.stuck,
         tables_differ=peer.linked and bool(table_problem(peer, status)),
         rows_differ=bool(peer.differences),

@@ -89,6 +89,15 @@ RULES: Final[dict[str, Rule]] = {
         advice="call `set_online(True)` or restart the node",
     ),
     # The user must act.
+    Condition.NEEDS_UPGRADE: Rule(
+        _STOPPED,
+        states.NEEDS_UPGRADE,
+        "{device} runs a release of meshnode that is too old to sync",
+        "Upgrade it there, and the changes of both devices will sync",
+        check="links",
+        advice="upgrade meshnode on that device, or retire it if it is no longer used",
+        code="device-needs-upgrade",
+    ),
     Condition.STALLED: Rule(
         _STOPPED, states.STALLED, "Sync with {device} is stalled", "Check the disk on both devices", check="streams"
     ),
@@ -251,12 +260,8 @@ RULES: Final[dict[str, Rule]] = {
     Condition.IN_FOLDER: Rule(
         _IN_TRANSIT, states.WAITING, "Your changes are in the sync folder", "{device} will get them from there"
     ),
-    # No change is known to be missing, so `wait` only names it.
-    Condition.UNKNOWN_THERE: Rule(
-        Effect.SYNCING | Effect.NOTE,
-        states.WAITING,
-        "{database} has an unknown state on {device}",
-        "If that lasts, update that device",
+    Condition.UNKNOWN_THERE: _there(
+        _DIFFERS, "{database} has an unknown state on {device}", _LOOK_THERE, states.WAITING
     ),
     # All that can sync is up to date.
     Condition.TABLES_LEFT: Rule(_QUALIFIES, code="some-data-does-not-sync"),

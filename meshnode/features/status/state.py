@@ -51,6 +51,7 @@ class Condition(StrEnum):
     TABLES_LEFT = auto()
 
     # Of the exchange with another device
+    NEEDS_UPGRADE = auto()
     STALLED = auto()
     ROWS_DIFFER = auto()
     TABLES_DIFFER = auto()
@@ -117,6 +118,7 @@ class Exchange(Struct, frozen=True, kw_only=True):
 
     contact: Contact
     is_delivered: bool  # each side has confirmed all that the other is known to have
+    is_refused: bool  # its meshnode is too old
     is_stalled: bool
     tables_differ: bool  # so that delivered changes cannot be applied
     rows_differ: bool  # in the last comparison, and resending did not help
@@ -187,6 +189,9 @@ def _of_own_copy(copy: OwnCopy) -> Iterator[Condition]:
 
 
 def _of_exchange(exchange: Exchange) -> Iterator[Condition]:
+    if exchange.is_refused:  # it is not merely away, and its return would not help
+        yield Condition.NEEDS_UPGRADE
+        return
     if exchange.is_stalled:
         yield Condition.STALLED
     if exchange.rows_differ:

@@ -101,6 +101,8 @@ def _with_peer_state(peer: PeerView, found: Sequence[Verdict]) -> PeerView:
     if first is None and (peer.linked or peer.relay):
         return _with_own_state(peer, found)
     state = first.rule.label if first else states.UP_TO_DATE
+    if state == states.NEEDS_UPGRADE:
+        return replace(peer, state=state, detail=peer.note)
     if state in (states.STALLED, states.TABLES_DIFFER) and first:
         return replace(peer, state=state, detail=first.problem.detail)
     detail = "" if first is None else states.remaining_work(peer) or first.problem.text

@@ -22,7 +22,7 @@ from meshnode.wire.frame_decoder import boot_in_untrusted
 
 LOW_WATER_BYTES = 64 * 1024  # unacknowledged bytes at which a link counts as drained
 _UNADMITTED_BYTES = INTRODUCE_BYTES + HELLO_BYTES + 8  # an introduce frame, and a hello that follows it at once
-_NOT_NEGOTIATED = "a side stream was opened without a feature that uses it"
+_UNEXPECTED_STREAM = "an unexpected side stream was opened"
 
 logger = logging.getLogger("meshnode.net")
 
@@ -176,15 +176,9 @@ class Link:
 
     # --- Side streams.
 
-    def allow_streams(self, allowed: bool) -> None:
-        """Set whether the peer may open side streams. Otherwise, one closes the link with a protocol error.
-
-        A stream can overtake the peer's hello. Allow them before sending a hello that lists a feature which uses them,
-        and forbid them again if the peer's hello lacks it.
-        """
-        self._streams_allowed = allowed
-        if self._streams and not allowed:
-            self.close(CloseCode.PROTOCOL_ERROR, _NOT_NEGOTIATED)
+    def allow_streams(self) -> None:
+        """Let the peer open side streams. Until then, one closes the link with a protocol error."""
+        self._streams_allowed = True
 
     async def open_stream(self) -> SideStream:
         """Open a side stream, waiting while too many are open. The peer sees it after the first write.
@@ -206,12 +200,12 @@ class Link:
     # --- Called by the transport.
 
     def stream_opened_untrusted(self, stream: SideStream) -> None:
-        """Queue a side stream for `accept_stream`. Close the link unless the peer is a member that negotiated them."""
+        """Queue a side stream for `accept_stream`. Close the link unless they are allowed and the peer is a member."""
         if self._streams_allowed and self.admitted:
             self._streams.append(stream)
             self._streams_changed.notify()
         else:
-            self.close(CloseCode.PROTOCOL_ERROR, _NOT_NEGOTIATED)
+            self.close(CloseCode.PROTOCOL_ERROR, _UNEXPECTED_STREAM)
 
     @property
     def handed_over(self) -> bool:

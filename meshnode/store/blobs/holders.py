@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from meshnode.limits import COUNTER_MAX
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -48,10 +47,3 @@ def supported_since(tx: Tx, site_no: int) -> int | None:
     """
     found = meta.read(tx, _SUPPORT.format(site_no))
     return found if type(found) is int else None
-
-
-def set_supported(tx: Tx, site_no: int, clock_ms: int, *, supported: bool) -> None:
-    """Record whether a peer's release supports blobs, and since when. `clock_ms` is the peer's current clock."""
-    # Keep the first time of support. It is at least 1, because 0 means unsupported.
-    since = supported_since(tx, site_no) or min(max(clock_ms, 1), COUNTER_MAX)
-    meta.write(tx, _SUPPORT.format(site_no), since if supported else 0)

@@ -168,7 +168,7 @@ def _raise_cursors(at: Outbound, cursor: int, record_cursor: int) -> Outbound:
         at,
         cursor=max(at.cursor, cursor),
         record_cursor=max(at.record_cursor, record_cursor),
-        offer_cursor=max(at.cursors.others, cursor) if at.offers else None,
+        offer_cursor=max(at.offer_cursor, cursor),
     )
 
 
@@ -201,7 +201,7 @@ def count_undelivered(
                 continue
             has_age_limit = table_class is TableClass.RAW and oldest_raw > 0
             count = _count_recent(reads, group, after, oldest_raw) if has_age_limit else group.events
-            if at.offers and author in linked:
+            if author in linked:
                 waiting += count
             else:
                 behind += count

@@ -78,7 +78,14 @@ def find(tx: Tx, epoch: bytes) -> ExportedBundle | None:
 
 def mark_received(tx: Tx, stream: Stream, written: ExportedBundle) -> None:
     """Advance the peer's cursor past a fully imported bundle, and clear the requests that it answered."""
-    settled = Outbound(written.epoch, written.cursor, written.record_cursor, written.last_no, written.digest)
+    settled = Outbound(
+        written.epoch,
+        written.cursor,
+        written.record_cursor,
+        written.last_no,
+        written.digest,
+        offer_cursor=written.cursor,
+    )
     outbound_stream.write_outbound(tx, stream, settled)
     for request_id in written.answers:
         resend_queue.remove_answer(tx, stream, request_id)

@@ -8,12 +8,10 @@ from meshnode.limits import STORED_ACK_WINDOWS, WINDOW_FRAMES
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
 from meshnode.wire.frame_decoder import decode_control_untrusted
-from meshnode.wire.frames import EPOCH_BYTES, FEATURE_COVERING, FEATURE_OFFER, Ack, Request
+from meshnode.wire.frames import EPOCH_BYTES, Ack, Request
 from meshnode.wire.stream_state import AdoptEpoch, InboundStream, StoredAck
 
 ACKS_KEPT = STORED_ACK_WINDOWS * WINDOW_FRAMES
-# Features that stored requests and acks may use. A session strips from a request those that it did not negotiate.
-_STORED_FEATURES = frozenset({FEATURE_COVERING, FEATURE_OFFER})
 # `link` is the number of the connection that opened the epoch, and `first` that of the frame at which it did.
 _READ = "SELECT epoch, next, link, first FROM meshnode_inbound WHERE site_no = ? AND path = ?"
 
@@ -48,7 +46,7 @@ def read_checked(tx: Tx, stream: Stream) -> InboundStream | None:
     state = read_inbound(tx, stream)
     for stored in state.acks if state else ():
         try:
-            ack = decode_control_untrusted(stored.cbor, _STORED_FEATURES)
+            ack = decode_control_untrusted(stored.cbor)
         except (ProtocolError, TypeError):
             stream.unreadable(f"the stored ack {stored.no}")
         if not isinstance(ack, Ack) or (ack.no, ack.digest) != (stored.no, stored.digest):
@@ -118,7 +116,7 @@ def incomplete_requests(tx: Tx, stream: Stream) -> list[tuple[Request | None, bo
 def read_request(body: object) -> Request | None:
     """Decode a stored request, or return None if it is unreadable."""
     try:
-        request = decode_control_untrusted(body, _STORED_FEATURES) if type(body) is bytes else None
+        request = decode_control_untrusted(body) if type(body) is bytes else None
     except ProtocolError:
         return None
     return request if isinstance(request, Request) else None

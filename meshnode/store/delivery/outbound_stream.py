@@ -29,9 +29,9 @@ RECORDS: Final = 1  # record positions that follow the record cursor
 EVENTS_RESENT: Final = 2  # events from the resend queue, and the new own events between them
 RECORDS_RESENT: Final = 3  # records from the resend queue
 ANSWERED: Final = 4  # the id of a request of the peer
-LIVE: Final = 5  # this node's events, sent ahead of the cursor (feature `live`)
-OFFERED: Final = 6  # offers of the events that follow the offer cursor (feature `offer`)
-AHEAD: Final = 7  # events of the current rows, sent ahead of the cursors (feature `state`)
+LIVE: Final = 5  # this node's events, sent ahead of the cursor (protocol §18)
+OFFERED: Final = 6  # offers of the events that follow the offer cursor (protocol §14)
+AHEAD: Final = 7  # events of the current rows, sent ahead of the cursors (protocol §25)
 STATE_SENT: Final = 8  # an empty batch that follows the last of those
 CAUGHT_UP: Final = 9  # an empty batch that follows their history
 OVERTAKING: Final = (LIVE, AHEAD)
@@ -73,23 +73,17 @@ class Outbound(msgspec.Struct, frozen=True):
     """The durable cursor of a stream."""
 
     epoch: bytes
-    cursor: int = 0  # events are settled up to this log position
+    cursor: int = 0  # this node's events are settled up to this log position
     record_cursor: int = 0  # the same for membership and schema records
     settled_no: int = 0  # the last settled frame of this epoch; 0 if none
     settled_digest: bytes = b""
     rewound_ms: int = 0  # when the stream last restarted from the start of the log
     replaces: tuple[ReplacedEpoch, ...] = ()  # frames of earlier epochs from which the peer may continue with this one
-    offer_cursor: int | None = None  # if set, tracks other sites' events, and `cursor` tracks only ours
-
-    @property
-    def offers(self) -> bool:
-        """Whether other sites' events are offered before they are sent (protocol §14)."""
-        return self.offer_cursor is not None
+    offer_cursor: int = 0  # like `cursor`, for other sites' events, which are offered before they are sent
 
     @property
     def cursors(self) -> Cursors:
-        """The log positions reached for our events and for other sites'. Without feature `offer`, they are equal."""
-        return Cursors(self.cursor, self.cursor if self.offer_cursor is None else self.offer_cursor)
+        return Cursors(self.cursor, self.offer_cursor)
 
     def after(self, frames: Sequence[StagedRow]) -> Outbound:
         """Return the stream with the cursors that it has once these frames are acknowledged."""
@@ -121,7 +115,7 @@ class StagedRow(msgspec.Struct, frozen=True):
     filter: str  # the scope and policy under which it was staged
     attempts: int = 0  # how often it was resent
     expires_ms: int = 0  # when an event in the frame exceeds the replay budget; 0: never
-    offer_cursor_after: int | None = None
+    offer_cursor_after: int = 0
 
     @property
     def staged(self) -> Staged:
@@ -135,12 +129,13 @@ def read_outbound(tx: Queryable, stream: Stream) -> Outbound | None:
     if not rows:
         return None
     epoch, cursor, record_cursor, settled_no, settled_digest, rewound_ms, packed, offer_cursor = rows[0]
-    # Only a stream with the feature `offer` has an offer cursor, and there is no digest until a frame has settled.
-    numbers = (cursor, record_cursor, settled_no, rewound_ms, 0 if offer_cursor is None else offer_cursor)
+    if offer_cursor is None:  # earlier releases stored some streams with one cursor for all events
+        offer_cursor = cursor
+    numbers = (cursor, record_cursor, settled_no, rewound_ms, offer_cursor)
     if (
         not _is_bytes(epoch, EPOCH_BYTES)
         or any(type(number) is not int or number < 0 for number in numbers)
-        or not _is_bytes(settled_digest, DIGEST_BYTES if settled_no else 0)
+        or not _is_bytes(settled_digest, DIGEST_BYTES if settled_no else 0)  # none until a frame has settled
     ):
         stream.unreadable("the delivery cursor")
     replaces = _unpack_replaced(stream, packed)
@@ -157,8 +152,8 @@ def write_outbound(tx: Tx, stream: Stream, outbound: Outbound) -> None:
 def read_staged(tx: Queryable, stream: Stream, outbound: Outbound) -> list[StagedRow]:
     """Return the frames in flight, oldest first, checking that they follow the last settled frame without gaps."""
     rows = tx.execute(
-        "SELECT no, digest, cursor_after, record_cursor_after, items, filter, attempts, expires_ms, offer_cursor_after"
-        " FROM meshnode_staged WHERE site_no = ? AND path = ? ORDER BY no",
+        "SELECT no, digest, cursor_after, record_cursor_after, items, filter, attempts, expires_ms,"
+        " coalesce(offer_cursor_after, cursor_after) FROM meshnode_staged WHERE site_no = ? AND path = ? ORDER BY no",
         stream.key,
     ).fetchall()
     staged = [
@@ -183,7 +178,8 @@ def read_staged(tx: Queryable, stream: Stream, outbound: Outbound) -> list[Stage
             or type(frame.record_cursor_after) is not int
             or frame.cursor_after < previous.cursor_after
             or frame.record_cursor_after < previous.record_cursor_after
-            or not _follows(frame.offer_cursor_after, previous.offer_cursor_after)
+            or type(frame.offer_cursor_after) is not int
+            or frame.offer_cursor_after < previous.offer_cursor_after
             or type(frame.filter) is not str
             or type(frame.expires_ms) is not int
         ):
@@ -309,13 +305,6 @@ def unpack_items(stream: Stream, packed: object) -> Items:
     if kind == ANSWERED or not EVENTS <= kind <= CAUGHT_UP or len(body) % 8:
         stream.unreadable("the content of a staged frame")
     return Items(kind, struct.unpack(f">{len(body) // 8}Q", body))
-
-
-def _follows(after: int | None, before: int | None) -> bool:
-    """Return whether a staged frame's offer cursor, `after`, is valid given the preceding one, `before`."""
-    if after is None or before is None:
-        return after is before
-    return type(after) is int and after >= before
 
 
 def _unpack_replaced(stream: Stream, packed: object) -> tuple[ReplacedEpoch, ...]:

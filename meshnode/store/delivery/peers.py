@@ -16,6 +16,7 @@ OFFSET_MAX_MS = 2**62
 
 IROH_PREFIX: Final = "iroh_record_"  # the site id in hex follows
 _IROH_PORT: Final = "iroh_port"
+_OUTDATED_PREFIX: Final = "outdated_peer_"  # the site id in hex follows
 
 _SELECT: Final = "SELECT site, name, software, last_seen_ms, clock_offset_ms FROM meshnode_peers"
 
@@ -36,6 +37,7 @@ def save_hello(tx: Tx, row: PeerRow, scope: Scope) -> None:
         " VALUES (?, ?, ?, ?, ?, ?)",
         (*row[:4], offset, cbor.encode(list(scope.patterns))),
     )
+    meta.remove(tx, _OUTDATED_PREFIX + row.site.hex())
 
 
 def save_bundle_header(tx: Tx, row: PeerRow, scope: Scope) -> None:
@@ -46,6 +48,19 @@ def save_bundle_header(tx: Tx, row: PeerRow, scope: Scope) -> None:
         " name = excluded.name, software = excluded.software, scope = excluded.scope",
         (*row, cbor.encode(list(scope.patterns))),
     )
+    if outdated_software(tx, row.site) not in (None, row.software):  # it has been upgraded, and may never connect again
+        meta.remove(tx, _OUTDATED_PREFIX + row.site.hex())
+
+
+def save_outdated(tx: Tx, site: bytes, software: str) -> None:
+    """Record that a peer was refused because its software is too old (protocol §13)."""
+    meta.write(tx, _OUTDATED_PREFIX + site.hex(), software)
+
+
+def outdated_software(tx: Tx, site: bytes) -> str | None:
+    """Return the software with which a peer was refused, or None if it was not, or has been upgraded since."""
+    software = meta.read(tx, _OUTDATED_PREFIX + site.hex())
+    return software if isinstance(software, str) else None
 
 
 def update_last_seen(tx: Tx, site: bytes, now_ms: int) -> None:

@@ -25,7 +25,7 @@ EVICTED_ALL: Final = "evicted all"
 OPTED_IN: Final = "opted in"  # under an older release
 NOT_SENT: Final = "not sent"
 ARRIVING: Final = "arriving"  # a catch-up has sent current state, and the history is still to come
-OLD_PEER: Final = "old peer"  # not known to be a gap: the peer's release does not report what it drops
+OLD_PEER: Final = "old peer"  # stored by earlier releases; only suspected, since that peer did not report its cuts
 
 # Two halves, because SQLite's sum() fails on overflow.
 _SUMS: Final = "count(*), sum(id_prefix >> 24 & 0xFFFFFF), sum(id_prefix & 0xFFFFFF)"

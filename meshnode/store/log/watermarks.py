@@ -47,7 +47,7 @@ class Group(msgspec.Struct):
     """The progress of one (site, table). `applied` stalls while any event is held or awaits resending.
 
     The lowest rejected clock and the REJECTED_PER_GROUP highest are kept. One upper bound is not enough, because an
-    event that arrives by another stream or ahead of the backlog (feature `live`) can settle before lower ones.
+    event that arrives by another stream or ahead of the backlog (protocol §18) can settle before lower ones.
     """
 
     site_no: int

@@ -17,10 +17,9 @@ from meshnode.errors import CorruptStateError
 from meshnode.features.retention.erasure import forget
 from meshnode.store.delivery import offers
 from meshnode.wire.frame_decoder import decode_events_untrusted
-from meshnode.wire.frames import FEATURE_DEFLATE, FEATURE_OFFER, BatchFrame
+from meshnode.wire.frames import BatchFrame
 from meshnode.wire.stream_state import PATH, AdvanceResult
 
-FEATURES = frozenset({FEATURE_DEFLATE, FEATURE_OFFER})
 ONE, OTHER = site_key(2).site, site_key(3).site
 
 
@@ -43,7 +42,7 @@ def staged(node: Node, peer: bytes) -> AdvanceResult:
         room=8,
         retry=False,
         watermarks=False,
-        offered=PeerFilter(features=FEATURES),
+        offered=PeerFilter(),
         linked=frozenset(),
     )
     assert result is not None
@@ -51,7 +50,7 @@ def staged(node: Node, peer: bytes) -> AdvanceResult:
 
 
 def events(result: AdvanceResult) -> list[Sequence[bytes]]:
-    frames = [decode_events_untrusted(each.cbor, FEATURES) for each in result.frames]
+    frames = [decode_events_untrusted(each.cbor) for each in result.frames]
     return [frame.events for frame in frames if isinstance(frame, BatchFrame)]
 
 

@@ -21,10 +21,8 @@ from meshnode.model.policy import TableClass
 from meshnode.model.scope import Scope
 from meshnode.store.log import event_log
 from meshnode.sync.send_window import SendWindow
-from meshnode.wire.frames import FEATURE_CHANGESETS, FEATURES
 
 OTHER = ("main", "other")
-RELEASED = tuple(each for each in FEATURES if each != FEATURE_CHANGESETS)  # those of 0.2.0
 
 
 @pytest.fixture(autouse=True)
@@ -91,9 +89,8 @@ def states_shown(node, *wires):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("features", [FEATURES, RELEASED, ()], ids=["current", "0.2.0", "no features"])
-def test_a_relayed_transaction_is_whole(tmp_path, features):
-    author, relay, reader = mesh(tmp_path, 3, features=features)
+def test_a_relayed_transaction_is_whole(tmp_path):
+    author, relay, reader = mesh(tmp_path, 3)
     transfer_often(author)
     states = states_shown(reader, Wire(relay, reader), Wire(author, relay))
     assert set(map(sum, states)) == {0}
@@ -112,9 +109,8 @@ def test_the_current_rows_of_a_catch_up_appear_together_before_the_history(tmp_p
     assert all(rows in ({}, author.rows()) for rows, _ in shown)
 
 
-@pytest.mark.parametrize("features", [FEATURES, RELEASED], ids=["current", "0.2.0"])
-def test_an_author_that_keeps_a_table_private_ends_the_wait(tmp_path, features):
-    author, reader = mesh(tmp_path, 2, features=features)
+def test_an_author_that_keeps_a_table_private_ends_the_wait(tmp_path):
+    author, reader = mesh(tmp_path, 2)
     add_other_table(author)
     author.classify(TableClass.PRIVATE, OTHER)
     commit(author, {"a": "shared", "b": "private"}, OTHER)

@@ -22,6 +22,7 @@ from meshnode.limits import (
     CYCLE_MS,
     FRONTIER_SITES,
     GENESIS_REWIND_MS,
+    IDLE_WATERMARKS_MS,
     SKEW_MS,
     WINDOW_FRAMES,
 )
@@ -246,7 +247,7 @@ def test_a_sender_restored_from_an_old_copy_asks_for_its_own_events(tmp_path: Pa
 @pytest.mark.slow
 def test_a_copy_made_during_a_request_gets_the_whole_answer_again(tmp_path: Path) -> None:
     """The request has the same id, but the first part of the answer was lost with the disk."""
-    left, right = mesh(tmp_path, 2, features=())
+    left, right = mesh(tmp_path, 2)
     empty = left.backup()
     for number in range(WINDOW_FRAMES + 2):
         left.write(f"n{number}", "x" * BATCH_BYTES)  # one frame each
@@ -525,14 +526,14 @@ def test_unreadable_receiving_state_is_never_replaced(tmp_path: Path, damage: st
 
 
 def test_the_frontier_counts_batches_and_learns_only_of_sites_that_were_met(tmp_path: Path) -> None:
-    first, second, third = mesh(tmp_path, 3, features=())
+    first, second, third = mesh(tmp_path, 3)
     first.write("a", "1")
     settle([Wire(first, second)])
     settle([Wire(second, third)])
     read = "SELECT site, counter FROM meshnode_frontier"
     assert dict(first.query(read)) == {first.site: 1, second.site: 0}
-    assert dict(second.query(read)) == {first.site: 1, second.site: 1, third.site: 1}
-    assert dict(third.query(read)) == {second.site: 1, third.site: 1}
+    assert dict(second.query(read)) == {first.site: 1, second.site: 1, third.site: 0}
+    assert dict(third.query(read)) == {second.site: 1}
 
 
 def test_a_257th_site_is_refused_with_code_8_and_reported(tmp_path: Path) -> None:
@@ -548,13 +549,31 @@ def test_a_257th_site_is_refused_with_code_8_and_reported(tmp_path: Path) -> Non
     assert node.query("SELECT count(*) FROM meshnode_frontier") == [(FRONTIER_SITES - 1,)]
 
 
+def test_a_stream_that_an_earlier_release_stored_with_one_cursor_continues(tmp_path: Path) -> None:
+    author, relay, peer = mesh(tmp_path, 3)
+    relay.write("settled", "x")
+    settle([wire := Wire(relay, peer)])
+    relay.write("in flight", "x")
+    while not relay.query("SELECT 1 FROM meshnode_staged"):
+        wire.steps()[0]()
+    relay.query("UPDATE meshnode_outbound SET offer_cursor = NULL")
+    relay.query("UPDATE meshnode_staged SET offer_cursor_after = NULL, filter = filter || '[]'")
+    relay.crash()
+    author.write("relayed", "x")
+    settle([wire := Wire(author, relay)])
+    wire.cut()
+    settle([Wire(relay, peer)])
+    assert peer.rows().keys() == {"settled", "in flight", "relayed"}
+
+
 def test_watermarks_report_applied_events(tmp_path: Path) -> None:
-    left, right = mesh(tmp_path, 2, features=())
+    left, right = mesh(tmp_path, 2)
     event = left.write("n1", "Milk")
     wire = Wire(left, right)
     wire.settle()
-    later(right, 1_000)
-    wire.settle()
+    for pause_ms in (1_000, IDLE_WATERMARKS_MS):  # the author's own watermark waits for a pause in writes
+        later(right, pause_ms)
+        wire.settle()
     assert wire.left.session.peer_watermarks == {(left.site, *NOTES): PeerWatermark(event.hlc, left.time.now_ms)}
 
 

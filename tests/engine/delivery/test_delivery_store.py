@@ -128,7 +128,7 @@ def test_an_out_of_order_ack_changes_nothing(node: Node) -> None:
     assert advance(node, stream.epoch, settles(first), replace(settles(second), no=3)) is None
     assert durable(node) == before
     result = advance(node, stream.epoch, settles(first), settles(second), known_no=2)
-    assert result == AdvanceResult(2, (), False)
+    assert result == AdvanceResult(2, (), False, seen_to=1)
     assert advance(node, stream.epoch, settles(first), settles(second), known_no=2) == result
 
 
@@ -136,7 +136,7 @@ def test_staging_is_durable_exact_and_ticks_once(node: Node) -> None:
     node.write("n1", "x")
     stream = opened(node)
     frames = frames_of(advance(node, stream.epoch))
-    assert advance(node, stream.epoch, known_no=2) == AdvanceResult(0, (), False)
+    assert advance(node, stream.epoch, known_no=2) == AdvanceResult(0, (), False, seen_to=1)
     assert frames_of(advance(node, stream.epoch, known_no=0)) == frames
     node.crash()
     assert open_link(node.context, PEER, PATH).outbound == replace(stream, staged=tuple(each.staged for each in frames))
@@ -232,7 +232,7 @@ def test_a_resend_that_the_filter_now_excludes_is_dropped(node: Node) -> None:
     records, batch = frames_of(advance(node, stream.epoch))
     advance(node, stream.epoch, settles(records), settles(batch, 0), known_no=2)
     result = advance(node, stream.epoch, known_no=2, retry=True, offered=PeerFilter(Scope(("!*.*",))))
-    assert frames_of(result) == ()
+    assert [type(decode_events_untrusted(each.cbor)) for each in frames_of(result)] == [Records]  # for the new scope
     assert node.query("SELECT * FROM meshnode_reoffers") == []
 
 
@@ -368,7 +368,7 @@ def test_a_request_brings_the_peers_own_events(node: Node) -> None:
     again = opened(node, expected=stream.epoch)
     frames = [decode_events_untrusted(each.cbor) for each in frames_of(advance(node, again.epoch))]
     assert [type(each) for each in frames] == [Records, BatchFrame, Answered]
-    assert records.staged.items == len(node.query("SELECT 1 FROM meshnode_records"))
+    assert records.staged.items == len(frames[0].records) == 4  # three of membership, and the period
 
 
 def test_unanswered_requests_of_one_peer_are_bounded(node: Node) -> None:
@@ -470,7 +470,7 @@ def test_a_crashed_receive_job_leaves_no_changes(node: Node) -> None:
 
 
 def test_an_empty_session_says_that_nothing_is_staged() -> None:
-    assert Sender(None, ()).last_staged == (bytes(8), 0)
+    assert Sender(None, (), offers_first=True).last_staged == (bytes(8), 0)
 
 
 def test_a_late_job_of_an_old_connection_does_not_replace_a_newer_epoch(node: Node) -> None:

@@ -38,15 +38,14 @@ from meshnode.model.scope import Scope
 from meshnode.store.delivery import ack_history, outbound_stream, resend_queue
 from meshnode.store.log import event_log, watermarks
 from meshnode.store.sqlite.database import Tx
-from meshnode.sync.effects import Advance, NewEpoch
+from meshnode.sync.effects import Advance
 from meshnode.wire.frame_decoder import decode_events_untrusted
-from meshnode.wire.frames import FEATURES, BatchFrame, Live, Records, digest, encode_frame
+from meshnode.wire.frames import BatchFrame, Live, Records, digest, encode_frame
 from meshnode.wire.stream_state import PATH, AdoptEpoch, AdvanceResult, ReceivedFrame, Settlement, StagedFrame
 
 pytestmark = pytest.mark.slow
 
 PEER = site_key(2).site
-AGREED = frozenset(FEATURES)
 BEHIND = LIVE_BACKLOG + 10  # still a backlog after a few events settle
 
 
@@ -112,7 +111,7 @@ class Stream:
         self.live_after = result.live_after
         self.in_flight.extend(result.frames)
         self.known_no = self.in_flight[-1].staged.no if self.in_flight else self.known_no
-        return [decode_events_untrusted(each.cbor, AGREED) for each in result.frames]  # type: ignore[misc]
+        return [decode_events_untrusted(each.cbor) for each in result.frames]  # type: ignore[misc]
 
     def caught_up(self, batch: int = BATCH_EVENTS) -> list[bytes]:
         """Drain the stream and return its remaining contents in order."""
@@ -354,13 +353,10 @@ def test_events_in_one_transaction_are_validated_in_frame_order(node: Node) -> N
 FRAME = {"t": "live", "epoch": b"peer-epo", "no": 1, "clock": {PEER: 1}, "events": [b"event"]}
 
 
-def test_a_live_frame_has_the_batch_format_and_requires_the_feature() -> None:
-    assert decode_events_untrusted(cbor.encode(FRAME), AGREED) == Live(
+def test_a_live_frame_has_the_batch_format() -> None:
+    assert decode_events_untrusted(cbor.encode(FRAME)) == Live(
         epoch=b"peer-epo", no=1, clock={PEER: 1}, events=[b"event"]
     )
-    with pytest.raises(ProtocolError) as caught:
-        decode_events_untrusted(cbor.encode(FRAME))
-    assert caught.value.code is CloseCode.PROTOCOL_ERROR
 
 
 @pytest.mark.parametrize(
@@ -377,10 +373,10 @@ def test_a_live_frame_has_the_batch_format_and_requires_the_feature() -> None:
 def test_a_malformed_live_frame_closes_the_connection(change: dict[str, object], code: CloseCode) -> None:
     shape = {name: value for name, value in {**FRAME, **change}.items() if value is not ...}
     with pytest.raises(ProtocolError) as caught:
-        decode_events_untrusted(cbor.encode(shape), AGREED)
+        decode_events_untrusted(cbor.encode(shape))
     assert caught.value.code is code
     full = {**FRAME, "events": [b""] * BATCH_EVENTS}
-    assert isinstance(decode_events_untrusted(cbor.encode(full), AGREED), Live)
+    assert isinstance(decode_events_untrusted(cbor.encode(full)), Live)
 
 
 # --- Sender and receiver under faults.
@@ -418,27 +414,6 @@ def test_staged_live_frames_are_listed_and_searchable(tmp_path: Path, always_beh
         (items, *_) = tx.execute("SELECT items FROM meshnode_staged").fetchone()
         ahead = outbound_stream.unpack_items(outbound_stream.Stream(right.site, 0, PATH), items).positions
         assert [each.peer for each in streams_in_flight(tx, set(ahead), b"no bytes of a frame")] == [right.site]
-
-
-def test_live_frames_are_restaged_for_a_peer_that_lost_the_feature(tmp_path: Path, always_behind: object) -> None:
-    left, right = mesh(tmp_path, 2)
-    wire = Wire(left, right)
-    wire.settle()
-    with always_behind:  # type: ignore[attr-defined]
-        write_many(left, 6)
-        drive(
-            wire,
-            lambda: (outbound_stream.LIVE,) in left.query("SELECT substr(hex(items), 2, 1) + 0 FROM meshnode_staged"),
-        )
-    wire.cut()
-    right.features = right.features[:0]
-    again = Wire(left, right)
-    again.settle()
-    assert any(isinstance(each, NewEpoch) and each.at == "settled" for each in again.left.effects)
-    assert (left.events(), left.rows()) == (right.events(), right.rows())
-    for node in (left, right):
-        for table in ("staged", "reoffers", "requests"):
-            assert node.query(f"SELECT count(*) FROM meshnode_{table}") == [(0,)], table
 
 
 def test_the_send_window_and_the_live_window_are_respected(tmp_path: Path) -> None:

@@ -7,8 +7,6 @@ from pathlib import Path
 import pytest
 from support.mesh_bytes import NODES, Measured, batches, singles
 
-from meshnode.wire.frames import FEATURE_OFFER, FEATURES
-
 pytestmark = pytest.mark.slow
 
 BATCHES_AT_MOST = 1.35
@@ -21,9 +19,8 @@ def check(measured: Measured, at_most: float) -> None:
     assert measured.over_events(measured.afterwards) <= at_most
 
 
-@pytest.mark.parametrize("features", [FEATURES, (FEATURE_OFFER,)], ids=["deflated", "not deflated"])
-def test_batches_of_a_hundred(tmp_path: Path, features: tuple[str, ...]) -> None:
-    measured = batches(tmp_path, features=features, count=NODES)
+def test_batches_of_a_hundred(tmp_path: Path) -> None:
+    measured = batches(tmp_path, count=NODES)
     check(measured, BATCHES_AT_MOST)
     assert measured.afterwards.frames["batch"] == len(measured.events) * (NODES - 1), "each went once to each node"
 

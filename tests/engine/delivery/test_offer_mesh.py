@@ -18,7 +18,7 @@ from meshnode.engine.delivery.outbox import reopen, stream_of
 from meshnode.limits import GENESIS_REWIND_MS, LINKS_MS, OFFER_WAIT_MS, QUIET_WATERMARKS_MS
 from meshnode.store.delivery.backlog import backlog
 from meshnode.sync.effects import RolledBack, SendEvents
-from meshnode.wire.frames import FEATURE_OFFER, FEATURES, OFFERED_ID_BYTES
+from meshnode.wire.frames import OFFERED_ID_BYTES
 from meshnode.wire.stream_state import PATH
 
 pytestmark = pytest.mark.slow
@@ -75,7 +75,7 @@ def settled(node: Node, peer: Node) -> bool:
 )
 def test_each_node_is_sent_each_event_once(tmp_path: Path, pairs: list[tuple[int, int]], writers: list[int]) -> None:
     count = 1 + max(max(pair) for pair in pairs)
-    mesh = started(tmp_path, count, pairs, features=(FEATURE_OFFER,))
+    mesh = started(tmp_path, count, pairs)
     for number in range(12):
         mesh.nodes[writers[number % len(writers)]].write(f"n{number}", "x")
         mesh.run(700)
@@ -107,7 +107,7 @@ def test_a_late_joiner_gets_everything_at_once_from_any_peer(tmp_path: Path) -> 
 
 def test_offers_wait_for_the_peers_connection_list(tmp_path: Path) -> None:
     """Otherwise a new connection in a full mesh would offer events that other nodes are already sending."""
-    mesh = started(tmp_path, 3, full(3), features=(FEATURE_OFFER,))
+    mesh = started(tmp_path, 3, full(3))
     mesh.wires[(1, 2)].cut()
     mesh.rest()
     mesh.nodes[0].write("n", "x")
@@ -195,17 +195,6 @@ def test_waiting_with_an_empty_log_does_not_hurry_the_first_offer(tmp_path: Path
     assert not mesh.nodes[2].events()
 
 
-def test_a_peer_without_the_feature_is_sent_everything_as_before(tmp_path: Path) -> None:
-    mesh = TimedMesh(tmp_path, 3, [])
-    mesh.nodes[2].features = ("deflate",)
-    mesh.wires = {pair: Wire(mesh.nodes[pair[0]], mesh.nodes[pair[1]]) for pair in LINE}
-    mesh.nodes[0].write("n", "x")
-    mesh.rest()
-    assert everywhere(mesh)
-    assert mesh.wires[(1, 2)].left.session.peer_links is None
-    assert not any(b"offer" in each.data for each in mesh.wires[(1, 2)].left.effects if isinstance(each, SendEvents))
-
-
 # --- Peers with lost or restored databases.
 
 
@@ -223,8 +212,7 @@ def test_a_restored_node_gets_lost_events_from_any_neighbour(tmp_path: Path) -> 
     assert third.events() == second.events() != set()
 
 
-@pytest.mark.parametrize("features", [FEATURES, ()], ids=["with offers still", "without them by now"])
-def test_a_node_that_lost_its_stream_requests_everything(tmp_path: Path, features: tuple[str, ...]) -> None:
+def test_a_node_that_lost_its_stream_requests_everything(tmp_path: Path) -> None:
     """Nothing was sent to the node after the backup, so its inbound stream state looks current."""
     mesh = started(tmp_path, 3, [(0, 2), (1, 2)])
     first, second, third = mesh.nodes
@@ -233,7 +221,6 @@ def test_a_node_that_lost_its_stream_requests_everything(tmp_path: Path, feature
     mesh.run(4 * OFFER_WAIT_MS)
     assert everywhere(mesh), "the third sent it on"
     third.lose(copy)
-    second.features = features
     wire = Wire(second, third)
     mesh.wires = {(1, 2): wire}
     mesh.rest()
@@ -284,7 +271,7 @@ def test_a_restored_node_that_kept_writing_gets_its_events_from_an_indirect_peer
 
 
 def test_an_author_is_not_offered_events_from_its_stream_or_sent_duplicates(tmp_path: Path) -> None:
-    mesh = TimedMesh(tmp_path, 3, [], features=(FEATURE_OFFER,))
+    mesh = TimedMesh(tmp_path, 3, [])
     author, relay, holder = mesh.nodes
     event = author.write("n", "x")
     meet(author, relay)
@@ -316,7 +303,7 @@ def test_watermarks_cross_a_chain_within_two_seconds(tmp_path: Path) -> None:
 
 
 def test_watermarks_in_a_full_mesh_are_infrequent_and_reach_every_node(tmp_path: Path) -> None:
-    mesh = started(tmp_path, 3, full(3), features=FEATURES)
+    mesh = started(tmp_path, 3, full(3))
     mesh.forget_sent()
     event = None
     for number in range(20):

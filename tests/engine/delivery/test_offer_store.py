@@ -26,7 +26,7 @@ from meshnode.store.delivery import offers, outbound_stream
 from meshnode.store.delivery.backlog import backlog
 from meshnode.store.sqlite.formats import MIGRATIONS
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
-from meshnode.wire.frames import FEATURE_OFFER, Ack, BatchFrame, Frame, Offer, Records, Request, digest, encode_frame
+from meshnode.wire.frames import Ack, BatchFrame, Frame, Offer, Records, Request, digest, encode_frame
 from meshnode.wire.offer_encoding import OfferedEvent, pack, unpack
 from meshnode.wire.stream_state import (
     PATH,
@@ -41,8 +41,7 @@ from meshnode.wire.stream_state import (
 pytestmark = pytest.mark.slow
 
 PEER, AUTHOR, OTHER = site_key(2).site, site_key(3).site, site_key(4).site
-AGREED = frozenset({FEATURE_OFFER})
-OFFERS = PeerFilter(features=AGREED)
+OFFERS = PeerFilter()
 NOW = 2**62  # beyond any log position, so every offer is due
 
 
@@ -106,7 +105,7 @@ class Stream:
 
 
 def read(each: StagedFrame) -> Frame:
-    return decode_events_untrusted(each.cbor, AGREED)
+    return decode_events_untrusted(each.cbor)
 
 
 def sent(result: AdvanceResult) -> list[Sequence[bytes]]:
@@ -143,7 +142,7 @@ def receive(node: Node, peer: bytes, *contents: Frame) -> list[Ack]:
         scope=Scope(),
     )
     assert result is not None
-    acks = [decode_control_untrusted(ack.cbor, AGREED) for ack in result.acks]
+    acks = [decode_control_untrusted(ack.cbor) for ack in result.acks]
     assert all(isinstance(ack, Ack) for ack in acks)
     return acks  # type: ignore[return-value]
 
@@ -361,7 +360,7 @@ def test_requests_are_answered_with_full_events_that_are_not_offered_again(nodes
     stream.settle(stream.settle(stream.advance()), linked=[AUTHOR])
     receive(node, AUTHOR, batch(AUTHOR, second))
     request = Request(id=b"request1", what="table", schema="*", table="*")
-    assert outbox.queue_answer(node.context, PEER, PATH, request, offers=True)
+    assert outbox.queue_answer(node.context, PEER, PATH, request)
     answer = stream.advance(linked=[AUTHOR])
     assert sorted(event for events in sent(answer) for event in events) == sorted(
         event.data for event in (own, first, second)
@@ -472,7 +471,7 @@ def test_a_repeated_offer_gets_an_identical_ack(nodes: list[Node]) -> None:
     )
     assert again is not None
     assert [ack.cbor for ack in again.acks] == [stored]
-    ack = decode_control_untrusted(again.acks[0].cbor, AGREED)
+    ack = decode_control_untrusted(again.acks[0].cbor)
     assert isinstance(ack, Ack)
     assert ack.wanted == (0,)
 
@@ -674,26 +673,6 @@ def test_watermarks_of_authors_with_delayed_offers_are_not_reported(nodes: list[
 # --- Switching the feature off and on.
 
 
-def test_switching_offers_on_and_off_skips_no_event(nodes: list[Node]) -> None:
-    node, _, author, _ = nodes
-    stream = Stream(node, PeerFilter())
-    first, second, third = (author.write(row, "x") for row in "abc")
-    receive(node, AUTHOR, batch(AUTHOR, first))
-    plain = stream.advance()
-    assert sent(plain) == [[first.data]]
-    stream.settle(plain)
-    stream.filtered = OFFERS
-    own = node.write("own", "x")
-    receive(node, AUTHOR, batch(AUTHOR, second))
-    result = stream.advance(linked=[AUTHOR])
-    assert (sent(result), offered(result)) == ([[own.data]], [])
-    stream.settle(result, linked=[AUTHOR])
-    stream.filtered = PeerFilter()
-    receive(node, AUTHOR, batch(AUTHOR, third))
-    assert sent(stream.advance()) == [[second.data, third.data]]
-    assert node.query("SELECT offer_cursor FROM meshnode_outbound") == [(None,)]
-
-
 def test_frames_in_flight_of_the_other_kind_settle_before_anything_is_staged(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
@@ -721,7 +700,7 @@ def test_streams_resume_after_a_format_migration(tmp_path: Path) -> None:
     node = mesh(tmp_path, 1)[0]
     with node.context.transaction() as tx:
         stored = outbound_stream.read_outbound(tx, outbox.stream_of(node.context, tx, PEER, PATH))
-    assert stored == outbound_stream.Outbound(b"epoch--1", 3, 0, 2, b"d" * 32)
+    assert stored == outbound_stream.Outbound(b"epoch--1", 3, 0, 2, b"d" * 32, offer_cursor=3)
 
 
 # --- The clock of a batch.

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from support.pair import MESH_ID, NOTES, Node, Stopped, Wire, mesh, settle
 
 from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.core.missed_events import request_tables_again
 from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.engine.delivery import backfill, outbox
 from meshnode.engine.delivery.backfill import Coverages
@@ -27,13 +28,13 @@ from meshnode.store.delivery.backlog import backlog
 from meshnode.store.log import watermarks
 from meshnode.sync.effects import Advance, NewEpoch, SendControl, SendEvents
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
-from meshnode.wire.frames import FEATURE_COVERING, FEATURES, BatchFrame, Watermarks
+from meshnode.wire.frames import BatchFrame, Watermarks
 from meshnode.wire.stream_state import PATH
 
 OTHER = ("main", "other")
 
 
-SENT = PeerFilter(features=frozenset(FEATURES))  # the filter that every job on these connections uses
+SENT = PeerFilter()  # the filter that every job on these connections uses
 
 
 @pytest.fixture
@@ -400,12 +401,12 @@ def test_a_request_is_answered_a_bounded_step_at_a_time(
 ) -> None:
     monkeypatch.setattr(offers, "SCAN_ROWS", 4)
     left, right = pair
-    right.features = ()  # request the full history
-    right.classify(TableClass.PRIVATE)
     for number in range(30):
         left.write(f"n{number}", "x")
     wire = link(left, right)
-    right.classify(TableClass.SHARED)
+    with right.context.transaction() as tx:
+        request_tables_again(right.context, tx, [("main", "notes")], covering=False)
+    right.ask()
     before = len(wire.left.effects)
     wire.settle()
     fresh = wire.left.effects[before:]
@@ -437,7 +438,7 @@ def watermarks_told(wire: Wire) -> set[tuple[str, str]]:
     told = set()
     for effect in wire.left.effects:
         if isinstance(effect, SendControl):
-            message = decode_control_untrusted(effect.data[4:], SENT.features)
+            message = decode_control_untrusted(effect.data[4:])
             if isinstance(message, Watermarks):
                 told |= {(entry.schema, entry.table) for entry in message.entries}
     return told
@@ -470,13 +471,8 @@ def test_an_unknown_table_cannot_be_classified(pair: tuple[Node, Node]) -> None:
         pair[0].classify(TableClass.RAW, ("main", "nothing"))
 
 
-@pytest.mark.parametrize(("agreed", "brought"), [(True, 1), (False, 20)])
-def test_a_receiver_that_opts_in_gets_covering_sets_where_the_sender_can(
-    pair: tuple[Node, Node], agreed: bool, brought: int
-) -> None:
+def test_a_receiver_that_opts_in_gets_covering_sets(pair: tuple[Node, Node]) -> None:
     left, right = pair
-    right.features = (FEATURE_COVERING,)
-    left.features = (FEATURE_COVERING,) if agreed else ()
     right.classify(TableClass.PRIVATE)
     for number in range(20):
         left.write("n", str(number))
@@ -484,15 +480,13 @@ def test_a_receiver_that_opts_in_gets_covering_sets_where_the_sender_can(
     right.classify(TableClass.SHARED)
     wire.settle()
     assert right.rows() == {"n": "19"}
-    assert count(right, "log") == brought
+    assert count(right, "log") == 1
     assert count(right, "requests") == 0
     assert not wire.is_cut
 
 
 def test_a_request_for_a_table_without_events_is_answered(pair: tuple[Node, Node]) -> None:
     left, right = pair
-    for node in pair:
-        node.features = (FEATURE_COVERING,)
     wire = link(left, right)
     right.classify(TableClass.PRIVATE)
     right.classify(TableClass.SHARED)
@@ -504,8 +498,6 @@ def test_a_request_for_a_table_without_events_is_answered(pair: tuple[Node, Node
 
 def test_a_covering_set_includes_the_requesters_own_lost_events(pair: tuple[Node, Node]) -> None:
     left, right = pair
-    for node in pair:
-        node.features = (FEATURE_COVERING,)
     copy = right.backup()
     right.write("n", "old")
     right.write("n", "new")

@@ -20,7 +20,6 @@ from meshnode.store.delivery import inbound
 from meshnode.store.log import watermarks
 from meshnode.sync.watermarks import ENTRIES_PER_MESSAGE, ReceivedWatermarks
 from meshnode.wire.frames import (
-    FEATURES,
     WHAT_SITE,
     WHAT_TABLE,
     After,
@@ -96,11 +95,8 @@ def ask(node: Node, request: Request) -> None:
         inbound.add_request(tx, request.id, number, encode_frame(request))
 
 
-@pytest.mark.parametrize(("features", "told_within_ms"), [((), 2_000), (FEATURES, QUIET_WATERMARKS_MS)])
-def test_a_group_advances_along_a_chain_of_nodes(
-    tmp_path: Path, features: tuple[str, ...], told_within_ms: int
-) -> None:
-    first, second, third = mesh(tmp_path, 3, features=features)
+def test_a_group_advances_along_a_chain_of_nodes(tmp_path: Path) -> None:
+    first, second, third = mesh(tmp_path, 3)
     written = [first.write(row, "x") for row in "abc"]
     wires = [Wire(first, second), Wire(second, third)]
     settle(wires)
@@ -115,7 +111,7 @@ def test_a_group_advances_along_a_chain_of_nodes(
     for _ in range(4):
         pass_time(2_000)
     assert mark(third, first.site) == written[-1].hlc
-    pass_time(told_within_ms)  # only reports progress to the second node, which gets the events from the first
+    pass_time(QUIET_WATERMARKS_MS)  # only reports progress to the second node, which gets the events from the first
     assert wires[1].left.session.peer_watermarks[(first.site, "main", "notes")].hlc == written[-1].hlc
 
 

@@ -35,11 +35,9 @@ from meshnode.model.schema_records import (
 )
 from meshnode.model.scope import Scope
 from meshnode.store.log import pauses, schema_records
-from meshnode.wire.frames import FEATURE_SCHEMA, FEATURES
 
 pytestmark = pytest.mark.slow
 
-WITHOUT_SCHEMA = tuple(each for each in FEATURES if each != FEATURE_SCHEMA)
 ID = {"name": "id", "type": "TEXT"}
 
 
@@ -233,20 +231,20 @@ def test_a_restored_signer_regains_its_records_and_publishes_above_them(tmp_path
     assert tables(peer) == {"t": ["b"]}
 
 
-def test_a_peer_gets_records_once_it_has_the_feature_and_only_once(tmp_path: Path, received: list[bytes]) -> None:
+def test_a_peer_gets_records_only_once(tmp_path: Path, received: list[bytes]) -> None:
     author, peer = mesh(tmp_path, 2)
     issue(author, *(table(f"t{number}") for number in range(limits.BATCH_EVENTS + 9)), version(1))
     author.admit(vouch(author.key, site_key(9), 50))
     author.write("n1", "Milk")
     counts = []
-    for peer.features in (WITHOUT_SCHEMA, FEATURES, FEATURES):
+    for _ in range(2):
         wire = Wire(author, peer)
         wire.settle()
         wire.cut()
         counts.append(received.count(peer.site))
         assert peer.rows() == {"n1": "Milk"}
         assert site_key(9).site in peer.context.membership.by_site
-    assert counts == [0, limits.BATCH_EVENTS + 12, limits.BATCH_EVENTS + 12]
+    assert counts == [limits.BATCH_EVENTS + 12, limits.BATCH_EVENTS + 12]
     assert versions(peer) == [1]
 
 
@@ -279,9 +277,8 @@ def test_a_definition_waits_for_the_tables_class(tmp_path: Path, table_class: Ta
     assert tables(far).keys() == {"notes", "other"}
 
 
-@pytest.mark.parametrize("features", [FEATURES, (FEATURE_SCHEMA,)], ids=["all features", "schema only"])
-def test_a_version_change_precedes_later_events_everywhere(tmp_path: Path, features: tuple[str, ...]) -> None:
-    author, relay, far = mesh(tmp_path, 3, features=features)
+def test_a_version_change_precedes_later_events_everywhere(tmp_path: Path) -> None:
+    author, relay, far = mesh(tmp_path, 3)
     for number in range(3 * limits.LIVE_BACKLOG):  # so that new events are sent ahead of a backlog
         author.write(f"n{number}", "old")
     wires, issued = [Wire(author, relay), Wire(relay, far)], 0

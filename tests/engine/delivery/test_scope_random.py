@@ -14,7 +14,6 @@ from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.store.log.watermarks import all_watermarks
 from meshnode.sync.sender import WATERMARKS_MS
-from meshnode.wire.frames import FEATURE_LIVE
 
 pytestmark = pytest.mark.slow
 
@@ -29,13 +28,12 @@ class Pair:
 
     def __init__(self, folder: Path) -> None:
         self.author, self.receiver = mesh(folder, 2)
-        self.receiver.features = (FEATURE_LIVE,)  # covering sets would omit superseded events
         self.written: dict[Hlc, bytes] = {}
         self.wire = Wire(self.author, self.receiver)
 
     def go_round(self, scope: int, writes: int, steps: int, ms: int) -> None:
         for _ in range(writes):
-            event = self.author.write("row", f"value {len(self.written)}")
+            event = self.author.write(f"row {len(self.written)}", "x")  # a covering set would omit an overwritten one
             self.written[event.hlc] = event.data
         self.set_scope(SCOPES[scope])
         self.take_steps(steps)

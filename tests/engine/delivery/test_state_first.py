@@ -26,13 +26,12 @@ from meshnode.store.sqlite.stored_events import unpack
 from meshnode.sync.effects import Commit
 from meshnode.sync.send_window import SendWindow
 from meshnode.wire.frame_decoder import decode_events_untrusted
-from meshnode.wire.frames import FEATURE_LIVE, FEATURE_STATE, FEATURES, NO_HISTORY, BatchFrame, Stage
+from meshnode.wire.frames import BatchFrame, Stage
 from meshnode.wire.stream_state import PATH
 
 pytestmark = pytest.mark.slow
 
 ROWS, VERSIONS = 12, 4
-WITHOUT_LIVE = tuple(each for each in FEATURES if each != FEATURE_LIVE)  # live frames would repeat the newest events
 
 
 @pytest.fixture(autouse=True)
@@ -48,8 +47,9 @@ def small_limits():
 
 
 @pytest.fixture
-def nodes(tmp_path):
-    return mesh(tmp_path, 3, features=WITHOUT_LIVE)
+def nodes(tmp_path, monkeypatch):
+    monkeypatch.setattr("meshnode.engine.delivery.staging.LIVE_BACKLOG", 10**6)  # live frames would repeat events
+    return mesh(tmp_path, 3)
 
 
 def write_versions(node, versions=VERSIONS):
@@ -80,8 +80,7 @@ def received(end):
 def gaps(node):
     with node.context.transaction() as tx:
         entry = node.context.tables.named(tx, "main", "notes")
-        found = {gap.reason for gap in history_gaps.of_table(tx, entry) if not history_gaps.is_closed(tx, entry, gap)}
-    return found - {history_gaps.OLD_PEER}
+        return {gap.reason for gap in history_gaps.of_table(tx, entry) if not history_gaps.is_closed(tx, entry, gap)}
 
 
 def finish(*wires):
@@ -118,12 +117,9 @@ def test_rows_are_current_before_any_history_and_no_event_is_sent_twice(nodes, r
     assert (read(b, catch_ups.all_receiving), read(a, catch_ups.sending, b.site)) == ({}, None)
 
 
-@pytest.mark.parametrize("versions", [1, VERSIONS])
-def test_the_log_goes_in_order_without_history_or_without_the_feature(nodes, versions):
+def test_the_log_goes_in_order_without_history(nodes):
     a, b, _ = nodes
-    write_versions(a, versions)
-    if versions > 1:
-        b.features = tuple(each for each in b.features if each != FEATURE_STATE)
+    write_versions(a, 1)
     finish(wire := Wire(a, b))
     assert received(wire.right) == [
         unpack(event) for (event,) in a.query("SELECT event FROM meshnode_log ORDER BY position")
@@ -175,16 +171,6 @@ def test_events_that_are_resent_before_the_state_is_read_count_as_part_of_it(nod
     assert (b.rows(), read(b, all_watermarks), gaps(b)) == (a.rows(), read(a, all_watermarks), set())
 
 
-def test_a_catch_up_ends_if_the_sender_loses_the_feature(nodes):
-    a, b, _ = nodes
-    write_versions(a)
-    run_until(wire := Wire(a, b), Stage.STATE)
-    wire.cut()
-    a.features = ()
-    finish(Wire(a, b))
-    assert (b.events(), gaps(b), read(b, catch_ups.all_receiving)) == (a.events(), set(), {})
-
-
 def test_events_that_were_out_of_scope_during_the_state_are_not_skipped_later(nodes):
     a, b, _ = nodes
     write_versions(a)
@@ -204,7 +190,7 @@ def test_a_device_that_declines_history_gets_only_the_rows_until_it_asks(nodes, 
     write_versions(author if relayed else a)
     if relayed:
         finish(Wire(author, a))
-    b.features = (*b.features, NO_HISTORY)
+    b.wants_history = False
     finish(wire := Wire(a, b))
     assert (b.rows(), len(received(wire.right)), gaps(b)) == (a.rows(), ROWS, {history_gaps.NOT_SENT})
     assert read(b, all_watermarks) == read(a, all_watermarks)
@@ -220,7 +206,7 @@ def test_history_is_not_left_out_for_a_write_that_the_peer_rejects(nodes):
     write_versions(a)
     a.context.clock = Hlc(a.time.now_ms + 2 * SKEW_MS, 0)
     a.write("row 0", "from the future")
-    b.features = (*b.features, NO_HISTORY)
+    b.wants_history = False
     finish(Wire(a, b))
     assert b.rows()["row 0"] == f"version {VERSIONS - 1}"
 
@@ -260,11 +246,11 @@ def test_a_write_on_current_rows_does_not_conflict_with_their_history(nodes, tit
     assert (open_conflicts(a), open_conflicts(b)) == ([], [])
 
 
-@pytest.mark.parametrize("history", [(), (NO_HISTORY,)])
+@pytest.mark.parametrize("history", [True, False])
 @pytest.mark.parametrize("offline_is_later", [False, True])
 def test_an_offline_write_conflicts_once_with_the_current_value(nodes, offline_is_later, history):
     a, b, _ = nodes
-    b.features = (*b.features, *history)
+    b.wants_history = history
     for write in (lambda: write_versions(a), lambda: b.write("row 5", "offline"))[:: 1 if offline_is_later else -1]:
         a.time.now_ms += 1000
         write()
@@ -290,12 +276,10 @@ BATCH = {"t": "batch", "epoch": bytes(8), "no": 1, "clock": {}, "events": []}
 
 
 @pytest.mark.parametrize("change", [{"stage": "other"}, {"stage": []}, {"done": -1}, {"until": 5}, {"more": 1}])
-def test_a_phase_needs_the_feature_and_must_be_well_formed(change):
-    agreed, valid = frozenset({FEATURE_STATE}), cbor.encode({**BATCH, "phase": PHASE})
-    assert decode_events_untrusted(valid, agreed).phase.stage is Stage.STATE
-    for data, features in ((valid, frozenset()), (cbor.encode({**BATCH, "phase": PHASE | change}), agreed)):
-        with pytest.raises(ProtocolError):
-            decode_events_untrusted(data, features)
+def test_a_phase_must_be_well_formed(change):
+    assert decode_events_untrusted(cbor.encode({**BATCH, "phase": PHASE})).phase.stage is Stage.STATE
+    with pytest.raises(ProtocolError):
+        decode_events_untrusted(cbor.encode({**BATCH, "phase": PHASE | change}))
 
 
 def test_a_position_set_behaves_like_a_set():

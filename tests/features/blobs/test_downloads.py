@@ -13,12 +13,10 @@ from meshnode.control.server import ControlServer
 from meshnode.control.web.pages.mesh import attention_of
 from meshnode.features.blobs import downloader, parts, progress, streams
 from meshnode.features.blobs.server import BlobServer
-from meshnode.features.replication import network
 from meshnode.limits import MIB
 from meshnode.model.blobs import Blob, blob_of
 from meshnode.testing import LocalMesh
 from meshnode.wire.blob_frames import Get
-from meshnode.wire.frames import FEATURE_ZSTD, FEATURES
 
 pytestmark = pytest.mark.slow
 THUMBNAILS = [data(seed, 1000) for seed in range(20)]
@@ -116,9 +114,7 @@ async def test_blobs_are_requested_again_after_the_peer_was_silent(monkeypatch, 
         assert [await read(b, file) for file in files] == THUMBNAILS
 
 
-@pytest.mark.parametrize("is_agreed", [True, False])
-async def test_content_is_compressed_only_if_that_is_agreed(monkeypatch, is_agreed):
-    monkeypatch.setattr(network, "FEATURES", tuple(each for each in FEATURES if is_agreed or each != FEATURE_ZSTD))
+async def test_content_is_compressed():
     text = b"a line of text\n" * 10_000
     async with LocalMesh() as mesh:
         a, b = mesh
@@ -126,7 +122,7 @@ async def test_content_is_compressed_only_if_that_is_agreed(monkeypatch, is_agre
         await has_chunks(b, 1)
         assert await read(b, file) == text
         sent = a.storage.meter.blob_bytes_sent
-        assert sent < len(text) / 10 if is_agreed else sent > len(text)
+        assert sent < len(text) / 10
 
 
 async def test_both_devices_show_a_transfer_until_it_ends(monkeypatch):

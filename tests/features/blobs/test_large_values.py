@@ -9,14 +9,12 @@ from support.blobs import LARGE, Note, chunks, data, eventually, later_than, not
 from meshnode import BehindError, NoRoomError, UsageError
 from meshnode.engine.apply import deferred_merges
 from meshnode.features.blobs import parts
-from meshnode.features.replication import network
 from meshnode.limits import MIB
 from meshnode.model import event
 from meshnode.model.blobs import LargeValue
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.blobs import waiting_rows
 from meshnode.testing import LocalMesh
-from meshnode.wire.frames import FEATURE_BLOBS, FEATURES
 
 pytestmark = pytest.mark.slow
 
@@ -285,23 +283,3 @@ async def test_export_and_import(kind, tmp_path):
         await ours.delete("1")
         _ = [step async for step in a.import_table("notes", tmp_path / f"notes.{kind}")]
         assert await ours.get("1") == row
-
-
-async def test_an_overwrite_by_a_peer_without_the_feature_is_a_conflict(monkeypatch):
-    monkeypatch.setattr(network, "FEATURES", tuple(each for each in FEATURES if each != FEATURE_BLOBS))
-    async with LocalMesh() as mesh:
-        a, b = mesh
-        ours, theirs = await notes(a, b)
-        await ours.upsert(Note("1", title="first", data=data(1)))
-
-        async def has_arrived():
-            return (await ours.get("1")).title == title
-
-        for title in ("edited", "edited again"):
-            await a.wait_synced()
-            await theirs.upsert(Note("1", title=title))
-            await eventually(has_arrived)
-        conflicts = {each.column: each for each in await a.conflicts("notes")}  # b has seen neither value
-        assert (conflicts.keys(), await ours.get("1")) == ({"title", "data"}, Note("1", title="edited again"))
-        await a.resolve_conflict(conflicts["data"].id, prefer="a")
-        assert await ours.get("1") == Note("1", title="edited again", data=data(1))

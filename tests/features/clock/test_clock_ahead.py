@@ -14,7 +14,6 @@ from meshnode.errors import MembershipError, UsageError
 from meshnode.features.clock import monitor
 from meshnode.features.replication import network
 from meshnode.model.site import SiteKey
-from meshnode.wire import frames
 
 pytestmark = pytest.mark.slow
 
@@ -205,20 +204,6 @@ async def test_a_future_dated_retirement_takes_effect_everywhere(device, tmp_pat
         members = {member.name: member for member in await b.members()}
         assert members["c"].cutoff[0] <= time.time() * 1000
         assert members["b"].role == "authority"
-
-
-async def test_a_peer_without_the_feature_gets_the_void_after_its_upgrade(device, monkeypatch):
-    await write_offline(device("b"), YEAR_S, row="b")
-    with monkeypatch.context() as patch:
-        patch.setattr(network, "FEATURES", tuple(set(frames.FEATURES) - {frames.FEATURE_VOID}))
-        async with device("a") as a, device("b") as b:
-            await converged(a, row="b")
-            await assert_healthy(a, b)
-            assert not a.storage.engine.context.membership.voids
-    async with device("a") as a, device("b") as b:
-        await put(b, row="again")
-        await converged(a, row="again")
-        assert a.storage.engine.context.membership.voids
 
 
 async def test_a_mesh_created_in_the_future_warns_and_is_repaired_from_the_command_line(tmp_path):

@@ -9,8 +9,7 @@ from support.separate import invite, separate, synced, write
 
 from meshnode import Node
 from meshnode.features.definitions.service import exchange
-from meshnode.features.replication import network
-from meshnode.wire.frames import FEATURE_SCHEMA, FEATURES
+from meshnode.store.log import history_gaps
 
 pytestmark = pytest.mark.slow
 
@@ -168,9 +167,10 @@ async def test_a_table_that_is_shared_later_lacks_its_history_until_it_is_rehydr
         await rehydrated(b, then)
 
 
-async def test_a_revert_names_a_member_whose_release_reports_no_cuts(tmp_path, monkeypatch):
-    monkeypatch.setattr(network, "FEATURES", tuple(each for each in FEATURES if each != FEATURE_SCHEMA))
-    async with connected(tmp_path) as (a, _):
+async def test_a_revert_names_a_member_whose_release_reported_no_cuts(tmp_path):
+    async with connected(tmp_path) as (a, b):
+        stored = history_gaps.Gap(history_gaps.OLD_PEER, 2, 2, b.storage.engine.context.site)
+        await a.storage.transact(lambda _context, tx: history_gaps.record(tx, None, stored))
         await a.put(TABLE, KEY, {"title": "first"})
         assert "b ran an older release" in (await a.preview_revert(TABLE, to_ms=1)).warnings[1]
 

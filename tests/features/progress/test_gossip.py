@@ -18,7 +18,7 @@ from meshnode.model.progress_report import (
     sign_report,
 )
 from meshnode.wire.frame_decoder import decode_control_untrusted
-from meshnode.wire.frames import FEATURE_PROGRESS, Progress, encode_frame
+from meshnode.wire.frames import Progress, encode_frame
 
 MESH, KEY = bytes(16), site_key(3)
 A, B, C = site_key(1).site, site_key(2).site, KEY.site
@@ -89,11 +89,9 @@ def test_a_peer_cannot_fill_memory(gossip):
         gossip.receive_untrusted(B, Progress(invented, ()))
 
 
-def test_the_frame_needs_the_feature():
+def test_the_frame_round_trips():
     frame = Progress({A: NO_VERSION, C: OF_C.version}, (OF_C.data,))
-    assert decode_control_untrusted(encode_frame(frame), frozenset({FEATURE_PROGRESS})) == frame
-    with pytest.raises(ProtocolError):
-        decode_control_untrusted(encode_frame(frame))
+    assert decode_control_untrusted(encode_frame(frame)) == frame
 
 
 def test_the_largest_report_is_within_the_size_limit():

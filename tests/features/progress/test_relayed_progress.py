@@ -11,13 +11,12 @@ from support.table_mesh import Devices
 from meshnode.cli.commands.members import print_acknowledgements
 from meshnode.cli.commands.status import peer_lines
 from meshnode.features.progress import log_checksums, report_jobs, report_store
-from meshnode.features.replication import network
+from meshnode.features.progress.report_exchange import ReportExchange
 from meshnode.model.hlc import ZERO
 from meshnode.model.progress_report import Arrival, ReportJob, sign_report, table_tag
 from meshnode.node.read_only import open_read_only
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import event_counts
-from meshnode.wire.frames import FEATURE_PROGRESS, FEATURES
 
 pytestmark = pytest.mark.slow
 
@@ -234,7 +233,7 @@ async def test_a_retirement_is_acknowledged_directly_and_through_reports(devices
 
 
 async def test_acks_count_without_reports_unless_the_record_was_rejected(devices, monkeypatch):
-    monkeypatch.setattr(network, "FEATURES", tuple(each for each in FEATURES if each != FEATURE_PROGRESS))
+    monkeypatch.setattr(ReportExchange, "connected", lambda _exchange, _driver: None)
     a, b, _, _ = await apart(devices, "abcd")
     await a.retire("d")
     async with together(a, b):

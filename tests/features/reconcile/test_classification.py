@@ -45,7 +45,8 @@ def settle(bench: Bench, peer: Bench) -> None:
     """Mark all events as delivered to the other side."""
     with bench.engine.context.transaction() as tx:
         stream = stream_of(bench.engine.context, tx, peer.key.site, PATH)
-        outbound_stream.write_outbound(tx, stream, Outbound(b"epoch--1", cursor=bench.engine.context.next_position - 1))
+        last = bench.engine.context.next_position - 1
+        outbound_stream.write_outbound(tx, stream, Outbound(b"epoch--1", cursor=last, offer_cursor=last))
 
 
 def both(pair: Pair, events: list[Event]) -> None:

@@ -119,10 +119,6 @@ async def test_an_impossible_comparison_reports_why(tmp_path: Path) -> None:
         assert [each.table for each in (await a.verify("b", table=TABLE)).tables] == [TABLE]
         _, refused = await asyncio.gather(a.verify("b"), a.verify("b"), return_exceptions=True)
         assert "already running" in str(refused)
-        end = driver(a, b)
-        end.session._features = end.session._features - {"verify"}
-        with pytest.raises(UsageError, match="does not support `verify`"):
-            await a.verify("b")
         await b.set_online(False)
         await until(a, lambda: _unlinked(a))
         with pytest.raises(UsageError, match="is not connected"):

@@ -12,7 +12,6 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, linked, note
 from meshnode import BehindError
 from meshnode.errors import CloseCode
 from meshnode.features.reconcile.checksum_exchange import ChecksumExchange
-from meshnode.features.replication import network
 from meshnode.features.retention.erasure import remove_row
 from meshnode.features.status.row_check import CHANGING_ROUNDS, RowCheck
 from meshnode.runtime.storage import wall_ms
@@ -20,7 +19,6 @@ from meshnode.store.log import event_log, removed_ranges
 from meshnode.store.tables import row_checksums
 from meshnode.testing import LocalMesh
 from meshnode.util.tasks import cancel_and_wait
-from meshnode.wire.frames import FEATURE_CHECKSUMS, FEATURES
 
 pytestmark = pytest.mark.slow
 
@@ -191,16 +189,6 @@ async def test_columns_that_only_one_device_has_are_left_out(scans):
         await mesh.heal()
         await mesh.wait_synced()
         assert ((await wait(a)).warnings, scans) == ([], [])
-
-
-async def test_a_member_without_the_feature_is_not_asked(mesh, monkeypatch):
-    a, b = mesh
-    await a.forget(TABLE, note(1).key)
-    monkeypatch.setattr(network, "FEATURES", tuple(each for each in FEATURES if each != FEATURE_CHECKSUMS))
-    await mesh.heal()
-    await mesh.wait_synced()
-    result = await wait(b)
-    assert (result.complete, result.warnings) == (True, [])
 
 
 def write_in_every_round(a, monkeypatch, rounds=10_000):

@@ -56,7 +56,7 @@ async def test_the_backlog_is_announced_without_waiting_for_the_first_frame(monk
 
 @pytest.mark.parametrize("suspend", [lambda sender: sender.set_paused(True, 0), Sender.stop], ids=["held", "stopped"])
 def test_a_suspended_stream_has_no_transfer_to_announce(suspend):
-    sender = Sender(None, ())
+    sender = Sender(None, (), offers_first=True)
     sender.hello_received(None, 0)
     assert sender.is_sending
     suspend(sender)

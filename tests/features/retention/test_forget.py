@@ -111,7 +111,7 @@ def test_unforget_accepts_the_row_and_requests_its_history(bench: Bench) -> None
 
 def test_a_frame_in_flight_is_discarded(bench: Bench) -> None:
     """The staged frame contains the row, so the stream starts a new epoch without it."""
-    bench.deliver([bench.event(2, 10, KEY, {"a": "SECRET"}), bench.event(2, 11, {"id": "other"}, {"a": 1})])
+    bench.deliver([bench.event(1, 10, KEY, {"a": "SECRET"}), bench.event(1, 11, {"id": "other"}, {"a": 1})])
     context, peer = bench.engine.context, site_key(3).site
     opened = outbox.open_epoch(context, peer, PATH, expected=None, at=outbox.GENESIS)
     assert opened is not None

@@ -47,6 +47,7 @@ def status_of(peer, **fields):
         ({"linked": False, "via": "nas"}, "offline", "Up to date, apart from", True),
         ({"linked": False, "behind": 1}, "offline", "lap is off or out of reach. Your changes will be sent", False),
         ({"linked": False, "via": "nas", "relay": "nas"}, "up to date", "Up to date, apart from", True),
+        ({"linked": False, "needs_upgrade": True, "behind": 1}, "needs upgrade", "lap runs a release", False),
         ({"stuck": True}, "stalled", "Sync with lap is stalled", False),
         ({"linked": False, "retired": True, "ahead": 1}, "retired", "Up to date.", True),
     ],

@@ -95,7 +95,7 @@ async def changed_on_both(a, b, stack):
 SITUATIONS = [
     (True, True, untouched, "current", True),
     (True, None, untouched, "not added", True),
-    (True, True, untouched, "unknown", True),
+    (True, True, untouched, "unknown", False),
     (True, True, released, "released", True),
     (True, True, opened, "open", True),
     (True, True, open_and_outdated, "behind", False),
@@ -114,7 +114,7 @@ SITUATIONS = [
 @pytest.mark.parametrize("situation", SITUATIONS, ids=lambda each: f"{'whole' if each[0] else 'rows'}-{each[3]}")
 async def test_all_indicators_agree(mesh, tmp_path, monkeypatch, situation):
     whole_here, whole_there, happen, state, is_well = situation
-    if state == "unknown":  # an earlier release publishes nothing
+    if state == "unknown":  # its report has not arrived
         monkeypatch.setattr(database_states, "_read", lambda *_: ((), ()))
     a, b = (WholeFile(node, tmp_path / name / "app.db") for name, node in zip("ab", mesh, strict=True))
     await b.node.set_online(state != "other mode")  # a connected device would refuse
@@ -123,7 +123,7 @@ async def test_all_indicators_agree(mesh, tmp_path, monkeypatch, situation):
             device.do(f"PRAGMA journal_mode = WAL; {ROWS}" if happen is opened else ROWS)
             await device.node.adopt_file(device.path, whole=whole)
     await b.node.set_online(True)
-    if state != "other mode":
+    if state not in ("other mode", "unknown"):
         await mesh.wait_synced()
     with ExitStack() as stack:
         await happen(a, b, stack)
@@ -131,10 +131,7 @@ async def test_all_indicators_agree(mesh, tmp_path, monkeypatch, situation):
         if is_well:
             await mesh.wait_synced()
         said = await indicators(a.node, 30 if is_well else 0.3)
-        expected = dict.fromkeys(said, is_well)
-        if state == "unknown":  # no change is known to be missing, but silence is no evidence
-            expected |= dict.fromkeys(("status", "peers", "dashboard", "SyncStatus"), False)
-        assert said == expected, await a.node.doctor(["adopted", "schema", "held"])
+        assert said == dict.fromkeys(said, is_well), await a.node.doctor(["adopted", "schema", "held"])
         if state == "conflict":
 
             async def is_a_side():

@@ -1,6 +1,4 @@
-"""Frames of every stream, with all features enabled: an accepted frame must survive encoding and decoding."""
-
-from functools import partial
+"""Frames of every stream: an accepted frame must survive encoding and decoding."""
 
 from bytes.test_frames_compare import FRAMES as COMPARE_FRAMES
 from support import vectors
@@ -11,10 +9,10 @@ from meshnode.model.hlc import Hlc
 from meshnode.wire import frame_decoder, frames, pairing_code
 from meshnode.wire.deflate import deflated_events
 
-FEATURES = frozenset(frames.FEATURES)
 DECODERS = (
-    partial(frame_decoder.decode_control_untrusted, features=FEATURES),
-    partial(frame_decoder.decode_events_untrusted, features=FEATURES),
+    frame_decoder.decode_control_untrusted,
+    frame_decoder.decode_events_untrusted,
+    frame_decoder.decode_bundled_events_untrusted,
     frame_decoder.decode_pairing_untrusted,
     frame_decoder.decode_nearby_untrusted,
 )

@@ -24,7 +24,7 @@ async def ends(request):
         dialed = alice.of(await alice.endpoint.dial("127.0.0.1", carol.endpoint.port))
         pair = [dialed, await carol.first()]
         for seen in pair:
-            seen.link.allow_streams(True)
+            seen.link.allow_streams()
         yield pair if request.param == "dialer" else pair[::-1]
 
 
@@ -121,8 +121,10 @@ async def test_a_closed_link_fails_pending_calls(ends):
         await read_all(theirs)
 
 
-async def test_a_stream_that_was_not_negotiated_closes_the_link(ends):
-    ends[1].link.allow_streams(False)
-    await (await ends[0].link.open_stream()).write(b"?")
-    await eventually(lambda: ends[0].closed)
-    assert ends[0].closed[0] is CloseCode.PROTOCOL_ERROR
+async def test_a_stream_that_was_not_allowed_closes_the_link():
+    async with station(ALICE) as alice, station() as carol:
+        dialed = alice.of(await alice.endpoint.dial("127.0.0.1", carol.endpoint.port))
+        await carol.first()
+        await (await dialed.link.open_stream()).write(b"?")
+        await eventually(lambda: dialed.closed)
+        assert dialed.closed[0] is CloseCode.PROTOCOL_ERROR

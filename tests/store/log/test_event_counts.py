@@ -86,9 +86,9 @@ def test_backlog_matches_a_full_count_of_the_log(tmp_path: Path, seed: int, monk
     own = bench.read(backlog.own_number)
     peer = bench.sql("SELECT no, site FROM meshnode_sites WHERE no <> ?", own)[0]
     for _ in range(20):
-        at = Outbound(b"", cursor=rng.randrange(90), offer_cursor=rng.choice((None, rng.randrange(90))))
+        at = Outbound(b"", cursor=rng.randrange(90), offer_cursor=rng.randrange(90))
         found = bench.read(_open(Stream(peer[1], peer[0], "p"), at))
-        others = at.cursor if at.offer_cursor is None else at.offer_cursor
+        others = at.offer_cursor
         recounted = bench.sql(
             "SELECT count(*) FROM meshnode_log WHERE position > iif(site_no = ?, ?, ?) AND site_no <> ? AND state <> 2"
             " AND table_no <> (SELECT no FROM meshnode_tables WHERE name = 'u')",

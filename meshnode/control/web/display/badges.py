@@ -16,6 +16,7 @@ _KINDS: Final = {
     states.PAUSED: "warn",
     states.INCOMPLETE: "warn",
     states.CONFLICT: "warn",
+    states.NEEDS_UPGRADE: "bad",
     states.STALLED: "bad",
     states.FAILED: "bad",
     states.CANNOT_SYNC: "bad",

@@ -8,7 +8,7 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshnode.api.states import STALLED, TABLES_DIFFER
+from meshnode.api.states import NEEDS_UPGRADE, STALLED, TABLES_DIFFER
 from meshnode.api.views.common import Status, table_text
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.display.texts import asked, sentence, shown
@@ -46,7 +46,7 @@ async def _overview(web: Web, query: Query) -> Context:
     # Devices with a problem come first, so that they are on the first screen of a large mesh.
     peers = sorted(
         (peer for peer in status.peers if not peer.retired),
-        key=lambda peer: (peer.state not in (STALLED, TABLES_DIFFER), peer.name.casefold()),
+        key=lambda peer: (peer.state not in (NEEDS_UPGRADE, STALLED, TABLES_DIFFER), peer.name.casefold()),
     )
     return {
         **await databases(web, query),
