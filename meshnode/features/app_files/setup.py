@@ -36,7 +36,7 @@ _OWN_TABLES: Final = {
     app_file.NOTES: "(seq INTEGER PRIMARY KEY, tbl INTEGER, kind INTEGER, at REAL, k0)",
     app_file.POSITION: "(mesh_id BLOB, file_id BLOB, count INTEGER, random BLOB, at_ms INTEGER)",
 }
-_TRACE: Final = "meshnode_capture_0"  # named like a capture trigger, so that earlier releases remove it too
+_TRACE: Final = "meshnode_capture_0"  # named like a capture trigger, so that it is removed with them
 _KEY_INDEX: Final = re.compile("meshnode_key_[0-9]+")
 _FIRST_MARK: Final = 2**29
 _MARK_CHANGES: Final = 10_000  # schema changes after which a released file is no longer recognized

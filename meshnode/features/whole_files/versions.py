@@ -46,7 +46,7 @@ class Content(Struct, frozen=True, omit_defaults=True):
     digest: Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
     size: Annotated[int, Meta(ge=0, le=ATTACHMENT_BYTES)]
     page_size: int  # 0 for a plain file, whose lines count as the rows of one table
-    rows: Counts  # at most `COUNTED_ROWS`, as release 0.3.0 expects
+    rows: Counts  # at most `COUNTED_ROWS`
     all_rows: Counts = {}  # of the tables that reach that limit
     name: Annotated[str, Meta(max_length=255)] = ""  # of a part, on the device that first had it
     parts: Annotated[tuple[Content, ...], Meta(max_length=MAX_FILES)] = ()
@@ -107,7 +107,7 @@ class Content(Struct, frozen=True, omit_defaults=True):
 class Record(Struct, frozen=True, kw_only=True):
     """A version as its author describes it. The vectors give the highest number on each branch."""
 
-    format: Literal[1, 2] = 1  # 2 for several files, so that release 0.3.0 leaves the version alone
+    format: Literal[1, 2] = 1  # 2 for several files
     branch: Id
     number: Number  # above those of all the versions that it supersedes
     time_ms: Annotated[int, Meta(ge=0, le=2**53)]  # when the application last wrote the file

@@ -130,7 +130,7 @@ class Companion(Struct, frozen=True):
 
 
 class ShippedKeys(Struct, frozen=True):
-    """The keys that only shipped profiles have. They are not published, since 0.2.0 refuses an unknown key."""
+    """The keys that only shipped profiles have. They are not published, since a `Profile` refuses unknown keys."""
 
     tested_tables: tuple[str, ...] = ()
     lookup_tables: tuple[str, ...] = ()  # the application adds a row when it needs one, and deletes unused ones
