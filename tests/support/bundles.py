@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 from meshnode.api.views.bundles import IntakeView
 from meshnode.features.bundles import exporter, ingest
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
 from meshnode.features.bundles.importer import BundleImporter
-from meshnode.wire.frames import Watermarks
+from meshnode.wire.frames import Records, Watermarks
 from support.pair import Node
 
 
@@ -44,6 +45,9 @@ def take(node: Node, path: Path) -> IntakeView:
         peer, gap = head.site, intake.begun.gap
         while (read := intake.read()) is not None:
             part, frame, checked = read
+            while intake.schema_records and not isinstance(part, Records):
+                records = intake.schema_records.pop(0)
+                context.transact(partial(ingest.commit_schema_records, context, peer=peer, records=records))
             if frame is None:
                 assert isinstance(part, Watermarks)
                 ingest.apply_watermarks_untrusted(context, peer, part.entries, after_gap=gap)
