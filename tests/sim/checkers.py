@@ -97,7 +97,7 @@ class _Passed(NamedTuple):
 
     @classmethod
     def of(cls, outbound: Outbound) -> _Passed:
-        others = outbound.cursor if outbound.offer_cursor is None else outbound.offer_cursor
+        others = outbound.offer_cursor
         return cls(outbound.epoch, outbound.cursor, others)
 
 
@@ -521,6 +521,7 @@ class Bounded(Checker):
         self._compare(node, "notices", "SELECT count(*) FROM meshnode_notices", NOTICE_ROWS)
         offered = (
             "SELECT (SELECT count(*) FROM meshnode_log) + (SELECT count(*) FROM meshnode_records)"
+            " + (SELECT count(*) FROM meshnode_schema_records)"
             " + (SELECT coalesce(sum(last - first + 1), 0) FROM meshnode_removed)"
         )
         again = "SELECT max(n) FROM (SELECT count(*) AS n FROM meshnode_reoffers GROUP BY site_no, path)"
