@@ -1,137 +1,248 @@
-"""Check the conflict store against the events that each author really had when it wrote."""
+"""Check the listed conflicts against what each author's row really showed when it wrote."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from support.store_jobs import Job
 
 from meshnode.engine.conflicts import conflict_store
-from meshnode.model.conflict import Status
+from meshnode.engine.conflicts.records import Conflict
+from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
-from sim.books import Held, name_of, names_a_row
+from meshnode.model.hlc import Rank
+from meshnode.store.tables import row_states
+from sim.books import names_a_row
 from sim.network import Side
 from sim.node import Node
+from sim.tables import SHAPES
 from sim.watch import Checker
 
 if TYPE_CHECKING:
     from sim.world import World
 
+Row = tuple[str, bytes]  # table and key
 
-class _Written(NamedTuple):
-    """The database copy and log position at which an event was written."""
 
-    copy: Held
-    position: int
-    unmerged: frozenset[bytes]  # the ranks of the logged events that were waiting, which the writer had not seen
+class Contested(NamedTuple):
+    """A value that lost to another value unseen, or that is concurrent with a delete of its row."""
+
+    row: Row
+    column: str
+    value: Any
+    by_delete: bool
+
+
+class _Shown(NamedTuple):
+    """A node's rows, and the ranks of its logged events that they do not reflect yet."""
+
+    states: dict[Row, RowState]
+    waiting: set[Rank]
+
+
+class Sightings:
+    """The writes that the author of each event had seen, by column. It never reads an event's ancestry."""
+
+    def __init__(self) -> None:
+        self._seen: dict[tuple[Rank, str], set[Rank]] = {}
+
+    def add(self, event: Event, column: str, seen: Iterable[Rank]) -> None:
+        self._seen[event.rank, column] = set(seen)
+
+    def add_reissue(self, original: Event, reissued: Event, column: str) -> None:
+        """Record that an event stands for a voided one: it has seen the same, and is replaced together with it."""
+        seen = self._seen.setdefault((original.rank, column), set())
+        self.add(reissued, column, seen)
+        seen.add(reissued.rank)
+
+    def heads(self, history: list[Event], column: str) -> list[Event]:
+        """Return the writes in a cell's history that no other replaces, directly or through a third."""
+        replaced: set[Rank] = set()
+        pending = [each.rank for each in history]
+        while pending:
+            new = self._seen.get((pending.pop(), column), set()) - replaced
+            replaced |= new
+            pending += new
+        return [each for each in history if each.rank not in replaced]
 
 
 class ConflictsTrue(Checker):
-    """A conflict marked as certain is real, and a value that lost without being seen is in a conflict at its author.
+    """Every member lists each value that a concurrent write has overwritten or deleted, and nothing else.
 
-    In a real conflict, neither author had merged the other's event when it wrote. Acks and frames can prove this only
-    for databases that were not lost (protocol §5.9).
+    A write replaces the version of a cell that its author's row showed, and the concurrent writes that its author had
+    and that offer no other value. Of the writes that nothing replaces, these are in conflict (protocol §27.4):
+
+    - Those with another value than the cell's.
+    - All of them, if the cell was deleted.
+    - The cell's own value, if the row's last delete is among them too.
     """
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
-        self._written: dict[bytes, _Written] = {}  # honest nodes' events, by id
-        self._seen: dict[bytes, int] = {}  # by site, the number of events already recorded
+        self._sightings = Sightings()
+        self._shown: dict[int, _Shown] = {}  # by node, as of just before its last write
+        self._noted: dict[bytes, int] = {}  # by site, the number of events already recorded
+
+    def before(self, node: Node, name: str, side: Side | None, job: Job | None) -> None:
+        if name == "write":
+            self._shown[node.number] = _shown(node)
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
-        self._note(node)
+        self._note_writes(node)
 
     def booted(self, node: Node) -> None:
-        self._note(node)
+        self._note_writes(node)  # the node may have died just after a commit
 
     def at_rest(self) -> None:
-        by_id = {event.event_id: event for event in self.world.watch.books.events.values()}
-        for node in self.world.live():
-            with node.running.context.transaction() as tx:
-                found = [each for each in conflict_store.read_all(tx) if each.status is not Status.WITHDRAWN]
-            for each in found:
-                if each.certain:
-                    self._check_real(node, by_id[each.ours.event_id], by_id[each.theirs.event_id])
-            listed = {(by_id[each.ours.event_id].data, each.column) for each in found if each.status is Status.OPEN}
-            for ours, column, winner in self._unseen_losers(node):
-                self.world.happened["unseen loser"] += 1
-                if (ours.data, column) not in listed:
-                    self._account_for_missing(node, ours, column, winner)
+        books, nodes = self.world.watch.books, self.world.live()
+        delivered = set[bytes]().union(*(books.held[node.number].events for node in nodes))
+        delivered.update(*books.taken_out.values())  # compaction must not change the conflicts
+        for node in nodes:
+            events = [books.events[data] for data in delivered if not books.may_lack(node, books.events[data])]
+            expected = set(self._contested(events))
+            listed = set(_listed(node))
+            self.world.happened["contested value"] += len(expected)
+            for each in sorted(expected - listed, key=repr):
+                self._account_for_missing(node, each)
+            if needless := sorted(listed - expected, key=repr):
+                self.fail(f"node {node.number} needlessly lists {needless[0]}")
 
-    def _check_real(self, node: Node, ours: Event, theirs: Event) -> None:
-        excuses = {"acknowledged by a lost disk": lambda: self._hidden(node, ours, theirs)}
-        if self._saw(ours, theirs) or (self._saw(theirs, ours) and not self.excused(excuses)):
-            self.fail(f"node {node.number} calls it certain that {name_of(ours)} and {name_of(theirs)} conflict")
-
-    def _unseen_losers(self, node: Node) -> Iterator[tuple[Event, str, Event]]:
-        """Yield the node's writes, with the column and the winner, that lost although no later writer had them."""
-        books, rows = self.world.watch.books, defaultdict[tuple[str, bytes], list[Event]](list)
-        for event in sorted(books.events.values(), key=lambda event: event.rank):
-            if names_a_row(event):
-                rows[event.table, event.key_bytes].append(event)
-        for ours in books.authored.get(node.site, ()):
-            later = [each for each in rows[ours.table, ours.key_bytes] if each.rank > ours.rank]
-            for column, value in (ours.columns or {}).items():
-                rivals = [each for each in later if each.columns is None or column in each.columns]
-                if not rivals or any(each.site == ours.site or self._had(each, ours) for each in rivals):
-                    continue
-                if rivals[-1].data not in books.held[node.number].events:
-                    continue  # it never left a retired or lost device, or `Convergence` reports it
-                # A delete makes it a conflict about the row, and an equal value is no conflict.
-                if all(each.columns is not None and each.columns[column] != value for each in rivals):
-                    yield ours, column, rivals[-1]
-
-    def _account_for_missing(self, node: Node, ours: Event, column: str, winner: Event) -> None:
+    def _account_for_missing(self, node: Node, missing: Contested) -> None:
         books = self.world.watch.books
-        row = [each for each in books.events.values() if (each.table, each.key_bytes) == (ours.table, ours.key_bytes)]
-        later = [each for each in row if each.rank >= ours.rank]
-        disks = {each.site: each.disks for each in self.world.nodes}
+        writes = _by_row(books.events.values())[missing.row]
+        clocks = [each.hlc for each in writes if each.site not in books.authored]
+        sources = [each for each in writes if (each.columns or {}).get(missing.column, ...) == missing.value]
         excuses = {
-            "missing, hostile rival": lambda: any(each.site not in disks for each in later),
-            "missing, revoked write": lambda: any(
-                books.was_barred(each) or books.may_lack(node, each) for each in later
+            # Ancestry names a write by its clock, so whoever replaces one of the two also replaces the other.
+            "the hostile member used a clock twice": lambda: len(set(clocks)) < len(clocks),
+            # The store cannot tell such a write from one that it made before it was copied (protocol §27.7).
+            "a store that was put back wrote below its lost events": lambda: any(
+                lost.data in books.unseen.get(each.data, ()) and lost.rank > each.rank
+                for each in sources
+                for lost in writes
             ),
-            "missing, lost disk": lambda: any(disks[each.site] > 1 for each in later),
         }
         if not self.excused(excuses):
-            self.fail(f"node {node.number} lists no conflict on {column} of {name_of(ours)} and {name_of(winner)}")
+            self.fail(f"node {node.number} does not list {missing}")
 
-    def _note(self, node: Node) -> None:
+    def _contested(self, events: Iterable[Event]) -> Iterator[Contested]:
+        rows = _by_row(events)
+        self._add_hostile_writes(rows)
+        for row, writes in rows.items():
+            for column in SHAPES[row[0]].columns:
+                yield from self._contested_in_cell(row, column, _history(writes, column))
+
+    def _add_hostile_writes(self, rows: dict[Row, list[Event]]) -> None:
+        """Record that each write of the hostile member replaces its earlier ones, as its period says."""
+        for row, writes in rows.items():
+            own = [each for each in writes if each.site not in self.world.watch.books.authored]
+            for column in SHAPES[row[0]].columns:
+                history = _history(own, column)
+                for event in history:
+                    self._sightings.add(event, column, (each.rank for each in history if each.rank < event.rank))
+
+    def _contested_in_cell(self, row: Row, column: str, history: list[Event]) -> Iterator[Contested]:
+        if not history:
+            return
+        winner, heads = history[-1], self._sightings.heads(history, column)
+        values = [each.columns[column] for each in heads if each.columns is not None]
+        if winner.columns is None:
+            yield from (Contested(row, column, value, by_delete=True) for value in values)
+            return
+        shown = winner.columns[column]
+        yield from (Contested(row, column, value, by_delete=False) for value in values if value != shown)
+        deletes = [each for each in history if each.columns is None]
+        if deletes and deletes[-1] in heads:
+            yield Contested(row, column, shown, by_delete=True)
+
+    def _note_writes(self, node: Node) -> None:
+        """Record what the node had seen when it signed the events that are new."""
         books = self.world.watch.books
-        authored, held = books.authored.get(node.site, []), books.held[node.number]
-        for event in authored[self._seen.get(node.site, 0) :]:
-            position = held.events.get(event.data)
-            unmerged = frozenset(rank for (rank,) in node.query("SELECT rank FROM meshnode_waiting"))
-            if event.data in books.reissued:  # a reissued event counts as written at its original's position
-                _, position, unmerged = self._written[self._original(node, event).event_id]
-            if position is not None:
-                self._written[event.event_id] = _Written(held, position, unmerged)
-        self._seen[node.site] = len(authored)
+        authored = books.authored.get(node.site, [])
+        new = authored[self._noted.get(node.site, 0) :]
+        self._noted[node.site] = len(authored)
+        shown = self._shown.pop(node.number, None)
+        if any(each.data in books.reissued for each in new):
+            self._note_reissues(node, new)
+        elif new and shown is not None:
+            self._note_sightings(node, new, shown)
 
-    def _original(self, node: Node, event: Event) -> Event:
+    def _note_reissues(self, node: Node, new: list[Event]) -> None:
         books, membership = self.world.watch.books, node.running.context.membership
         authored = books.authored[node.site]
         voided = [each for each in authored if membership.is_void(each.site, each.hlc)]
-        return voided[[each for each in authored if each.data in books.reissued].index(event)]
+        reissued = [each for each in authored if each.data in books.reissued]
+        for original, event in zip(voided, reissued, strict=False):  # `WritesReissued` checks that they match
+            if event in new:
+                for column in SHAPES[event.table].columns:
+                    self._sightings.add_reissue(original, event, column)
 
-    def _hidden(self, node: Node, ours: Event, theirs: Event) -> bool:
-        """Return whether a lost database may have acknowledged our event, or sent it after being backed up."""
+    def _note_sightings(self, node: Node, new: list[Event], shown: _Shown) -> None:
         books = self.world.watch.books
-        author = next(each for each in self.world.nodes if each.site == theirs.site)
-        if ours.data in books.lost[author.number] and theirs.data in books.unseen:
-            return True
-        in_backup = books.held[node.number].positions.get(self._written[ours.event_id].position) == ours.data
-        return in_backup and ours.data in books.at_risk
+        had = _by_row(books.events[data] for data in books.held[node.number].events)
+        for row, writes in _by_row(new).items():
+            earlier = [each for each in had[row] if each not in writes and each.rank not in shown.waiting]
+            state = shown.states.get(row, RowState())
+            for column in SHAPES[row[0]].columns:
+                seen = self._seen_in_cell(_history(earlier, column), column, state)
+                for event in _history(writes, column):
+                    self._sightings.add(event, column, seen)
+                    seen = [event.rank]
 
-    def _saw(self, event: Event, other: Event) -> bool:
-        """Return whether the author of `event` had `other` when it wrote, and had merged it into its row."""
-        return self._had(event, other) and other.rank not in self._written[event.event_id].unmerged
+    def _seen_in_cell(self, history: list[Event], column: str, state: RowState) -> list[Rank]:
+        """Return the write that a row shows in a column, and the concurrent ones that offer no other value."""
+        rank = state.columns.get(column, state.tombstone)
+        shown = next((each for each in history if each.rank == rank), None)
+        if shown is None:
+            return []
+        alike = [each for each in self._sightings.heads(history, column) if _adds_nothing(each, shown, column)]
+        return [each.rank for each in (shown, *alike)]
 
-    def _had(self, event: Event, other: Event) -> bool:
-        """Return whether the author of `event` had `other` when it wrote."""
-        written = self._written.get(event.event_id)
-        if written is None:
-            return False  # written by the hostile member, whose knowledge is not tracked
-        return any(data == other.data for at, data in written.copy.positions.items() if at < written.position)
+
+def _adds_nothing(write: Event, shown: Event, column: str) -> bool:
+    if write.columns is None:
+        return True
+    return shown.columns is not None and write.columns[column] == shown.columns[column]
+
+
+def _history(writes: Iterable[Event], column: str) -> list[Event]:
+    """Return a row's deletes and its writes to a column, oldest first."""
+    found = [each for each in writes if each.columns is None or column in each.columns]
+    return sorted(found, key=lambda each: each.rank)
+
+
+def _by_row(events: Iterable[Event]) -> dict[Row, list[Event]]:
+    rows = defaultdict[Row, list[Event]](list)
+    for event in events:
+        if names_a_row(event) and not event.is_annotation:
+            rows[event.table, event.key_bytes].append(event)
+    return rows
+
+
+def _table_names(node: Node) -> dict[int, str]:
+    return dict(node.query("SELECT no, name FROM meshnode_tables"))
+
+
+def _shown(node: Node) -> _Shown:
+    names = _table_names(node)
+    stored = node.query("SELECT table_no, key, state FROM meshnode_rows")
+    states = {(names[no], key): row_states.read_state(node, state) for no, key, state in stored}
+    return _Shown(states, {rank for (rank,) in node.query("SELECT rank FROM meshnode_waiting")})
+
+
+def _listed(node: Node) -> Iterator[Contested]:
+    """Yield the contested values in the node's open conflicts."""
+    names = _table_names(node)
+    annotations = {each.rank for each in node.world.watch.books.events.values() if each.is_annotation}
+    with node.running.context.transaction() as tx:
+        conflicts: list[Conflict] = [each for each in conflict_store.read_all(tx) if each.is_open]
+    for each in conflicts:
+        row = names[each.table_no], each.key_bytes
+        if each.column is None:
+            yield from (Contested(row, *cell, by_delete=True) for cell in each.write.value.items())
+        else:
+            # A value that a fork had hidden is signed again in an annotation, which ranks above the winner.
+            loser = min(each.sides, key=lambda side: (side.rank not in annotations, side.rank))
+            yield Contested(row, each.column, loser.value, by_delete=False)

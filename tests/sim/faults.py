@@ -11,12 +11,12 @@ from unittest.mock import patch
 import msgspec
 
 from meshnode.codec.framing import frame
-from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.causality import Concurrency
+from meshnode.engine.apply.ancestry_writer import AncestryWriter
+from meshnode.engine.conflicts.derivation import Derivation
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import inbox
 from meshnode.engine.delivery.staging import FrameStager
-from meshnode.merge.rows import RowMerge
+from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.event import Scalar
 from meshnode.model.hlc import CLOCK_BYTES, ZERO, Rank
 from meshnode.store.delivery import frontier, inbound
@@ -286,17 +286,21 @@ def watermark_over_an_unanswered_request() -> Iterator[None]:
 
 
 @contextmanager
-def repeats_taken_for_news() -> Iterator[None]:
-    """Conflict detection treats a returning event as one that this node had never seen."""
-    with patch.object(Concurrency, "_may_repeat", lambda _self, _rank: False):
+def seen_values_not_named() -> Iterator[None]:
+    """A write does not name the other device's value that it overwrites."""
+    with patch.object(AncestryWriter, "_is_only_author", lambda _self, _table: True):
         yield
 
 
 @contextmanager
-def conflicts_not_recorded() -> Iterator[None]:
-    """A conflict in which this node's value lost is not stored."""
-    add = conflict_store.add
-    with patch.object(conflict_store, "add", lambda tx, new: new.ours.rank > new.theirs.rank and add(tx, new)):
+def late_losers_taken_for_seen() -> Iterator[None]:
+    """A write that arrives after a later one counts as replaced by it."""
+    is_sequential = Derivation._is_sequential
+
+    def is_late_or_sequential(self: Derivation, state: RowState, ranked: Any, cells: Any) -> bool:
+        return max(ranked)[0] < (state.upsert or b"") or is_sequential(self, state, ranked, cells)
+
+    with patch.object(Derivation, "_is_sequential", is_late_or_sequential):
         yield
 
 
@@ -315,7 +319,7 @@ FURTHER: Final[dict[str, Fault]] = {
     "requests never answered": requests_never_answered,
     "groups stand still": groups_stand_still,
     "events not counted": events_not_counted,
-    "conflicts not recorded": conflicts_not_recorded,
-    "repeats taken for news": repeats_taken_for_news,
+    "late losers taken for seen": late_losers_taken_for_seen,
+    "seen values not named": seen_values_not_named,
     "watermark over an unanswered request": watermark_over_an_unanswered_request,
 }

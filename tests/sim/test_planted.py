@@ -36,8 +36,8 @@ CAUGHT_BY: Final[dict[str, tuple[str, tuple[int, ...]]]] = {
     "requests never answered": ("Settled", (1,)),
     "groups stand still": ("HonestGroupsMove", (10, 7)),
     "events not counted": ("CheckIsClean", (1,)),
-    "conflicts not recorded": ("ConflictsTrue", (7,)),
-    "repeats taken for news": ("ConflictsTrue", (1,)),
+    "late losers taken for seen": ("ConflictsTrue", (1,)),
+    "seen values not named": ("ConflictsTrue", (1,)),
     "watermark over an unanswered request": ("WatermarksTrue", (183,)),
 }
 

@@ -26,9 +26,7 @@ SHOWN = 5  # failures shown in full
 # The share of seeds in which an excuse may apply. One that spreads may be hiding a fault.
 RARELY = 0.025
 EXCUSED = {
-    "ConflictsTrue: missing, hostile rival": 0.04,
-    "ConflictsTrue: missing, lost disk": 0.08,
-    "ConflictsTrue: missing, revoked write": 0.09,
+    "ConflictsTrue: the hostile member used a clock twice": 0.16,
     "CursorsBehindPeers: out of scope or revoked": 0.15,
     "CursorsBehindPeers: removed by the receiver": 0.09,
     "WatermarksTrue: author wrote after losing it": 0.16,
@@ -57,7 +55,7 @@ def test_the_fixed_seeds_pass(pytestconfig) -> None:
     # Make sure that the seeds exercised every kind of fault.
     expected = {"crash", "last commit cut", "last commit scribbled", "another disk", "refused write", "lets"}
     expected |= {"retires", "makes", "closed PROTOCOL_ERROR", "closed RETIRED", "live frame", "bundle taken in"}
-    expected |= {"unseen loser"}
+    expected |= {"contested value"}
     assert expected - happened.keys() == set()
     excused = Counter(name.removeprefix(EXCUSE) for each in outcomes for name in each.happened if EXCUSE in name)
     assert {name: seeds for name, seeds in excused.items() if seeds > EXCUSED.get(name, RARELY) * len(FIXED)} == {}
