@@ -126,7 +126,7 @@ class Books:
         return any(each.judge(event.site, event.hlc) in ("role", "retired-signer") for each in self.memberships)
 
     def superseded(self, node: Node, event: Event, awaited: Iterable[bytes] = ()) -> bool:
-        """Return whether the node's events, with the `awaited` ones, make this one redundant (feature `covering`)."""
+        """Return whether the node's events, with the `awaited` ones, make this one redundant."""
         row = (event.table, event.key_bytes)
         held = (self.events[data] for data in {*self.held[node.number].events, *awaited})
         return event.data not in needed_of([event, *(each for each in held if (each.table, each.key_bytes) == row)])

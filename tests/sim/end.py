@@ -6,6 +6,7 @@ The process may crash before any effect. No state here outlives the connection.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from support.store_jobs import Job, Lane, Reply, run_job
 from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.engine.delivery import session_setup
 from meshnode.engine.delivery.peer_filter import PeerFilter
+from meshnode.engine.delivery.relay_watermarks import save_peer_watermarks_untrusted
 from meshnode.engine.members.membership import accept_introduction_untrusted
 from meshnode.errors import CloseCode, MeshError, ProtocolError
 from meshnode.features.clock.recovery import recover_if_confirmed
@@ -34,7 +36,7 @@ from meshnode.sync.effects import (
     SendEvents,
 )
 from meshnode.sync.session import SyncSession
-from meshnode.wire.frames import FEATURE_PROGRESS, BatchFrame, Live, Progress
+from meshnode.wire.frames import BatchFrame, Live, Progress
 from meshnode.wire.stream_state import PATH, CommitResult
 from sim.network import Side
 from sim.schedule import MS, SECOND, Timer
@@ -55,6 +57,7 @@ class End:
         self._timer: Timer | None = None
         self._noticed: dict[str, tuple[int, str]] = {}
         self._noting = False
+        self._has_stored_watermarks = False
         if admitted:
             self._start()
         else:  # if neither side knows the other, both would wait forever
@@ -96,7 +99,7 @@ class End:
 
     def progress(self, frame: Progress) -> None:
         """Send progress reports."""
-        self._carry_out(self.session.send_progress(frame))
+        self._carry_out(self.session.send(frame))
 
     def ask(self) -> None:
         """Send this node's pending requests to the peer."""
@@ -133,7 +136,9 @@ class End:
                     self._note(kind, text)
                 case PeerProgress(frame):
                     self.process.reports.gossip.receive_untrusted(self.peer.site, frame)
-                case PeerWatermarks() | PeerBye():
+                case PeerWatermarks():
+                    self._store_watermarks()
+                case PeerBye():
                     pass
                 case Introduced(records):
                     self._introduce(records)
@@ -180,12 +185,11 @@ class End:
         return job
 
     def _greeted(self, hello: PeerHello) -> None:
-        self.lane = Lane(self.process.context, self.peer.site, PeerFilter.of(hello.hello, hello.scope, hello.features))
+        self.lane = Lane(self.process.context, self.peer.site, PeerFilter.of(hello.hello, hello.scope))
         self._submit("hello", lambda: self._keep(hello), lambda _: None)
         if self.process.node.recovers_clock:
             self._recover_clock(hello)
-        if FEATURE_PROGRESS in hello.features:
-            self.process.reports.gossip.connected(self.peer.site)
+        self.process.reports.gossip.connected(self.peer.site)
         self.process.met.add(self.peer.site)
         self.process.unknown_to.discard(self.peer.site)
         self.process.tell_links()
@@ -203,6 +207,14 @@ class End:
     def _keep(self, greeted: PeerHello) -> None:
         with self.process.context.transaction() as tx:
             session_setup.save_hello(self.process.context, tx, greeted.hello, greeted.clock_offset_ms)
+
+    def _store_watermarks(self) -> None:
+        """Store the peer's watermarks, which end the wait for a changeset whose rest will not come."""
+        context, reported = self.process.context, self.session.drain_peer_watermarks()
+        anew = not self._has_stored_watermarks
+        self._has_stored_watermarks = True
+        store = partial(save_peer_watermarks_untrusted, context, peer=self.peer.site, reported=reported, anew=anew)
+        self._submit("watermarks", lambda: context.transact(store), lambda _: None)
 
     def _introduce(self, records: tuple[bytes, ...]) -> None:
         context, peer = self.process.context, self.peer

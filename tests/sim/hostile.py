@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from support.foreign_bytes import SHAPES, Frame, Site, digest, encode, framed, strictly
 from support.mesh_context import START_MS
-from support.records import site_key
+from support.records import MESH_ID, site_key
 
 from meshnode.errors import CloseCode
-from meshnode.wire.frames import FEATURE_LIVE
+from meshnode.model.ancestry import NODE_FILE
+from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.schema_records import VersionChange, seal_schema_record
+from meshnode.wire.frames import FEATURES
 from sim.chance import Chance
 from sim.lies import Lies
 from sim.network import Host, Side
@@ -21,7 +25,6 @@ from sim.watch import Violation
 if TYPE_CHECKING:
     from sim.world import World
 
-FEATURES: Final = (FEATURE_LIVE,)  # the features that it may advertise
 MANNERS: Final = ("acks", "acks", "acks all as rejected", "never acks", "acks what was not sent", "naks", "acks twice")
 NAKS: Final = 100  # per connection; each can force a new epoch, so unlimited naks would keep the run from settling
 
@@ -37,6 +40,8 @@ class Hostile:
         self.key = site_key(HOSTILE)
         honest = [node.site for node in world.nodes]
         self.lies = Lies(Site(HOSTILE.to_bytes(32, "big")), self.chance.branch("lies"), self.now_ms, honest)
+        announcement = VersionChange(NODE_FILE, None, ZERO, migrated=False, issued=Hlc(START_MS, 0))
+        self.period = seal_schema_record(self.key, MESH_ID, announcement).data
         self.links: dict[int, Liar] = {}
         self._away = False
 
@@ -98,11 +103,11 @@ class Liar:
         self._epoch = self._chance.data(8)
         self._no = 0
         self._naks_left = NAKS
-        self._features = self._chance.some(FEATURES, 0.5)
         self._buffers = {"control": b"", "events": b""}
         hostile.world.note(f"hostile links to {side.peer.number}: {self._manner}")
         self._greet()
         self._show({"t": "open", "epoch": self._epoch, "next": 1})
+        self._offer("records", records=[hostile.period])
         if self._chance.hit(0.6):
             self._offer("batch", events=self._lies.twice(side.peer.number))
         self._wait()
@@ -116,7 +121,7 @@ class Liar:
     def events(self, data: bytes) -> None:
         """Receive bytes from the peer's event stream."""
         for frame, cbor in self._take("events", data):
-            if frame["t"] in ("batch", "live", "records", "answered"):
+            if frame["t"] in ("batch", "live", "offer", "records", "answered"):
                 self._answer(frame, cbor)
             if frame["t"] in ("batch", "live"):
                 self._lies.overheard.extend(frame.get("events", ()))
@@ -132,6 +137,8 @@ class Liar:
         while len(buffer) >= 4 and len(buffer) >= (end := 4 + int.from_bytes(buffer[:4], "big")):
             cbor, buffer = buffer[4:end], buffer[end:]
             frame = strictly(cbor)
+            if "deflated" in frame:
+                frame["events"] = strictly(zlib.decompress(frame.pop("deflated"), -zlib.MAX_WBITS))
             if not SHAPES[frame["t"]](frame):
                 raise Violation("Shapes", f"node {self.side.peer.number} sent no frame of protocol §8: {frame}")
             found.append((frame, cbor))
@@ -191,7 +198,7 @@ class Liar:
                 "wall": now_ms,
                 "hlc": [now_ms, 0],
                 "scope": [],
-                "features": self._features,
+                "features": list(FEATURES),
                 "inbound": inbound,
                 "max_hlc": self._lies.max_hlc(),
             }
@@ -219,7 +226,7 @@ class Liar:
         self._wait()
 
     def _offer_events(self) -> None:
-        kind = "live" if self._features and self._chance.hit(0.3) else "batch"
+        kind = "live" if self._chance.hit(0.3) else "batch"
         self._offer(kind, events=self._lies.events(self.side.peer.number))
 
     def _offer_records(self) -> None:

@@ -54,23 +54,15 @@ class Plan:
     live_backlog: int = LIVE_BACKLOG  # backlog length from which new local events are sent live
     catch_up_backlog: int = CATCH_UP_BACKLOG  # backlog length from which current state is sent first
     declines_history: frozenset[int] = frozenset()  # nodes that ask for no history
-    mixed: bool = False  # whether nodes sometimes advertise fewer features, like older versions
     offer_wait_ms: int = OFFER_WAIT_MS  # how long a relay waits for the author before offering an event
     trouble: tuple[tuple[str, int], ...]  # fault kinds and their counts (`trouble.Trouble`)
     reports: bool = False  # whether nodes exchange progress reports, which never affect delivery
-    always_covering: bool = False  # keep the feature `covering` even in runs that revoke events
     accident: str = ""  # a module of `sim.accidents`
 
     @property
     def compacts(self) -> bool:
         """Whether any node compacts its log."""
         return any(name == "compact" and times for name, times in self.trouble)
-
-    @property
-    def keeps_history(self) -> bool:
-        """Whether a node that widens its scope requests full history rather than a covering set."""
-        names = {name for name, _ in self.trouble}
-        return "change a scope" in names and not TAKES_BACK.isdisjoint(names) and not self.always_covering
 
 
 def plan_of(seed: int, accident: str = "") -> Plan:
@@ -94,7 +86,6 @@ def plan_of(seed: int, accident: str = "") -> Plan:
         sync_us=chance.pick((1 * MS, 5 * MS, 40 * MS)),
         batch_events=bounds.pick((BATCH_EVENTS, BATCH_EVENTS, 1, 3, 12)),
         live_backlog=bounds.pick((LIVE_BACKLOG, LIVE_BACKLOG, 0, 3, 12)),
-        mixed=bounds.hit(0.2),
         offer_wait_ms=bounds.pick((OFFER_WAIT_MS, OFFER_WAIT_MS, 50, 500, 3_000)),
         trouble=(*_trouble(chance), *_bundles(Chance(seed, "bundles"))),
         accident=accident,

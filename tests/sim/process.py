@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from support.mesh_context import START_MS
 from support.store_jobs import Job
 
 from meshnode.engine.apply.local_changes import LocalChange
+from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.delivery.policy import apply_policy
 from meshnode.engine.members.membership import add_records, load_introduction
@@ -90,6 +92,7 @@ class Process:
         self.context = self.engine.context
         if self.node.shown and not self.node.query("SELECT 1 FROM meshnode_records"):
             self.context.transact(lambda tx: add_records(self.context, tx, self.node.shown, peer=None))
+        self.context.transact(partial(ancestry_periods.announce, self.context))
         apply_policy(self.context, Policy(self.node.scope))
         self._introduce_as(self._shown())
         if self.node.world.plan.reports:
@@ -179,7 +182,7 @@ class Process:
             software="sim",
             boot=self._boot,
             scope=self.context.policy.scope.patterns,
-            features=self.node.world.features_of(self.node),
+            wants_history=self.node.number not in self.node.world.plan.declines_history,
             introduce=() if self._is_known_to(peer) else self._introduction,
         )
 

@@ -14,6 +14,7 @@ from typing import Any
 from support.mesh_context import START_MS
 from support.records import FOUNDER, MESH_ID, founding, site_key, vouch
 
+from meshnode.engine.core import ancestry_periods
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.members.membership import add_records
 from meshnode.engine.schema.registry import TableSpec
@@ -83,6 +84,7 @@ def _database(number: int, records: Sequence[bytes]) -> bytes:
             incarnation=bytes([number]) * 16,
         )
         engine.context.transact(lambda tx: add_records(engine.context, tx, records, peer=None))
+        engine.context.transact(lambda tx: ancestry_periods.announce(engine.context, tx))
         engine.register_table(NOTES)
         engine.close()
         return path.read_bytes()

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 from support.store_jobs import Job
 
 from meshnode.sync.effects import Commit
-from meshnode.wire.frames import FEATURE_COVERING
 from sim.books import Books
 from sim.network import Side
 
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
 
 EXCUSE: Final = "excuse: "  # the prefix of their counts in `happened`
 
-_ASIDE: Final = ("open link", "hello", "introduction", "outstanding", "ask own history", "notices")
+_ASIDE: Final = ("open link", "hello", "introduction", "outstanding", "ask own history", "notices", "watermarks")
 """Jobs that do not change the log."""
 
 
@@ -90,8 +89,7 @@ class Watch:
 
     def booted(self, node: Node) -> None:
         self.books.reread(node)
-        if FEATURE_COVERING in node.world.features:
-            self.books.thinned |= node.dropped
+        self.books.thinned |= node.dropped
         for checker in self._checkers:
             checker.booted(node)
 

@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from meshnode.wire.frames import FEATURE_COVERING, FEATURE_PROGRESS, FEATURES, NO_HISTORY
 from sim import accidents
 from sim.bundles import Bundles
 from sim.chance import Chance
@@ -118,18 +117,6 @@ class World:
     def has_strangers(self) -> bool:
         """Whether any member writes to unknown tables."""
         return self.hostile is not None
-
-    @property
-    def features(self) -> tuple[str, ...]:
-        """The features that honest members may advertise."""
-        optional = {FEATURE_COVERING: not self.plan.keeps_history, FEATURE_PROGRESS: self.plan.reports}
-        return tuple(each for each in FEATURES if optional.get(each, True))
-
-    def features_of(self, node: Node) -> tuple[str, ...]:
-        """Return a node's features for this boot. Mixed runs vary them to simulate upgrades and downgrades."""
-        if not self.plan.mixed:
-            return (*self.features, NO_HISTORY) if node.number in self.plan.declines_history else self.features
-        return tuple(self.chance.branch(f"features {node.number} {node.boots}").some(self.features, 0.6))
 
     def note(self, text: str) -> None:
         """Add a line to the trace."""

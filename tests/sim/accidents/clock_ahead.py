@@ -25,7 +25,7 @@ EXCLUDED = {
 
 
 def adapt(plan):
-    return replace(plan, mixed=False, trouble=tuple(each for each in plan.trouble if each[0] not in EXCLUDED))
+    return replace(plan, trouble=tuple(each for each in plan.trouble if each[0] not in EXCLUDED))
 
 
 def schedule(world):

@@ -45,8 +45,7 @@ def _removed(node, why):
 
 
 def _adapt(plan):
-    # Without the feature `offer`, a node's own events come back only from its direct peers.
-    return replace(plan, trouble=tuple((dict(plan.trouble) | EXTRA_TROUBLE).items()), mixed=False, always_covering=True)
+    return replace(plan, trouble=tuple((dict(plan.trouble) | EXTRA_TROUBLE).items()))
 
 
 ACCIDENT = Accident(

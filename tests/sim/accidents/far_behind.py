@@ -67,10 +67,8 @@ def _gaps(node, reason):
 def _adapt(plan):
     trouble = tuple((dict(plan.trouble) | EXTRA_TROUBLE).items())
     declines = frozenset(range(2, 9)) if plan.bursts % 2 == 0 else frozenset()
-    # Without the feature `offer`, a node's own events come back only from its direct peers.
-    mixed = plan.mixed and not declines
     live = plan.live_backlog if plan.members > 3 else LIVE_BACKLOG  # live frames would carry most of a short log
-    return replace(plan, trouble=trouble, catch_up_backlog=2, declines_history=declines, mixed=mixed, live_backlog=live)
+    return replace(plan, trouble=trouble, catch_up_backlog=2, declines_history=declines, live_backlog=live)
 
 
 def _schedule(world):

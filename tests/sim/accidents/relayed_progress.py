@@ -20,7 +20,7 @@ def chain(plan):
     members = max(plan.members, 3)
     edges = (*pairwise(range(1, members + 1)), *(edge for edge in plan.edges if HOSTILE in edge))
     weather = dict.fromkeys(edges, plan.weather[plan.edges[0]])
-    return replace(plan, members=members, edges=edges, weather=weather, mixed=False, reports=True)
+    return replace(plan, members=members, edges=edges, weather=weather, reports=True)
 
 
 def schedule(world):
