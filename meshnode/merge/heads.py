@@ -19,7 +19,7 @@ the cell keeps B although C's event has the higher rank.
 
 Inclusion is transitive, so the result is the same for any set of events that has the heads. That lets every device
 agree, whatever it has compacted. A write without ancestry counts as including all earlier ones, and is never listed as
-a loser; `engine/conflicts/row_detection.py` infers its conflicts instead.
+a loser; `engine/conflicts/without_ancestry.py` stores its conflicts instead.
 """
 
 from __future__ import annotations

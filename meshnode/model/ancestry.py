@@ -350,7 +350,7 @@ def _checked_ranges(others: _Bounds) -> Ranges:
 class Periods:
     """Tells which events have ancestry, from the signed announcements with which members begin their periods.
 
-    A period has no ancestry if its announcement `waits_for` a member whose release cannot read it.
+    Earlier releases signed periods without ancestry: one that `waits_for` members, and what follows one that `ends`.
     """
 
     def __init__(self, announcements: Sequence[Published[VersionChange]] = ()) -> None:

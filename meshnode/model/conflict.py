@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from enum import Enum, StrEnum
+from enum import StrEnum
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
-from meshnode.model.blobs import LargeValue, reference_in
+from meshnode.model.blobs import LargeValue
 from meshnode.model.event import Cell
 from meshnode.model.hlc import Hlc, Rank, rank_bytes
 
@@ -39,20 +39,12 @@ WrittenValue: TypeAlias = "Cell | dict[str, Cell]"
 """A cell's value. In a write/delete conflict, the written columns, or None for the delete."""
 
 
-class Relation(Enum):
-    """The causal relation between two events from different sites."""
-
-    SEQUENTIAL = "sequential"  # one author had seen the other's event
-    CONCURRENT = "concurrent"  # neither had
-    UNKNOWN = "unknown"  # the stored evidence is inconclusive
-
-
 class Status(StrEnum):
     OPEN = "open"
     ACKNOWLEDGED = "acknowledged"  # the user has seen it and left the value unchanged
     RESOLVED = "resolved"  # superseded by a write whose author had seen both sides
-    WITHDRAWN = "withdrawn"  # the writes were not concurrent, or one of them was revoked
-    # Tracked, but not a matter for the user yet: both wrote the same value, or a merge rule has yet to be tried.
+    WITHDRAWN = "withdrawn"  # one of the writes was revoked
+    # Tracked, but not a matter for the user yet: a merge rule has yet to be tried, or changes are still arriving.
     UNLISTED = "agreed"  # released databases store this value
 
 
@@ -148,11 +140,6 @@ def conflict_id(schema: str, table: str, key_bytes: bytes, column: str | None, o
     """
     pair = sorted((one[EVENT_ID_OF_RANK], other[EVENT_ID_OF_RANK]))
     return blake3_256(cbor.encode([schema, table, key_bytes, column, *pair]))[:ID_BYTES]
-
-
-def has_reference(value: WrittenValue) -> bool:
-    """Return whether a value is, or contains, a large value or an attachment."""
-    return any(map(reference_in, value.values() if isinstance(value, dict) else [value]))
 
 
 def same_value(one: Any, other: Any) -> bool:

@@ -221,9 +221,7 @@ class Sender:
         self._unsettled.popleft()
         self._settled_no, self._settled_digest = ack.no, ack.digest
         self._window.settled(ack.no, now_ms, more=self._has_backlog)
-        self._acks.append(
-            Settlement(ack.no, ack.digest, tuple(ack.rejected), ack.wanted or (), ack.hlc, dropped=ack.dropped)
-        )
+        self._acks.append(Settlement(ack.no, ack.digest, tuple(ack.rejected), ack.wanted or (), ack.dropped))
         self._reopened_at = None  # progress lifts the rate limit on reopening
         self._watermarks_blocked = False
         if ack.rejected and not oldest.live:  # rejected live events return with the backlog

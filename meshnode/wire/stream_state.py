@@ -81,7 +81,6 @@ class Settlement(msgspec.Struct, frozen=True):
     digest: bytes
     rejected: tuple[int, ...]
     wanted: tuple[int, ...] = ()
-    hlc: Hlc | None = None  # the peer's clock after it committed the frame
     dropped: int = 0  # the number of events that the peer discarded
 
 

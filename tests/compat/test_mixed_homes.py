@@ -1,6 +1,7 @@
 """A mesh of 0.5.0 that had a member on an earlier build loses nothing once all devices are upgraded."""
 
 import asyncio
+from contextlib import ExitStack
 from dataclasses import dataclass
 
 import pytest
@@ -38,13 +39,20 @@ def old(tmp_path):
     return tmp_path / "old"
 
 
+def sync_notes(*homes):
+    """Run the nodes until they have the same notes. Their other tables may differ."""
+    devices = host, *guests = [Device(home) for home in homes]
+    with host.running() as address, ExitStack() as running:
+        for guest in guests:
+            running.enter_context(guest.running(address))
+        until(lambda: len({device.run("digest", "notes") for device in devices}) == 1, 20)
+        host.run("wait", "--live", "--timeout", 20)
+
+
 @pytest.fixture
 def edited_apart(unpack, desk, old, tmp_path):
     unpack("concurrent-edits")
-    devices = host, *guests = [Device(home) for home in (desk, old, tmp_path / "laptop")]
-    with host.running() as address, guests[0].running(address), guests[1].running(address):
-        until(lambda: len({device.run("digest", "notes") for device in devices}) == 1, 20)
-        host.run("wait", "--all", "--timeout", 20)
+    sync_notes(desk, old, tmp_path / "laptop")
 
 
 def test_concurrent_edits_without_ancestry_are_listed(edited_apart, desk):
@@ -54,6 +62,29 @@ def test_concurrent_edits_without_ancestry_are_listed(edited_apart, desk):
         if each["column"] == "title"
     }
     assert (listed["newer"], listed["mixed"]) == ({"desk", "laptop"}, {"desk", "old"})
+
+
+def test_edits_after_the_upgrade_conflict_although_a_member_was_never_upgraded(unpack, desk, tmp_path):
+    unpack("concurrent-edits")
+    laptop = tmp_path / "laptop"
+    for home in (desk, laptop):
+        done(home, "put", "notes", "id=mixed", f"body={home.name}")
+    sync_notes(desk, laptop)
+    at_desk, at_laptop = ([each for each in conflicts(home) if each["column"] == "body"] for home in (desk, laptop))
+    assert [(each["ours"]["value"], each["theirs"]["value"], each["certainty"]) for each in at_desk] == [
+        ("desk", "laptop", "certain")
+    ]
+    assert [each["id"] for each in at_laptop] == [at_desk[0]["id"]]
+
+
+def test_a_decision_closes_a_conflict_without_ancestry_for_both_authors(edited_apart, desk, tmp_path):
+    laptop = tmp_path / "laptop"
+    (conflict,) = (each for each in conflicts(laptop) if each["key"] == {"id": "newer"})
+    done(laptop, "conflicts", "resolve", conflict["id"], "--prefer", "desk")
+    sync_notes(desk, laptop)
+    for home in (desk, laptop):
+        assert [each for each in conflicts(home) if each["key"] == {"id": "newer"}] == []
+        assert {row["id"]: row["title"] for row in ask(home, "rows", "notes")}["newer"] == "desk"
 
 
 def test_a_table_that_the_member_lacked_arrives(edited_apart, old):

@@ -1,5 +1,6 @@
 """Statements that turn a current database into one of an earlier format."""
 
+import re
 import sqlite3
 from contextlib import closing
 
@@ -9,7 +10,14 @@ from meshnode.store.sqlite import layouts, stored_bases, stored_keys, stored_sta
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.formats import MIGRATIONS
 
+_DROPPED_IN_17 = "taken", "repeats", "old_members", "conflicts_possible"
+BACK_TO_FORMAT_16 = tuple(
+    each
+    for each in "".join(MIGRATIONS[:16]).split(";\n")
+    if any(re.search(rf"CREATE (TABLE|INDEX) meshnode_{name} ", each) for name in _DROPPED_IN_17)
+)
 BACK_TO_FORMAT_14 = (  # with adopted files, `lengthen` first
+    *BACK_TO_FORMAT_16,
     "ALTER TABLE meshnode_changesets DROP COLUMN sender",
     *(f"DROP TABLE {name}" for name in layouts.TABLES),
 )

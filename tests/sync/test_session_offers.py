@@ -205,7 +205,7 @@ def test_hurry_makes_all_offers_due() -> None:
 
 def test_the_ack_of_an_offer_settles_it_with_what_is_wanted() -> None:
     job = advance(in_flight(AN_OFFER, OFFERED).control_untrusted(ack(AN_OFFER, wanted=(0, 1)), NOW))
-    assert job.settled == (Settlement(1, AN_OFFER.digest, (), (0, 1), Hlc(NOW, 0)),)
+    assert job.settled == (Settlement(1, AN_OFFER.digest, (), (0, 1)),)
 
 
 @pytest.mark.parametrize(

@@ -91,7 +91,7 @@ class ConflictCounts(View, frozen=True, kw_only=True):
     """The numbers of unresolved conflicts."""
 
     certain: int = 0
-    possible: int = 0  # acknowledgements do not show whether the writes were concurrent
+    possible: int = 0  # a write by an older release does not say whether its author had seen the other
     cards: int = 0  # those that share a card count as one
 
     @property

@@ -34,7 +34,7 @@ class ConflictView(View, frozen=True, kw_only=True):
     theirs: SideView
     shown: str  # the current value: "ours", "theirs", or "neither" after a later write
     other: Value = None  # the current value if `shown` is "neither"; null if too large for the listing
-    certainty: str  # "certain", or "possible" if acknowledgements are inconclusive
+    certainty: str  # "certain", or "possible" if the later write does not say what its author had seen
     status: str  # open, acknowledged, resolved, withdrawn
     reason: str = ""  # why it was closed
     recorded_ms: int

@@ -310,7 +310,7 @@ class AncestryWriter:
         claims = {column: self._claim(row, heads, column, writes) for column, writes in seen.items()}
         if is_delete and KEY_ONLY not in view.stale:
             _include_key_writes(claims)
-        for name, sides in self._inferred_sides(row, view):
+        for name, sides in self._stored_sides(row, view):
             claim = claims.get(name) or self._claim(row, heads, name, [])
             claims[name] = replace(claim, others=claim.others | sides)
         self._add_parents(claims, row, heads, change, seen)
@@ -343,8 +343,8 @@ class AncestryWriter:
             elif row.state.exists and (view.edits is None or name in view.edits):  # a user's edit
                 claims[name] = replace(claims[name], parents=_parents_of_edit(heads, name, view))
 
-    def _inferred_sides(self, row: _Row, view: View) -> Iterator[tuple[str, Ranges]]:
-        """Yield the column and both writes of each conflict that this change resolves and that predates ancestry.
+    def _stored_sides(self, row: _Row, view: View) -> Iterator[tuple[str, Ranges]]:
+        """Yield the column and both writes of each conflict that this change resolves and that is not derived.
 
         Including both writes in the claim tells the other author's device to close the conflict too.
         """

@@ -26,7 +26,6 @@ from meshnode.engine.apply.changesets import count_arrivals
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.apply.validation import APPLIED, EventValidator
 from meshnode.engine.apply.watermark_tracker import Signer, Target, WatermarkTracker
-from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.core import own_pauses
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import StreamCompleteness
@@ -105,16 +104,9 @@ class IngestBatch:
         self._watermarks = WatermarkTracker(context, tx, completeness)
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
         self._counts_changesets = peer is not None or (bool(tx.adopted) and not captured)
-        detector = ConflictDetector(context, tx, local=peer is None, captured=captured)
         local = peer is None and not states_only
         self.rows = Materializer(
-            context,
-            tx,
-            states_only=states_only,
-            local=local,
-            stage=stage,
-            after_gap=completeness.after_gap,
-            detector=detector,
+            context, tx, states_only=states_only, local=local, stage=stage, after_gap=completeness.after_gap
         )
         self._log: list[event_log.NewEvent] = []
         self._held: Counter[tuple[int, int]] = Counter()  # events, by site number and table number
@@ -262,9 +254,6 @@ class IngestBatch:
             held.add_held(self._tx, {group: (n, self._held_bytes[group]) for group, n in self._held.items()})
         if self._receipts:
             held.save_receipts(self._tx, self._receipts)
-        if self._peer is not None:
-            # If the peer sent back this device's own events, conflict detection must not treat them as new writes.
-            self._validator.record_own_returned()
         completed = {}
         if self._counts_changesets:
             completed = count_arrivals(self._context, self._tx, self._log, self._peer, self._stage)

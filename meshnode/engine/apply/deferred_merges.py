@@ -6,7 +6,6 @@ from typing import Final
 
 from meshnode.engine.apply.changesets import end_hopeless
 from meshnode.engine.apply.materialize import Materializer
-from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.core.context import Context
 from meshnode.model.blobs import REFERENCE_SUFFIX, LargeValue
 from meshnode.store.blobs import content, references, waiting_rows
@@ -43,7 +42,7 @@ def release(context: Context, tx: Tx, stage: Stage | None = None) -> bool:
     """Merge the events that need not wait any longer. Return whether rows with large values remain to be merged."""
     if not waiting_rows.exist(tx):
         return False
-    materializer = Materializer(context, tx, stage=stage, detector=ConflictDetector(context, tx, local=False))
+    materializer = Materializer(context, tx, stage=stage)
     return materializer.write_released(context.env.wall_ms())
 
 

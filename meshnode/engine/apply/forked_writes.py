@@ -21,7 +21,7 @@ from meshnode.engine.apply.local_changes import EVERYTHING, UNSEEN, LocalChange,
 from meshnode.engine.apply.local_writes import is_writer, write_captured
 from meshnode.engine.conflicts.derivation import id_of
 from meshnode.engine.core import own_pauses
-from meshnode.engine.core.ancestry_periods import periods, resumed_at, writes_ancestry
+from meshnode.engine.core.ancestry_periods import periods, resumed_at
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.merge.heads import Clash, Kind, RowHeads, Write
@@ -235,7 +235,7 @@ def _sign_or_report(context: Context, tx: Tx, entry: TableEntry, change: LocalCh
     """
     # A lost value travels under a longer column name, which must still fit the limit on names.
     names_fit = all(fits_reference(lost_name(name)) for name in change.lost or ())
-    if is_writer(context) and names_fit and writes_ancestry(context, tx):
+    if is_writer(context) and names_fit:
         write_captured(context, tx, [(context.env.wall_ms(), change)])
     else:
         sample = f"two copies of this device wrote row {key_text(change.key)}: `meshnode history` shows both values"

@@ -199,9 +199,6 @@ def _with_ancestry(
     so it may be preceded by an annotation event that does.
     """
     for own_range, run in by_own_range(context, tx, changes):
-        if own_range is None:  # this site writes no ancestry, for example while a member runs an old release
-            yield from run
-            continue
         writer = AncestryWriter(context, tx, own_range, default_view)
         while page := list(islice(run, BATCH_EVENTS)):
             if rewritten := writer.rewrite([change for _, change in page]):

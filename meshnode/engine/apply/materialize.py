@@ -27,16 +27,13 @@ from meshnode.engine.apply import early_edits
 from meshnode.engine.apply.merge_gate import MergeGate, Ranked
 from meshnode.engine.apply.uniform_upserts import UniformUpserts, find_uniform
 from meshnode.engine.conflicts.derivation import Derivation
-from meshnode.engine.conflicts.detection import ConflictDetector
-from meshnode.engine.conflicts.row_detection import Applied
+from meshnode.engine.conflicts.without_ancestry import Arrivals
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS, MIB, SCHEMA_DRIFT_MS
 from meshnode.merge.rows import RowMerge, RowState, pack_upserted
 from meshnode.model.event import Cell, Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
-from meshnode.model.schema_records import MergeRule
-from meshnode.model.tokens import without_internal
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import changes, changesets, held, notices
 from meshnode.store.log.changes import RowEffect
@@ -72,17 +69,16 @@ class Materializer:
         local: bool = False,
         stage: Stage | None = None,
         after_gap: bool = False,
-        detector: ConflictDetector | None = None,
     ) -> None:
         self._context = context
         self._tx = tx
-        self._detector = detector
         self._replay = replay  # a replay: ignored columns have already been counted
         self._states_only = states_only  # the tables already have these values
         self._local = local  # the events are being written on this device
         self._stage = stage  # of the catch-up that brought the events
+        self._has_arrived = not (replay or states_only or local)  # the events come from peers, and are new to the rows
         # Whether an edit may have overtaken its row. The current state lacks only writes that are superseded.
-        self._may_be_early = not (replay or states_only or local or stage is Stage.STATE)
+        self._may_be_early = self._has_arrived and stage is not Stage.STATE
         self._after_gap = after_gap  # their authors' earlier events may be missing
         self._has_references = False
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
@@ -149,8 +145,6 @@ class Materializer:
 
     def _finish(self, now_ms: int) -> None:
         changes.append(self._tx, self._changes)
-        if self._detector is not None:
-            self._detector.finish()
         if self._ignored:
             held.count_ignored(self._tx, self._ignored, now_ms)
             self._note_drift(now_ms)
@@ -162,13 +156,8 @@ class Materializer:
         if self._may_be_early:
             early_edits.report_partial(self._context, self._tx, destination, events, states)
         Derivation(self._context, self._tx, entry, destination, local=self._local).add_events(events, states)
-        # `Derivation` finds conflicts from ancestry. The detector infers them for events that have none.
-        if states and (detector := self._detector):
-            for key_bytes, ranked in events.items():
-                if key_bytes in states and detector.may_conflict(
-                    destination.no, key_bytes, states[key_bytes][0], ranked
-                ):
-                    detector.add(entry, key_bytes, states[key_bytes][0], _conflict_candidates(destination, ranked))
+        if states and self._has_arrived:
+            Arrivals(self._context, self._tx, destination, self._positions).compare(events, states)
         old = None  # once read, these values may be overwritten
         uniform = None if self._states_only else find_uniform(destination, events, states)
         if uniform and all(each.event.event_id in self._positions for each in uniform.winners):
@@ -373,20 +362,6 @@ class Materializer:
         if _may_be_partial(entry, write.merge.state):
             sample = f"{row} was recreated and may lack values before the history cutoff {clock_text(entry.horizon)}"
             self._context.record_notice(self._tx, "partial", None, sample, table=entry.text)
-
-
-def _conflict_candidates(destination: ReplicatedTable, ranked: Ranked) -> Applied:
-    """Return each write's rank and the cells that can conflict, or None for a delete.
-
-    That excludes internal and unknown columns, those whose merge rule lets the latest write win silently, and
-    annotation events, which change no value.
-    """
-
-    def reduced(columns: Mapping[str, Cell]) -> dict[str, Cell]:
-        cells = without_internal(destination.accepted(columns))
-        return {name: each for name, each in cells.items() if destination.merge_rules.get(name) is not MergeRule.LATEST}
-
-    return [(rank, event.columns and reduced(event.columns)) for rank, event in ranked if not event.is_annotation]
 
 
 def report_lost_row(context: Context, tx: Tx, destination: ReplicatedTable, write: MergedRow) -> None:

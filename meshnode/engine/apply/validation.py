@@ -21,7 +21,7 @@ from meshnode.model.origin_keys import ORIGIN, may_sign, without_origin
 from meshnode.model.policy import NEVER
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import ValidationResult, Verdict
-from meshnode.store.log import event_log, held, replay_bounds, watermarks
+from meshnode.store.log import event_log, held, watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
@@ -164,12 +164,6 @@ class EventValidator:
         for signer in self._signers.values():
             if signer.newest is not None and signer.appended:
                 self._context.newest.observe(signer.no, signer.newest)
-
-    def record_own_returned(self) -> None:
-        """Mark this node's events that a peer returned, so that conflict detection does not treat them as new."""
-        own = self._signers.get(self._context.site)
-        if own is not None and own.appended:
-            replay_bounds.record(self._tx, own.no, max(own.appended))
 
     def is_known(self, event: Event, signer: Signer) -> bool:
         """Return whether the event is already in this batch or in the log (SSP/1 §12, step 4)."""

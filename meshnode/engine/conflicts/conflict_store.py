@@ -3,12 +3,11 @@
 | Conflict | Stays |
 |---|---|
 | Between events, derived | As long as it follows from ancestry |
-| Between events, inferred or no longer derived | Within limits per remote site and in total; closed ones go first |
+| Between events, not derived | Within limits per remote site and in total; closed ones go first |
 | With a `Detail`: of an adopted file, or between origins | Until long after it is resolved: it may have the only copy |
 
-A conflict is *unlisted* (stored as 'agreed') while its values are equal, a merge has yet to be tried, or its hidden
-row waits for changes that are still arriving. Each row has the sequence number of its last change, from which a
-subscriber can resume.
+A conflict is *unlisted* (stored as 'agreed') while a merge has yet to be tried, or its hidden row waits for changes
+that are still arriving. Each row has the sequence number of its last change, from which a subscriber can resume.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from meshnode.model.conflict import conflict_id as derive_id
 from meshnode.model.hlc import RANK_BYTES, Rank
 from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
+from meshnode.store.sqlite.database import Queryable, Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.renames import with_current_names
@@ -73,8 +72,7 @@ def _insert(tx: Tx, conflict: Conflict, if_known: str) -> bool:
         # None if the value is too large or unavailable; `cells` then says which events have the values.
         our_value, their_value = map(_packed, conflict.sides)
         own = {"our_value": our_value, "their_value": their_value}
-        own |= {"position": conflict.position, "their_no": conflict.their_no}
-        own["cells"] = _packed_cells(conflict.cells) if conflict.derived or our_value is None else None
+        own |= {"position": conflict.position, "their_no": conflict.their_no, "cells": _packed_cells(conflict.cells)}
     else:  # its detail has the values whole
         own = {"detail": encode_detail(conflict.detail), "rival": conflict.detail.rival}
         own |= {"active": conflict.effect.value, "position": 0, "their_no": 0}
@@ -158,11 +156,6 @@ def joined_with(tx: Queryable, conflict_id: bytes) -> list[Conflict]:
     return select(tx, "joined = ?", conflict_id)
 
 
-def mark_certain(tx: Tx, conflict_id: bytes) -> None:
-    """Record that neither author had seen the other's event."""
-    _change(tx, conflict_id, "certain = 1")
-
-
 def mark_changed(tx: Tx, conflict_id: bytes) -> None:
     """Tell subscribers that a conflict's row has changed."""
     tx.execute("UPDATE meshnode_conflicts SET change = ? WHERE id = ?", (_next_change(tx), conflict_id))
@@ -204,13 +197,6 @@ def open_ranks(tx: Queryable) -> list[tuple[bytes, int, Rank, Rank]]:
 def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:
     """Yield the table number and key of each row with a watched conflict that is not derived."""
     yield from tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE watched = 1 AND NOT derived")
-
-
-def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[EventConflict]:
-    """Return the unconfirmed conflicts between a site and our events in a range of log positions."""
-    of_site = "certain = 0 AND watched = 1 AND their_no = ?"
-    exist = fetch_cached(tx, f"SELECT 1 FROM meshnode_conflicts WHERE {of_site} LIMIT 1", (their_no,))  # noqa: S608
-    return event_conflicts(tx, f"{of_site} AND position BETWEEN ? AND ?", their_no, first, last) if exist else []
 
 
 def get(tx: Queryable, conflict_id: bytes) -> Conflict | None:
@@ -277,7 +263,7 @@ def open_per_row(tx: Queryable) -> dict[RowId, int]:
 
 
 def of_sites(tx: Queryable, sites: Iterable[bytes]) -> list[Conflict]:
-    """Return the watched, inferred conflicts that involve any of these sites."""
+    """Return the watched conflicts that are not derived and involve any of these sites."""
     wanted = frozenset(sites)
     found = select(tx, "watched = 1 AND NOT derived")
     return [each for each in found if each.ours.site in wanted or each.theirs.site in wanted]

@@ -25,10 +25,10 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from meshnode.engine.conflicts import conflict_store, repeats, revoked_shares
+from meshnode.engine.conflicts import conflict_store, repeats, revoked_shares, stored_conflicts
 from meshnode.engine.conflicts.conflict_store import OVERWRITTEN, WRITTEN_HERE
-from meshnode.engine.conflicts.detection import WatchedRows, trim_conflicts
 from meshnode.engine.conflicts.records import Conflict, EventConflict
+from meshnode.engine.conflicts.stored_conflicts import WatchedRows
 from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError
@@ -57,7 +57,7 @@ def id_of(entry: TableEntry, key: bytes, clash: Clash) -> bytes:
 
 
 def claimed_column(table: ReplicatedTable, conflict: Conflict) -> str:
-    """Return the column whose claim must include both sides to resolve an inferred conflict.
+    """Return the column whose claim must include both sides to resolve a conflict that is not derived.
 
     That is the column's current name, or KEY_ONLY for a conflict with a delete.
     """
@@ -97,7 +97,7 @@ class Derivation:
         if self._table.merged_columns or has_retired:  # any column can have a write-back
             revoked_shares.check_events(self._context, self._tx, self._table, self._reader, events)
         saved_ranks = row_heads.load(self._tx, self._table.no, list(before))
-        # None of the events has ancestry, so `detection.py` infers their conflicts instead.
+        # None of the events has ancestry, so `without_ancestry.py` compares them instead.
         if not (saved_ranks or has_claims) and all(self._periods.start(each) is None for each in plain_ranks):
             return
         # An event may arrive after the write that replaced it. The winner's ancestry then says if it had been seen.
@@ -105,9 +105,10 @@ class Derivation:
         cells = event_log.ancestry_cells(self._tx, {rank for state in newer_states for rank in state.ranks()})
         for key, ranked in events.items():
             state = before[key][0] if key in before else RowState()
-            if key in saved_ranks or not (self._is_one_run(state, ranked) or self._is_sequential(state, ranked, cells)):
+            may_end_conflict = key in saved_ranks or self._has_stored_conflict(key)
+            if may_end_conflict or not (self._is_one_run(state, ranked) or self._is_sequential(state, ranked, cells)):
                 self._derive(key, state, saved_ranks.get(key), [event for _, event in ranked])
-        self._trim()
+        stored_conflicts.trim(self._context, self._tx, self._sites_to_trim)
 
     def rebuild(self, states: Mapping[bytes, RowState]) -> None:
         """Derive rows from their whole history, after events were taken back or the table has changed."""
@@ -115,10 +116,9 @@ class Derivation:
         if states:
             self._continue_sole_run([])  # the table no longer counts as one run
         saved_ranks = row_heads.load(self._tx, self._table.no, list(states))
-        if self._periods.latest:  # otherwise no member writes ancestry
-            for key, state in states.items():
-                self._derive(key, state, saved_ranks.get(key), [])
-        self._trim()
+        for key, state in states.items():
+            self._derive(key, state, saved_ranks.get(key), [])
+        stored_conflicts.trim(self._context, self._tx, self._sites_to_trim)
 
     def _derive_again(self, without: Container[bytes]) -> None:
         """Derive the other rows that have several heads, because a column that seemed to be a flag is a count."""
@@ -213,15 +213,18 @@ class Derivation:
             self._save_ranks(key, state, saved_ranks, heads, clashes)
             mergeable = self._mergeable(key, state, heads, clashes)
             self._store_clashes(key, clashes, mergeable, new)
-            self._end_inferred(key, heads)
+            self._end_decided(key, heads)
             self._queue_for_merging(key, heads, mergeable)
         except (CorruptStateError, EnvelopeError) as error:  # must not block the events
             self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=self._entry.text)
 
-    def _end_inferred(self, key: bytes, heads: RowHeads) -> None:
-        """End the row's inferred conflicts that a device has resolved, as shown by a head that includes both sides."""
-        if (self._table.no, hash(key)) not in self._context.cache(WatchedRows).rows(self._tx):
-            return  # the row has no inferred conflict that could end
+    def _has_stored_conflict(self, key: bytes) -> bool:
+        return (self._table.no, hash(key)) in self._context.cache(WatchedRows).rows(self._tx)
+
+    def _end_decided(self, key: bytes, heads: RowHeads) -> None:
+        """End the row's stored conflicts that a device has resolved, as shown by a head that includes both sides."""
+        if not self._has_stored_conflict(key):
+            return
         for conflict in conflict_store.watched(self._tx, self._table.no, key):
             column = claimed_column(self._table, conflict)
             sides = (conflict.ours.rank, conflict.theirs.rank)
@@ -317,20 +320,17 @@ class Derivation:
     def _end_derived(self, key: bytes, conflicts: Iterable[EventConflict], new: Sequence[Event]) -> None:
         """End conflicts that no longer follow from ancestry after the `new` events.
 
-        A write without ancestry counts as including both sides, but in an adopted table it may come from an application
-        that never showed the loser. The conflicts then stay open, and inference decides when they end.
+        A write without ancestry counts as including both sides, but nothing shows that its author had seen the loser.
+        The conflicts then stay open, as stored ones.
         """
         tx = self._tx
-        loser_may_be_unseen = self._table.no in self._context.adopted and any(
-            each.ancestry is None and self._periods.start(each.rank) is None for each in new
-        )
+        loser_may_be_unseen = any(each.ancestry is None and self._periods.start(each.rank) is None for each in new)
         # A conflict under a merge rule is unlisted until it is merged. These stay open, so list them.
         if loser_may_be_unseen:
             conflict_store.open_unmerged(tx, self._table.no, key)
         for each in conflicts:
             conflict_store.stop_deriving(tx, each.id)
             self._sites_to_trim.add(each.their_no)
-            # Inference looks for ended conflicts only in `WatchedRows`.
             if each.watched and loser_may_be_unseen:
                 self._context.cache(WatchedRows).rows(tx).add((self._table.no, hash(key)))
             elif each.watched:
@@ -364,11 +364,6 @@ class Derivation:
             recorded_ms=context.env.wall_ms(),
             derived=True,
         )
-
-    def _trim(self) -> None:
-        """Enforce the conflict store's limits for the sites with conflicts that are no longer derived."""
-        if self._sites_to_trim:
-            trim_conflicts(self._context, self._tx, self._sites_to_trim, {})
 
 
 def _events_of(conflict: EventConflict) -> tuple[object, ...]:

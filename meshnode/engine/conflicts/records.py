@@ -97,7 +97,7 @@ class _Record(ABC):
 
     @property
     def cells(self) -> Mapping[str, Rank]:
-        """The event of each cell in conflict with a delete. Inferred conflicts store these only in place of values."""
+        """The event of each cell in conflict with a delete. Older conflicts have these only in place of values."""
         return self.ours.cells or self.theirs.cells or {}
 
 
@@ -107,10 +107,10 @@ class EventConflict(_Record):
 
     position: int = 0  # of our event in the log
     their_no: int = 0  # site number of the author of `theirs`
-    certain: bool = True  # False if that author may have seen our write
+    certain: bool = True  # False if that author may have seen our write, which only an old event leaves open
     reason: str = ""  # why it was closed
     watched: bool = False  # a later write to the row may still end it
-    derived: bool = False  # it follows from ancestry, rather than from acknowledgements
+    derived: bool = False  # it follows from ancestry, so every device with its events has it
 
     between_events: ClassVar[Literal[True]] = True
     active: ClassVar = False
@@ -128,7 +128,7 @@ class EventConflict(_Record):
     def identifying_ranks(self, entry: TableEntry) -> tuple[Rank, Rank] | None:
         """Return the two ranks from which the ID was computed, or None if the record is damaged.
 
-        An inferred conflict's ID uses both sides. A derived one's uses one side twice, because the other may change.
+        A derived conflict's ID uses one side twice, because the other may change. Any other's uses both sides.
         """
         ours, theirs = self.ours.rank, self.theirs.rank
         subject = entry.schema, entry.name, self.key_bytes, self.column

@@ -43,7 +43,7 @@ from msgspec.structs import replace
 from meshnode.errors import CorruptStateError
 from meshnode.limits import REQUESTS_PER_PEER
 from meshnode.model.scope import WILDCARD
-from meshnode.store.delivery import ack_history, backfills, bundles, inbound, outbound_stream, resend_queue
+from meshnode.store.delivery import backfills, bundles, inbound, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.inbound import read_request
 from meshnode.store.delivery.outbound_stream import Cursors, Outbound, Stream
@@ -72,8 +72,6 @@ def request_site(context: Context, tx: Tx, peer_no: int, site: bytes) -> None:
 def request_lost_events(context: Context, tx: Tx, stream: Stream) -> None:
     """Report that a peer has shown this store to be set back, and request this site's own events from it."""
     request_site(context, tx, stream.no, context.site)
-    # The record of sent frames may be lost too, so conflict detection must assume that any peer has any event.
-    bundles.mark_exported(tx, context.next_position - 1)
     text = "this device is missing some of its own writes; requested them from another device"
     context.record_notice(tx, "rolled-back", stream.peer, text)
 
@@ -248,7 +246,7 @@ def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
             wanted = BackfillSelector(schema, table, covering=True)
             # The backfill resends only what the stream has `passed`, in our events and in other authors'.
             backfills.add(tx, stream, wanted, passed=sent.own, passed_others=sent.others, last=last)
-            ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks did not cover these events
+            outbound_stream.forget_blobs(tx, stream)
             any_resent = True
     return any_resent
 
@@ -260,7 +258,7 @@ def exchange_covering(context: Context, tx: Tx, peer: bytes, schema: str, table:
     request_covering(context, tx, stream.no, schema, table)
     wanted = BackfillSelector(schema, table, covering=True, own=True)  # `own` includes the peer's own events
     backfills.add(tx, stream, wanted, passed=PeerDelivery(tx, peer).sent.own, passed_others=last, last=last)
-    ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
+    outbound_stream.forget_blobs(tx, stream)
 
 
 def resend_skipped_records(context: Context, tx: Tx, peer: bytes) -> None:

@@ -33,10 +33,7 @@ def pending_positions(context: Context, tx: Tx, after: int) -> list[int]:
 
 
 def next_run(context: Context, tx: Tx, positions: list[int], is_sent: Callable[[int, Event], bool]) -> list[int]:
-    """Return the first run of transactions that overtake no event that they depend on. Others stay in the backlog.
-
-    A frame must not span one that stays, because its ack counts for the whole range (`ack_tracking.py`).
-    """
+    """Return the first run of transactions that overtake no event that they depend on. Others stay in the backlog."""
     run: list[int] = []
     with suppress(EnvelopeError):  # the stream reports a damaged event when it gets there
         for transaction in _transactions(tx, positions):

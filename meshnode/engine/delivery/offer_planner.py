@@ -175,7 +175,7 @@ class OfferPlanner:
             starts.append(self.cursor)
         if not starts:
             return self._context.next_position - 1 if self.scanned else self._cache.scanned_to
-        # The peer's own events do not count: once they have returned, it infers no conflict with its earlier writes.
+        # The peer's own events do not count: it has them, unless it was restored, and then it requests them.
         passed, own_no = min(starts), self._excluded_authors[0]
         for position, site_no in offers.authors_after(self._tx, passed, (own_no, self._stream.no), self._allowed):
             if site_no is not None:

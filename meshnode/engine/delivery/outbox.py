@@ -24,7 +24,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.engine.apply.changesets import closing_entries
-from meshnode.engine.conflicts.ack_tracking import confirm_possible, record_acks
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import may_lack_own_events, resend_schema_records, restart_answers
 from meshnode.engine.delivery import catch_up
@@ -35,7 +34,7 @@ from meshnode.engine.delivery.staging import FrameStager, LiveCursor
 from meshnode.errors import CorruptStateError
 from meshnode.limits import BATCH_EVENTS, REQUESTS_PER_PEER
 from meshnode.model.scope import WILDCARD
-from meshnode.store.delivery import ack_history, backfills, catch_ups, outbound_stream, resend_queue
+from meshnode.store.delivery import backfills, catch_ups, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.delivery.peer_delivery import PeerDelivery
@@ -189,7 +188,7 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request) -> 
         # The stream itself sends those of this node's events that it has not passed yet.
         backfills.add(tx, stream, wanted, passed=passed.own, passed_others=last, last=last)
         if request.site is None:  # it asks for tables, rather than for one author's events
-            ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
+            outbound_stream.forget_blobs(tx, stream)
         else:
             resend_schema_records(tx, stream, request.site)  # the peer dropped them if it did not know the site yet
         resend_queue.add_answer(tx, stream, request.id)
@@ -213,22 +212,11 @@ def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | Non
     resend_queue.remove_after(tx, stream, context.sites.number(tx, context.site), before.cursor)
     if at == GENESIS:
         restart_answers(context, tx, stream, before)  # the peer may have lost what was sent for its open requests
-    # The peer may have received the discarded frames, and conflict detection must allow for that.
-    sent_to = max(before.cursor, *(each.cursor_after for each in staged), *_positions_sent_ahead(staged), 0)
-    if staged or at == GENESIS:
-        ack_history.start_epoch(tx, stream, sent_to, forget=at == GENESIS)
+        outbound_stream.forget_blobs(tx, stream)
     outbound_stream.remove_staged(tx, stream)
     # Without this, a peer that reports frames of the old epoch would make this node look restored.
     outbound_stream.remember_epoch(tx, stream, before.epoch, staged[-1].no if staged else before.settled_no)
     return _with_starting_point(outbound, before, at, context.env.wall_ms(), staged)
-
-
-def _positions_sent_ahead(staged: Sequence[StagedRow]) -> list[int]:
-    return [
-        each.items.positions[-1]
-        for each in staged
-        if each.items.kind in outbound_stream.OVERTAKING and each.items.positions
-    ]
 
 
 def _settle(
@@ -260,10 +248,6 @@ def _settle(
             _remember_delivered(context.cache(PeerCaches)[stream.key], row, ack)
     if not matched:
         return outbound
-    # Acks show when the peer had our writes, which can confirm or rule out conflicts.
-    acked = record_acks(context, tx, stream, outbound, matched, idle=matched[-1][0] is staged[-1])
-    if acked:
-        confirm_possible(context, tx, stream, acked)
     last = matched[-1][0]
     outbound_stream.remove_staged(tx, stream, last.no)
     # `replaces` lets the peer continue from an earlier epoch. An ack in this epoch makes that unnecessary.

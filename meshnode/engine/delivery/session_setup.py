@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from meshnode.engine.conflicts.causality import Concurrency
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import (
     request_everything,
@@ -80,11 +79,6 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
         abandon_rejected(tx, context.sites.number(tx, hello.site), above=limit)
     if context.membership.void_ids:
         resend_skipped_records(context, tx, hello.site)
-    try:
-        # Conflict detection must know which of our events peers have, even those sent before a restore.
-        Concurrency(context, tx).note_peer_has_ours(hello.max_hlc.get(context.site, ZERO))
-    except CorruptStateError as error:  # unreadable conflict evidence must not close the connection
-        context.record_notice(tx, "unreadable-state", hello.site, str(error))
 
 
 def _save_announced(context: Context, tx: Tx, hello: Hello, now_ms: int) -> None:

@@ -12,7 +12,7 @@ from functools import partial
 
 from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange, View
 from meshnode.engine.apply.local_writes import may_write, write_changes
-from meshnode.engine.core.ancestry_periods import periods, writes_ancestry
+from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError, EnvelopeError, MembershipError, NoRoomError, NotFoundError, UsageError
 from meshnode.limits import BATCH_EVENTS
@@ -53,7 +53,7 @@ def correct_merged_values(context: Context, after: Membership, cutoff: Hlc) -> N
 def _edited_rows(context: Context, after: Membership, cutoff: Hlc, tx: Tx) -> list[RowId]:
     """Return the rows with merge rules that the retirement's revoked events write, if this device can correct them."""
     stays_member = context.site in after.by_site and after.retired(context.site) is None
-    if not (stays_member and may_write(context) and writes_ancestry(context, tx)):
+    if not (stays_member and may_write(context)):
         return []
     tables = (context.destination(tx, entry) for entry in context.tables.registered(tx))
     with_rules = {table.no for table in tables if table is not None and table.merged_columns}

@@ -21,7 +21,7 @@ from typing import Final
 
 from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, Rebuild, abandon, drop_horizon
 from meshnode.engine.conflicts import revoked_shares
-from meshnode.engine.conflicts.ack_tracking import withdraw_purged
+from meshnode.engine.conflicts.stored_conflicts import withdraw_purged
 from meshnode.engine.core.ancestry_periods import periods
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_table_history, resend_table
@@ -32,7 +32,7 @@ from meshnode.model.formatting import clock_text, pluralize
 from meshnode.model.hlc import LAST, U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.membership import Span
 from meshnode.store.blobs import waiting_rows
-from meshnode.store.log import clock_ranges, event_log, gaps, held, notices, removed_ranges, replay_bounds, watermarks
+from meshnode.store.log import clock_ranges, event_log, gaps, held, notices, own_events, removed_ranges, watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_heads, row_states, shapes
@@ -122,9 +122,8 @@ class _Purge:
             for revoked_span in clock_ranges.complement(self._kept_spans(site)):
                 found = clock_ranges.events_within(tx, number, revoked_span, EVENTS_PER_STEP)
                 if found:
-                    # If these events return, conflict detection must not treat them as new.
-                    newest = clock_ranges.clock_at(tx, found[-1][0])
-                    replay_bounds.record_removed(tx, self._context.site, [(site, newest)])
+                    if site == self._context.site:
+                        own_events.note_removed(tx, clock_ranges.clock_at(tx, found[-1][0]))
                     _remove(tx, number, found)
                     gaps.count_purged(tx, site, len(found))
                     return True

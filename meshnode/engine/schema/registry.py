@@ -13,7 +13,6 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import CURRENT, LocalChange
 from meshnode.engine.apply.local_writes import require_table, write_changes
 from meshnode.engine.apply.materialize import Materializer
-from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import NO_PEERS, set_class
 from meshnode.engine.schema import merge_rules, schema_changes
@@ -124,7 +123,7 @@ def _apply_held(context: Context, tx: Tx, entry: TableEntry, destination: Replic
         position = batch[-1].position
         released = True
         events = [(each.position, event_log.parse(each.event)) for each in batch]
-        materializer = Materializer(context, tx, detector=ConflictDetector(context, tx, local=False))
+        materializer = Materializer(context, tx)
         applied, unresolved = [], []
         for at, event in events:
             if destination.takes(event):  # its key fits the table, and its author may write that row

@@ -13,7 +13,6 @@ import msgspec
 
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.apply.forked_writes import keep_hidden_values
-from meshnode.engine.core.ancestry_periods import note_old_member
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import (
     asks_for_own_events,
@@ -183,9 +182,6 @@ def commit_frame(
         received = inbound.read_inbound(tx, stream)
         if received is None or received.epoch != epoch or (settle and received.next != frame.no):
             raise BusyError("another bundle from the same device was imported meanwhile; import this one again")
-        # A peer that sends events without having announced that it records ancestry counts as an old release.
-        if checked:
-            note_old_member(context, tx, peer)
         outcome = _commit(context, tx, stream, frame, checked, after_gap=after_gap)
         if settle and outcome.settled:
             # Advance the cursor. The stored ack is empty, because our next bundle's header acknowledges the frame.

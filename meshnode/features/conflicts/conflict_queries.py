@@ -193,7 +193,7 @@ def open_row(tx: Tx, row: RowId) -> tuple[TableEntry, ReplicatedTable, RowState,
 
 def _ancestor(tx: Tx, found: Conflict) -> Side | None:
     """Return the write from which both sides of a conflict started, without its value, if their ancestry tells."""
-    # Only a conflict about a cell has one, and only if it was derived from ancestry rather than inferred without it.
+    # Only a conflict about a cell has one, and only if it was derived from ancestry.
     if found.column is None or not found.derived:
         return None
     with suppress(CorruptStateError, EnvelopeError):  # a damaged event must not hide the conflict

@@ -1,8 +1,7 @@
 """Resolve a conflict between events at the user's request (`conflicts resolve`), or acknowledge any conflict.
 
 Resolving writes the preferred value as an ordinary event that includes both sides, which ends the conflict on every
-device. Without ancestry (protocol §27), a value that is already current is not written. The stored conflict keeps both
-values.
+device (protocol §27). The stored conflict keeps both values.
 """
 
 from __future__ import annotations
@@ -15,7 +14,6 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write, require_table
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
-from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context, log_sums
 from meshnode.errors import UsageError
 from meshnode.features.app_files.limits import payloads
@@ -46,9 +44,9 @@ def confirmation(context: Context, tx: Tx, row: RowId, columns: Collection[str])
     A different decision elsewhere must conflict with this write. So for a cell, it carries the current value as `lost`,
     which never wins. For a row, it writes only the key, or repeats the delete.
 
-    The list is empty if this device may not write, or writes no ancestry.
+    The list is empty if this device may not write.
     """
-    if not (may_write(context) and writes_ancestry(context, tx)):
+    if not may_write(context):
         return []
     entry, key = context.tables.numbered(tx, row.table_no), queries.key_of(row.key)
     state = row_states.get(tx, *row) or RowState()

@@ -7,7 +7,6 @@ from functools import partial
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
-from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.features.conflicts.causes import Causes
@@ -55,7 +54,7 @@ def decide(context: Context, causes: Causes, entry: Conflict, value: Cell, side:
     """
     tx = causes.tx
     is_shared = entry.derived or entry.detail.doubts_total  # another device may make the same decision
-    found = _load(tx, entry) if is_shared and may_write(context) and writes_ancestry(context, tx) else None
+    found = _load(tx, entry) if is_shared and may_write(context) else None
     if found is None or found[2].claims is None:
         return None
     cell, heads, winner = found

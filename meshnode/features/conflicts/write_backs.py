@@ -22,7 +22,6 @@ from meshnode.engine.apply.local_changes import AllExcept, LocalChange, View
 from meshnode.engine.apply.local_writes import may_write, write_changes
 from meshnode.engine.conflicts import conflict_store, repeats
 from meshnode.engine.conflicts.derivation import id_of
-from meshnode.engine.core.ancestry_periods import writes_ancestry
 from meshnode.engine.core.context import Context
 from meshnode.errors import (
     CorruptStateError,
@@ -256,7 +255,7 @@ def _carry_out(context: Context, tx: Tx, files: Files, plans: Sequence[_Plan], d
             merge_queue.postpone(tx, queued, now_ms + RETRY_MS)
             continue
         merge_queue.remove(tx, queued.table_no, queued.key)
-        if plan.view is not None and may_write(context) and writes_ancestry(context, tx):
+        if plan.view is not None and may_write(context):
             entry = context.tables.numbered(tx, queued.table_no)  # the write queues the row again for what is left
             change = LocalChange(entry.schema, entry.name, queries.key_of(queued.key), plan.columns, view=plan.view)
             if queued.table_no in context.adopted:

@@ -126,5 +126,4 @@ def _continue_as(context: Context, tx: Tx, key: SiteKey, mesh: JoinedMesh, *, wi
         if with_kept_writes:
             KeptWrites(context, tx, former).sign_again()
         purge.begin(context, tx, [former])
-    ancestry_periods.announce(context, tx)  # in case a member's release cannot read ancestry
     rematching.switch_id_blocks(tx)

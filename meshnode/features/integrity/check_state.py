@@ -101,7 +101,6 @@ def _value_faults(tx: Tx) -> Iterator[str]:
         catalog.read_seen,
         changes.current_epoch,
         frontier.read,
-        bundles.bundled_to,
     ):
         read(tx)
     meta.read_bytes(tx, meta.SITE)

@@ -11,7 +11,7 @@ from meshnode.engine.delivery.offer_planner import PeerCaches
 from meshnode.features.integrity.check_state import RECEIVING, SENDING, UNREADABLE, mistyped
 from meshnode.features.integrity.findings import Findings
 from meshnode.model.site import short_text
-from meshnode.store.delivery import ack_history, backfills, inbound, outbound_stream
+from meshnode.store.delivery import backfills, inbound, outbound_stream
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import notices, relay_positions
 from meshnode.store.sqlite import meta
@@ -45,8 +45,7 @@ def reset_streams(context: Context, tx: Tx) -> None:
         for (epoch,) in epochs:
             if type(epoch) is bytes and len(epoch) == EPOCH_BYTES:  # an unknown epoch would look like a restored backup
                 outbound_stream.remember_epoch(tx, stream, epoch, _ANY_FRAME)
-        # What the peer acknowledged is now unknown, so conflict detection assumes that it may have any event.
-        ack_history.start_epoch(tx, stream, context.next_position - 1, forget=True)
+        outbound_stream.forget_blobs(tx, stream)
     for stream in _damaged_streams(tx, RECEIVING, _can_receive):
         _discard(context, tx, stream, RECEIVING)
         # Without the stream's state, a restored peer cannot tell which of its events it lost. So track all events as

@@ -39,8 +39,8 @@ from meshnode.model.site import SiteKey
 from meshnode.runtime.engine import Engine
 from meshnode.store.blobs import content
 from meshnode.store.blobs.references import EXPIRED_ATTACHMENT
-from meshnode.store.delivery import bundles, policies
-from meshnode.store.log import event_log, history_gaps, own_events, relay_positions, removed_ranges, replay_bounds
+from meshnode.store.delivery import policies
+from meshnode.store.log import event_log, history_gaps, own_events, relay_positions, removed_ranges
 from meshnode.store.log.notices import NoticeBuffer
 from meshnode.store.sqlite import meta, migrations, old_records
 from meshnode.store.sqlite.database import Database, Tx
@@ -221,10 +221,7 @@ class Rebuilder:
         self._restore_history_gaps(context, tx, reasons)
         context.notices = NoticeBuffer()  # the replay only repeats old notices
         relay_positions.record(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
-        bundles.mark_exported(tx, context.next_position - 1)  # any peer may already have these events
-        # Our own events up to now may be lost. Conflict detection must not treat them as new when peers return them.
-        replay_bounds.record(tx, context.sites.number(tx, context.site), context.clock)
-        own_events.note_removed(tx, context.clock)
+        own_events.note_removed(tx, context.clock)  # our own events up to now may be lost
         meta.write(tx, meta.LOST_UNTIL, self._env.wall_ms())
         for entry in context.tables.known(tx):
             # Only its events show that this table exists. It may have been private, so it must not be shared.

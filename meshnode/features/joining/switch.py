@@ -43,8 +43,8 @@ from meshnode.store.tables.value_lookup import load_side
 # The tables and meta keys that describe the old mesh or its log, apart from the streams.
 _MESH_TABLES: Final = (
     *("records", "keyring", "schema_records", "invites", "peers", "addresses", "told", "frontier", "reports"),
-    *("log_counts", "log_sums", "log_rows", "log", "removed", "reclaims", "watermarks", "receipts", "repeats"),
-    *("changesets", "waiting", "blob_holders", "heads", "merges", "old_members"),
+    *("log_counts", "log_sums", "log_rows", "log", "removed", "reclaims", "watermarks", "receipts"),
+    *("changesets", "waiting", "blob_holders", "heads", "merges"),
 )
 _MESH_KEYS: Final = (
     "indirect_before_*",
@@ -56,7 +56,6 @@ _MESH_KEYS: Final = (
     file_rows.KEPT_BINDING.format("*"),
     "former_horizon_*",
     "iroh_record_*",
-    "blob_peer_*",
     "one_run_*",
     "flag_columns_*",
     meta.REWOUND_AT,

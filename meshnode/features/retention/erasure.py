@@ -29,14 +29,14 @@ from meshnode.merge.rows import RowMerge, RowState
 from meshnode.model.blobs import Blob
 from meshnode.model.event import KeyValue
 from meshnode.model.formatting import value_text
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import ZERO
 from meshnode.model.origin_keys import ORIGIN, without_origin
 from meshnode.model.tokens import is_internal, without_internal
 from meshnode.model.unsynced import Cause
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.delivery.outbound_stream import Stream, unpack_items
 from meshnode.store.delivery.resend_queue import EVENT, kind_of
-from meshnode.store.log import changes, event_log, held, notices, removed_ranges, replay_bounds
+from meshnode.store.log import changes, event_log, held, notices, own_events, removed_ranges
 from meshnode.store.log.changes import RowEffect
 from meshnode.store.log.notices import OTHER_TABLES
 from meshnode.store.sqlite import meta, stored_events, stored_keys
@@ -253,21 +253,21 @@ def _key_bytes(destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> byt
 def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) -> int:
     """Remove the row's applied, held and unresolved events, and the frames in flight that carry them."""
     receipts: dict[int, bytes] = {}
-    clocks: list[tuple[bytes, Hlc]] = []
+    own_newest = ZERO
     sql = "SELECT position, site_no, state, event FROM meshnode_log WHERE table_no = ? AND instr(event, ?) > 0"
     for position, site_no, state, stored in tx.execute(sql, (table_no, key_bytes)):
         data = stored_events.load(tx, stored)
         event = event_log.parse(data)
         if event.key_bytes == key_bytes:  # the search also finds events that merely contain these bytes
             receipts[position] = event.event_id
-            clocks.append((event.site, event.hlc))
+            if event.site == context.site:
+                own_newest = max(own_newest, event.hlc)
             if state == event_log.HELD:
                 held.remove_held(tx, site_no, table_no, 1, len(data))  # updates the count and size of held events
     event_log.remove(tx, receipts)
     # An unexplained gap in the log would count as damage, and stop sync.
     removed_ranges.record(tx, receipts, removed_ranges.FORGOTTEN)
-    # If these events return, conflict detection must not treat them as new.
-    replay_bounds.record_removed(tx, context.site, clocks)
+    own_events.note_removed(tx, own_newest)
     abandon(context, tx)  # rebuilds in progress may have read these events
     held.save_receipts(tx, receipts.values())
     for stream in streams_in_flight(tx, receipts, key_bytes):

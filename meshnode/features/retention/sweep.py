@@ -28,7 +28,7 @@ from meshnode.model.origin_keys import is_forged
 from meshnode.model.schema_records import AuthorSum
 from meshnode.store.blobs import references, waiting_rows
 from meshnode.store.delivery import outbound_stream, resend_queue
-from meshnode.store.log import clock_bounds, event_log, history_gaps, removed_ranges, replay_bounds
+from meshnode.store.log import clock_bounds, event_log, history_gaps, own_events, removed_ranges
 from meshnode.store.log.history_gaps import Gap
 from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
@@ -268,13 +268,12 @@ class Sweep:
         positions = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
         if positions:
             self._record_gaps(tx, entry, {position: chosen[position] for position in positions})
-        clocks = [(chosen[position].site, chosen[position].hlc) for position in positions]
+        own_clocks = [chosen[position].hlc for position in positions if chosen[position].site == self._context.site]
         event_log.remove(tx, positions)
         removed_ranges.record(tx, positions, self._why)
-        # If these events return, conflict detection must not treat them as new.
-        replay_bounds.record_removed(tx, self._context.site, clocks)
+        own_events.note_removed(tx, max(own_clocks, default=ZERO))
         # A later clock repair must also cancel the peers' copies of our removed events.
-        clock_bounds.note_removed(tx, [hlc for site, hlc in clocks if site == self._context.site])
+        clock_bounds.note_removed(tx, own_clocks)
         for stream in outbound_stream.streams(tx) if positions else ():
             # Forget which events each peer is known to have. It may drop these too, so they must be offered to it
             # if this node fetches them again.

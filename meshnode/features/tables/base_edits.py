@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from operator import length_hint
 from typing import Final, NamedTuple
 
-from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.conflicts.detection import ConflictDetector
+from meshnode.engine.conflicts import stored_conflicts
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.engine.core.context import Context
 from meshnode.limits import INLINE_MERGE_CHARACTERS, MIB
+from meshnode.merge.rows import RowState
 from meshnode.merge.rules import CONFLICT, merge_values
-from meshnode.model.conflict import Side, Status
+from meshnode.model.conflict import Side, same_value
 from meshnode.model.event import Scalar
 from meshnode.model.hlc import Rank
 from meshnode.model.schema_records import MergeRule
@@ -84,8 +84,8 @@ class UnseenWrites:
     """Collects what a transaction's edits overwrite unseen before they are signed, and records it as conflicts after.
 
     An edit is signed after the writes that arrived since its base was read, so it would pass for a deliberate
-    replacement. Ancestry normally reveals the conflict. It cannot if one of the two writes was made without ancestry,
-    as by an older release, or if the overwritten event has left the log.
+    replacement. Ancestry normally reveals the conflict. It cannot if the overwritten event is too old to have
+    ancestry, or has left the log.
     """
 
     def __init__(self, context: Context, tx: Tx) -> None:
@@ -93,27 +93,14 @@ class UnseenWrites:
         self._tx = tx
         self._found: list[_Unseen] = []
 
-    def add_cells(
-        self, table: queries.Table, stored: queries.StoredRow, columns: Iterable[str], known: Container[str]
-    ) -> None:
-        """Add the current values of these cells, and those in their open conflicts, which the edit would end.
-
-        The caller has itself written the current values of the `known` cells.
-        """
-        key = stored.key_bytes
-        conflicts = conflict_store.watched(self._tx, table.destination.no, stored.key_bytes)
+    def add_cells(self, table: queries.Table, stored: queries.StoredRow, columns: Iterable[str]) -> None:
+        """Add the current values of these cells, which the caller has not seen."""
         for name in columns:
             rank = stored.state.columns[name]
-            # The other device's side of each conflict. One that is `derived` from ancestry needs no copy.
-            sides = [
-                conflict.theirs
-                for conflict in conflicts
-                if conflict.column == name and conflict.status is Status.OPEN and not conflict.derived
-            ]
-            if name not in known and stored.row is not None:
+            if stored.row is not None and self._needs_record(rank):
                 logged = lookup_values(self._tx, self._context.sites, {name: rank})
-                sides.append(Side(rank, logged.get(name, stored.row.columns[name])))
-            self._found += [_Unseen(table, key, name, side) for side in sides if self._needs_record(side.rank)]
+                side = Side(rank, logged.get(name, stored.row.columns[name]))
+                self._found.append(_Unseen(table, stored.key_bytes, name, side))
 
     def add_delete(self, table: queries.Table, stored: queries.StoredRow) -> None:
         """Add another device's delete of the row, which arrived after the caller had read it."""
@@ -127,22 +114,20 @@ class UnseenWrites:
 
     def record(self) -> None:
         """Record a conflict between each collected write and the one that has replaced it."""
-        if not self._found:
-            return
-        detector = ConflictDetector(self._context, self._tx, local=True)
+        context, tx = self._context, self._tx
+        sites = set[int]()
         for table, key, column, theirs in self._found:  # `column` is None if their write is a delete
-            state = row_states.get(self._tx, table.destination.no, key)
-            if state is None:
-                continue
+            row = RowId(table.destination.no, key)
+            state = row_states.get(tx, *row) or RowState()
             rank = state.upsert if column is None else state.columns.get(column)  # of the write that replaced it
-            if rank is not None:
-                written = {name: each for name, each in state.columns.items() if each == rank}
-                values = lookup_values(self._tx, self._context.sites, written)
-                ours = Side(rank, values if column is None else values[column])
-                detector.add_known(
-                    self._context.tables.numbered(self._tx, table.destination.no), key, column, ours, theirs
-                )
-        detector.finish()
+            if rank is None:
+                continue
+            written = {name: each for name, each in state.columns.items() if each == rank}
+            values = lookup_values(tx, context.sites, written)
+            ours = Side(rank, values if column is None else values[column])
+            if not same_value(ours.value, theirs.value):
+                sites.add(stored_conflicts.record(context, tx, row, column, ours, theirs, certain=True))
+        stored_conflicts.trim(context, tx, sites)
 
 
 class _Save(NamedTuple):

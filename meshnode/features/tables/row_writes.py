@@ -486,7 +486,7 @@ class _Plan:
         changed = [name for name in overwritten if name in ranks and _differs(stored.row, name, seen.get(name), write)]
         known = self._written_by_caller(write, stored, planned, changed)
         listed = [name for name in changed if name in table.destination.listed_columns]  # not under `latest`
-        self.unseen.add_cells(table, stored, listed, known)
+        self.unseen.add_cells(table, stored, (name for name in listed if name not in known))
         return {name: seen.get(name) for name in changed if name not in known}
 
     def _written_by_caller(

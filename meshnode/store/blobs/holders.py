@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
-from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-
-_SUPPORT: Final = "blob_peer_{}"  # meta key, per site number: see `supported_since`
 
 
 def add(tx: Tx, site_no: int, blob_numbers: Iterable[int]) -> None:
@@ -38,12 +34,3 @@ def clear(tx: Tx, blob_no: int) -> None:
 def clear_peer(tx: Tx, site_no: int) -> None:
     """Forget which blobs a peer has, so that it is asked again."""
     tx.blobs_touched |= tx.execute("DELETE FROM meshnode_blob_holders WHERE site_no = ?", (site_no,)).rowcount > 0
-
-
-def supported_since(tx: Tx, site_no: int) -> int | None:
-    """Return the time on a peer's clock after which its writes come from a release with blobs.
-
-    Return 0 if its last hello lacked the feature, and None if it has sent no hello.
-    """
-    found = meta.read(tx, _SUPPORT.format(site_no))
-    return found if type(found) is int else None

@@ -11,7 +11,6 @@ from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import BUNDLES_KEPT
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Outbound, Stream
-from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import EPOCH_BYTES, REQUEST_ID_BYTES
 from meshnode.wire.stream_state import BUNDLE_PATH
@@ -38,27 +37,6 @@ def add(tx: Tx, written: ExportedBundle) -> None:
     *fields, answers = msgspec.structs.astuple(written)
     sql = f"INSERT INTO meshnode_bundles ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)"  # noqa: S608  # constant SQL
     tx.execute(sql, (*fields, b"".join(answers)))
-    mark_exported(tx, written.cursor)
-
-
-def mark_exported(tx: Tx, position: int) -> None:
-    """Record that any node may have the events up to `position`, through a bundle or from before a restore.
-
-    A corrupt stored value is left in place so that `bundled_to` reports it.
-    """
-    known = meta.read(tx, meta.BUNDLED_TO)
-    if known is None or (type(known) is int and known < position):
-        meta.write(tx, meta.BUNDLED_TO, position)
-
-
-def bundled_to(tx: Tx) -> int:
-    """Return the log position up to which events may have left this node outside any stream, or 0."""
-    known = meta.read(tx, meta.BUNDLED_TO)
-    if known is None:
-        return 0
-    if type(known) is not int:
-        raise CorruptStateError(f"the bundle export position cannot be read from the database; {REPAIR_ADVICE}")
-    return known
 
 
 def for_peer(tx: Tx, site_no: int) -> list[ExportedBundle]:

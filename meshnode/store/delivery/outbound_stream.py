@@ -16,9 +16,10 @@ from meshnode.codec import cbor
 from meshnode.codec.digest import DIGEST_BYTES, blake3_256
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.model.site import short_text
+from meshnode.store.blobs import holders
 from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
 from meshnode.wire.frames import EPOCH_BYTES, REQUEST_ID_BYTES
-from meshnode.wire.stream_state import OutboundStream, ReplacedEpoch, Staged, StagedFrame
+from meshnode.wire.stream_state import PATH, OutboundStream, ReplacedEpoch, Staged, StagedFrame
 
 PAST_EPOCHS: Final = 64  # earlier epochs kept for one stream
 FRAME_FORMAT: Final = 1  # frames staged in an older format are staged again
@@ -278,10 +279,16 @@ def streams(tx: Queryable, table: str = "meshnode_outbound") -> list[Stream]:
     return [Stream(*row) for row in rows]
 
 
+def forget_blobs(tx: Tx, stream: Stream) -> None:
+    """Forget which blobs a peer has, because it may have lost data that it acknowledged."""
+    if stream.path == PATH:  # a peer's bundles themselves list the blobs that it lacks
+        holders.clear_peer(tx, stream.no)
+
+
 def forget_all(tx: Tx) -> None:
     """Delete all inbound and outbound stream state, which belongs to this node's previous site id."""
     sending = ("outbound", "staged", "epochs", "reoffers", "answers", "backfills", "bundles")
-    for name in (*sending, "inbound", "acks", "requests", "taken"):
+    for name in (*sending, "inbound", "acks", "requests"):
         tx.execute(f"DELETE FROM meshnode_{name}")  # noqa: S608  # constant SQL
 
 

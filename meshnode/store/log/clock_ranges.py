@@ -88,14 +88,10 @@ def newest_between(tx: Tx, after: int, before: int, limit: Hlc) -> Hlc:
 
 
 def forget_evidence(tx: Tx, limit: Hlc) -> None:
-    """Drop future-dated peer watermarks and conflict evidence, which would otherwise cover every new write."""
+    """Drop future-dated peer watermarks and bounds, which would otherwise cover every new write."""
     physical = to_sql(limit.physical)
     tx.execute("DELETE FROM meshnode_told WHERE physical > ?", (physical,))  # the peers' watermarks
-    # The bounds up to which events may have been here before.
-    tx.execute("DELETE FROM meshnode_repeats WHERE physical > ?", (physical,))
     own_events.forget_removed_above(tx, limit)
-    # The times at which peers acknowledged our events become unknown.
-    tx.execute("UPDATE meshnode_taken SET physical = NULL, logical = NULL WHERE physical > ?", (physical,))
 
 
 def complement(spans: Iterable[tuple[Bound, Bound]]) -> list[tuple[Bound, Bound]]:

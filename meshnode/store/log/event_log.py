@@ -20,7 +20,7 @@ from meshnode.model.event import (
     reparse_event,
     split_event_untrusted,
 )
-from meshnode.model.hlc import LAST, RANK_BYTES, ZERO, Hlc, Rank, hlc_of_rank
+from meshnode.model.hlc import LAST, RANK_BYTES, ZERO, Hlc, Rank
 from meshnode.store.blobs import references
 from meshnode.store.log import changes, event_counts, large_events
 from meshnode.store.sqlite import bulk, row_hashes
@@ -146,17 +146,6 @@ def of_site_from(tx: Tx, site_no: int, first: int) -> list[tuple[int, int, Event
     sql = "SELECT position, table_no, event FROM meshnode_log NOT INDEXED WHERE position >= ? AND site_no = ?"
     found = tx.execute(f"{sql} ORDER BY position", (first, site_no))
     return [(position, table_no, parse(load(tx, stored))) for position, table_no, stored in found]
-
-
-def later_of_row(tx: Tx, table_no: int, key_bytes: bytes, rank: Rank, before: int) -> Iterator[tuple[int, Event]]:
-    """Yield the position and event of a row's events that rank above `rank` but precede a log position."""
-    for hlc, position in row_hashes.newest_first(tx, table_no, key_bytes, LAST):
-        if hlc < hlc_of_rank(rank):
-            return
-        if position < before and (data := _read_of_table(tx, table_no, position)) is not None:
-            event = parse(data)
-            if event.key_bytes == key_bytes and event.rank > rank:  # the index has only hashes and clocks
-                yield position, event
 
 
 def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, bytes]]:

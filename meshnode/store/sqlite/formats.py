@@ -772,6 +772,13 @@ _FORMAT_17 = """
 -- An attachment is marked by a `kept_until_ms` (store/blobs/references.py).
 UPDATE meshnode_blobs SET kept_until_ms = 1 WHERE NOT kept_until_ms AND hash NOT NULL
     AND NOT EXISTS (SELECT 1 FROM meshnode_blob_refs WHERE blob_no = meshnode_blobs.no AND NOT attachment);
+-- Conflicts are no longer inferred from acks. The listed ones stay (engine/conflicts/stored_conflicts.py).
+DROP TABLE meshnode_taken;
+DROP TABLE meshnode_repeats;
+DROP TABLE meshnode_old_members;
+DROP INDEX meshnode_conflicts_possible;
+DELETE FROM meshnode_meta WHERE name = 'bundled_to' OR name GLOB 'blob_peer_*';
+DELETE FROM meshnode_conflicts WHERE status = 'agreed' AND derived = 0 AND detail IS NULL;
 """
 
 MIGRATIONS: Final = (

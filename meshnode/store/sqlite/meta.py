@@ -32,7 +32,6 @@ NEXT_POSITION: Final = "next_position"
 NEXT_CHANGE: Final = "next_change"
 NEXT_CONFLICT_CHANGE: Final = "next_conflict_change"
 POLICY_GENERATION: Final = "policy_generation"
-BUNDLED_TO: Final = "bundled_to"
 VISIBILITY_RULES: Final = "visibility_rules"  # the version of the rules by which adopted files hide rows
 PROJECTION: Final = "projection"  # in an attached app's database: identifies the source of the copy
 

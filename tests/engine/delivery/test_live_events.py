@@ -30,12 +30,11 @@ from meshnode.limits import (
     SKEW_MS,
     WINDOW_FRAMES,
 )
-from meshnode.model.ack_ranges import was_sent
 from meshnode.model.event import Event, author_event
 from meshnode.model.hlc import Hlc, tick
 from meshnode.model.schema_records import VersionChange
 from meshnode.model.scope import Scope
-from meshnode.store.delivery import ack_history, outbound_stream, resend_queue
+from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import event_log, watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import Advance
@@ -465,16 +464,3 @@ def test_an_author_that_left_mid_backlog_stays_ahead_until_a_relay_delivers_it(t
     with node.context.transaction() as tx:
         views = peer_views(MeshSnapshot(tx, node.context.membership, node.site, heard, node.time.now_ms))
     assert [each.site for each in views if each.ahead] == ([] if relayed else [author.site.hex()])
-
-
-@pytest.mark.parametrize("rewound", [False, True])
-def test_a_live_event_counts_as_sent_even_without_an_ack_clock(node: Node, rewound: bool) -> None:
-    """Otherwise the later batch would count as the first delivery and cause a false certain conflict."""
-    position = len(write_many(node, BEHIND))
-    stream = past_records(node)
-    stream.advance(settle=len(stream.in_flight))
-    stream.advance(room=0, settle=len(stream.in_flight))
-    if rewound:
-        outbox.open_epoch(node.context, PEER, PATH, expected=stream.epoch, at="genesis")
-    with node.context.transaction() as tx:
-        assert was_sent(ack_history.of_peer(tx, node.context.sites.number(tx, PEER)), position)

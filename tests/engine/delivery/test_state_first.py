@@ -235,13 +235,9 @@ def test_a_write_on_current_rows_does_not_conflict_with_their_history(nodes, tit
     finish(earlier := Wire(earlier_author, a))
     earlier.cut()
     write_versions(a)
-    with (
-        patch("meshnode.store.delivery.ack_history._PRUNE_INTERVAL", 1),
-        patch("meshnode.store.delivery.ack_history.ACK_RANGES", 2),
-    ):
-        run_until(wire := Wire(a, b), Stage.HISTORY)
-        b.write("row 0", title)
-        finish(wire)
+    run_until(wire := Wire(a, b), Stage.HISTORY)
+    b.write("row 0", title)
+    finish(wire)
     assert a.rows().get("row 0") == title
     assert (open_conflicts(a), open_conflicts(b)) == ([], [])
 

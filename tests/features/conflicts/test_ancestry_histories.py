@@ -12,13 +12,16 @@ from support.records import site_key
 
 from meshnode.engine.apply.local_changes import CURRENT, EVERYTHING, LocalChange, View
 from meshnode.engine.core import ancestry_periods
+from meshnode.engine.core.schema_signing import sign_and_store
 from meshnode.engine.delivery.incarnation import resume
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.retention import eviction
 from meshnode.limits import PAYLOAD_COLUMNS
 from meshnode.model import ancestry
+from meshnode.model.ancestry import NODE_FILE
 from meshnode.model.event import ANCESTRY_CELL
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.schema_records import VersionChange
 from meshnode.model.tokens import parent_name
 
 
@@ -98,21 +101,17 @@ def test_a_write_of_the_most_columns_has_ancestry_too(devices):
     assert (set(b.get(KEY, "wide").values()), b.conflicts()) == ({b.key.site}, [])
 
 
-def test_a_downgraded_member_gets_no_cells_and_causes_no_false_conflict(devices):
-    a, downgraded, c, _ = devices
-    a.write({"a": 1})
-    a.run(ancestry_periods.note_old_hello, downgraded.key.site)
-    c.learn(a)
-    c.run(ancestry_periods.announce)
-    c.take([*a.log(), a.event(2, 50, KEY, {"a": 2})])
-    assert c.conflicts() == []
-    assert c.write({"a": 3})[0].ancestry is None
+def test_a_member_whose_period_another_has_ended_begins_a_new_one(devices):
+    a, downgraded, *_ = devices
+    period = downgraded.run(ancestry_periods.periods).latest[downgraded.key.site]
+    ends = downgraded.key.site, period.issued
+    a.run(sign_and_store, VersionChange(NODE_FILE, None, ZERO, migrated=False, ends=ends), "")
+    downgraded.learn(a)
+    assert downgraded.key.site not in a.run(ancestry_periods.periods).latest
 
-    downgraded.learn(c)
-    downgraded.run(ancestry_periods.announce)
-    c.learn(downgraded)
-    c.run(ancestry_periods.announce)
-    assert c.run(ancestry_periods.writes_ancestry)
+    (event,) = downgraded.write({"a": 1})
+    a.learn(downgraded)
+    assert a.run(ancestry_periods.periods).start(event.rank) is not None
 
 
 def test_a_lost_value_is_listed_once_the_table_has_its_column(devices):

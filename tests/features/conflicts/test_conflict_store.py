@@ -12,7 +12,7 @@ from support.records import site_key
 
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_changes import LocalChange
-from meshnode.engine.conflicts import conflict_store, detection
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.errors import UsageError
@@ -72,7 +72,7 @@ def retire(bench: Bench, number: int, cutoff_ms: int) -> None:
 def test_conflicts_are_per_column_regardless_of_the_winner(bench: Bench) -> None:
     write(bench, 1, {"a": 1, "b": "x", "c": None})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": True, "b": "x"}), bench.event(3, 1, {"id": 1}, {"c": 1.0})])
-    assert shown(bench) == [("a", 1, True, "open"), ("b", "x", "x", "agreed"), ("c", None, 1.0, "open")]
+    assert shown(bench) == [("a", 1, True, "open"), ("c", None, 1.0, "open")]
 
 
 def test_a_write_lost_to_our_delete_conflicts_even_if_the_row_was_recreated(bench: Bench) -> None:
@@ -80,9 +80,7 @@ def test_a_write_lost_to_our_delete_conflicts_even_if_the_row_was_recreated(benc
     write(bench, 1, None)
     write(bench, 1, {"a": 2})
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 3, "b": 3})])
-    assert shown(bench) == [(None, None, {"a": 3, "b": 3}, "open"), ("a", 2, 3, "open")]
-    bench.deliver([bench.event(3, 1, {"id": 1}, {"a": 2})])
-    assert shown(bench)[2:] == [("a", 2, 2, "agreed")]
+    assert shown(bench) == [("a", 2, 3, "open"), (None, None, {"b": 3}, "open")]
 
 
 def test_change_numbers_are_never_reused(bench: Bench) -> None:
@@ -218,8 +216,7 @@ def test_a_purged_event_that_returns_does_not_conflict_with_the_write_that_repla
 
 
 def test_one_member_cannot_displace_open_conflicts_with_another(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (detection, conflict_store):
-        monkeypatch.setattr(module, "CONFLICTS_PER_SITE", 3)
+    monkeypatch.setattr(conflict_store, "CONFLICTS_PER_SITE", 3)
     monkeypatch.setattr(conflict_store, "CONFLICTS", 5)
     for number in range(8):
         write(bench, number, {"a": 0})
@@ -237,15 +234,6 @@ def test_one_member_cannot_displace_open_conflicts_with_another(bench: Bench, mo
     assert [each.status for each in stored(bench)] == [Status.OPEN] * 5  # acknowledged ones are evicted first
 
 
-def test_equal_writes_of_two_imports_cost_little(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(detection, "AGREED_PER_BATCH", 2)
-    for number in range(5):
-        write(bench, number, {"a": 0})
-    bench.deliver([bench.event(2, 2000, {"id": number}, {"a": 0}) for number in range(5)])
-    assert [status for *_, status in shown(bench)] == ["agreed"] * 2
-    assert bench.read(lambda tx: conflict_store.page(tx, table_no=None, everything=True, limit=9)) == []
-
-
 def test_a_private_table_has_no_conflicts(bench: Bench) -> None:
     context = bench.engine.context
     write(bench, 1, {"a": 1})
@@ -253,16 +241,6 @@ def test_a_private_table_has_no_conflicts(bench: Bench) -> None:
         context.tables.set_class(tx, context.tables.entry(tx, "main", "t"), TableClass.PRIVATE)
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": 2})])
     assert stored(bench) == []
-
-
-def test_conflict_tracking_continues_after_a_restart(bench: Bench) -> None:
-    write(bench, 1, {"a": 1})
-    bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": 2})])
-    bench.reopen()
-    bench.deliver([bench.event(2, 2001, {"id": 1}, {"a": 3})])
-    assert [(each.theirs.value, each.status) for each in stored(bench)] == [(2, Status.RESOLVED), (3, Status.OPEN)]
-    write(bench, 1, {"a": 4})
-    assert {each.status for each in stored(bench)} == {Status.RESOLVED}
 
 
 def test_an_unreadable_conflict_is_reported(bench: Bench) -> None:
@@ -274,7 +252,7 @@ def test_an_unreadable_conflict_is_reported(bench: Bench) -> None:
 
 
 def test_a_conflict_with_a_compacted_write_passes_the_check(bench: Bench) -> None:
-    """Our losing write is compacted. Its conflict joins one with a delete, and splits off when the row returns."""
+    """Our losing write is compacted, and its conflict keeps the value."""
     context = bench.engine.context
     write(bench, 1, {"a": 1})
     bench.deliver([bench.event(2, 1500, {"id": 1}, {"a": 3})])
@@ -283,5 +261,5 @@ def test_a_conflict_with_a_compacted_write_passes_the_check(bench: Bench) -> Non
     while sweep.step():
         pass
     bench.deliver([bench.event(2, 2000, {"id": 1}, None), bench.event(2, 2001, {"id": 1}, {"a": 2})])
-    assert ("a", 1, 2, "open") in shown(bench)
+    assert ("a", 1, 3, "open") in shown(bench)
     assert bench.read(check_store, sqlite3, context.membership.key_of).differences == []

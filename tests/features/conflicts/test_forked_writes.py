@@ -286,11 +286,11 @@ def test_a_value_that_only_the_lost_copy_replaced_stays_replaced_after_compactio
     assert losers(peer) == {5}
 
 
-def test_a_value_that_cannot_be_signed_is_reported(fork):
-    lost, kept, peer = fork
+def test_a_value_that_cannot_be_signed_is_reported(fork, monkeypatch):
+    lost, kept, _ = fork
     lost.write({"a": 1})
     kept.write({"a": 2})
-    kept.run(ancestry_periods.note_old_hello, peer.key.site)
+    monkeypatch.setattr("meshnode.engine.apply.forked_writes.is_writer", lambda _context: False)
     kept.take(lost.log())
     assert "conflicts-dropped" in str(kept.notices())
 

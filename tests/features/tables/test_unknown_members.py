@@ -134,7 +134,8 @@ async def test_a_new_item_takes_nothing_from_one_added_since_the_read(node: Loca
     jobs = await newer_job(node, "a", merge={"steps": "set"})
     async with jobs.edit("j") as job:
         job.steps.append(Step("x"))
-        await newer_job(node, "ab")
+        added = {"text": "b", "done": False, "remark": 1}
+        await node.put("jobs", {"id": "j"}, {"steps": json.dumps([*await stored(node), added])})
     assert await remarks(node) == [0, 1, None]
 
 

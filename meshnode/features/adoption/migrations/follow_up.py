@@ -157,7 +157,7 @@ def _decide_again(workspace: Workspace, conflict: Conflict) -> list[LocalChange]
     is_newer = ours is theirs and has_latest_input(workspace, row, stored, column, site)
     if not decide(ours, theirs, is_newer=is_newer).is_signed:
         return []
-    if not conflict.derived:  # the new write ends a derived conflict, but an inferred one must be closed here
+    if not conflict.derived:  # the new write ends a derived conflict, but any other must be closed here
         conflict_store.resolve(workspace.tx, conflict.id, _REASON)
     base = BaseRow({column: loser.value}, usual_clock=loser.rank[:CLOCK_BYTES])
     view = FileView(workspace, row, stored, [table.change(stored.values, {column: loser.value})], base)

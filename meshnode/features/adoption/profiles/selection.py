@@ -19,12 +19,11 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Collection, Iterable, Mapping
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from meshnode.engine.core.ancestry_periods import old_members
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema import merge_rules
 from meshnode.errors import UsageError
@@ -46,10 +45,6 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, declared_rules
 from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Question
 
-_OLD_MEMBER: Final = (
-    "another device runs a release without profiles, and may not sync every table of this file: upgrade it first"
-)
-
 
 def select(
     host: Host, db: sqlite3.Connection, options: FileOptions, wanted: Profile | None, *, is_new: bool, may_migrate: bool
@@ -68,17 +63,12 @@ def select(
         if is_new_and_custom and not may_migrate:
             warnings += fit.check_names(db, wanted)
 
-    # An old member runs a release without profiles, so no profile is picked automatically.
-    has_old_member = bool((shipped or wanted) and host.transact(old_members))
-    if has_old_member and wanted != Profile():
-        warnings.append(_OLD_MEMBER)
-
     def job(context: Context, tx: Tx) -> ChosenProfile:
         members = members_choice(context, tx, options, tables)
         if wanted is not None:
             return members.overruled_by(wanted, context.env.wall_ms())
         recognized = ChosenProfile()
-        if shipped and not has_old_member:
+        if shipped:
             recognized = ChosenProfile(shipped, at_ms=context.env.wall_ms())
         return members.for_new_file(recognized) if is_new else options.chosen
 

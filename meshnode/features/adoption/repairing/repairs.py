@@ -28,7 +28,6 @@ from itertools import pairwise
 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import is_writer, may_write
-from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.engine.core.context import log_sums
 from meshnode.errors import UsageError
@@ -53,14 +52,13 @@ from meshnode.features.app_files import limits
 from meshnode.features.app_files.tables import Reference, Rule, Values, differing, same_value
 from meshnode.features.definitions.versions import Order
 from meshnode.model.blobs import LargeValue
-from meshnode.model.conflict import SITE_OF_RANK, Status
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import plain_column, without_internal
 from meshnode.store.log import event_log, history_gaps, watermarks
 from meshnode.store.tables import adopted_files, row_heads, row_states, whole_rows
 from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId, by_table
-from meshnode.store.tables.value_lookup import load_side
 
 
 class MissingValuesError(UsageError):
@@ -388,25 +386,7 @@ class Repairs:
         cells = without_internal({name: value for each in changes for name, value in (each.columns or {}).items()})
         view = FileView(workspace, row, stored, changes)
         view.add_conflict(None, Version.local(workspace.context.site, now_ms, cells), Version(delete, None))
-        self._keep_losing_edits(row, cells)
         return view.changes()
-
-    def _keep_losing_edits(self, row: RowId, restored: Values) -> None:
-        """Record a conflict for each edit that lost to the row's delete, and that the restored row lacks.
-
-        Writing the row ends the conflict between that edit and the delete, unless it is `derived` from ancestry.
-        """
-        tx, sites = self._workspace.tx, self._workspace.context.sites
-        for conflict in conflict_store.watched(tx, *row):
-            if conflict.derived or conflict.column is not None or conflict.status is not Status.OPEN:
-                continue
-            sides = conflict.ours, conflict.theirs
-            write, delete = sides if conflict.ours.is_write else sides[::-1]
-            edits = load_side(tx, sites, write, None).value
-            if isinstance(edits, dict):
-                for name in differing(edits, restored, [name for name in edits if name in restored]):
-                    lost, shown = Version(write.rank, edits[name]), Version(delete.rank, restored[name])
-                    file_conflicts.keep_value(tx, row, name, lost, shown, self._workspace.now_ms)
 
     def _copy_edits(self, row: RowId, base: BaseRow) -> None:
         """Write this device's edits to the other of two rows that were inserted equal."""

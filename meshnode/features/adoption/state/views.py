@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from meshnode.engine.apply.local_changes import EVERYTHING, UNSEEN, LocalChange, starting_from
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
-from meshnode.engine.core.ancestry_periods import derives_conflict_with, writes_ancestry
+from meshnode.engine.core.ancestry_periods import derives_conflict_with
 from meshnode.features.adoption.state import file_conflicts
 from meshnode.features.adoption.state.base_rows import BaseRow
 from meshnode.features.adoption.state.file_conflicts import Version
@@ -99,8 +99,8 @@ class FileView:
         """Keep listing, on this device, the conflicts that signing a migration's values would end without a decision.
 
         - An edit conflicts with a delete, and the migration overwrites all that is left of the edit.
-        - An inferred conflict is about a cell that the migration converts. If 6 euros had won over 7, the 7 is listed
-          again, against 600 cents.
+        - A conflict that is not derived is about a cell that the migration converts. If 6 euros had won over 7, the 7
+          is listed again, against 600 cents.
         """
         tx, state, now_ms = self._workspace.tx, self._stored.state, self._workspace.now_ms
         written = {name: value for each in self._changes for name, value in (each.columns or {}).items()}
@@ -228,7 +228,7 @@ class FileView:
         winner = stored.state.columns.get(column, stored.state.tombstone)
         if rank == winner and self._can_share(rank):
             return True
-        if not (stored.whole and may_write(workspace.context) and writes_ancestry(workspace.context, workspace.tx)):
+        if not (stored.whole and may_write(workspace.context)):
             return False
         # No event has written the cell, so the winner would be listed as null. That is wrong if files show a default
         # there, or the value under the column's former name.
