@@ -110,14 +110,14 @@ async def test_an_invite_that_cannot_be_used(tmp_path: Path) -> None:
         ("a.csv", b"id,id\nn2,x\n", 1, "id"),
         ("a.csv", b"", 1, "empty"),
         ("a.tsv", b"id:title\nn2:x\n", 1, "id:title"),
-        ("a.jsonl", b"{\n", 1, "JSON"),
+        ("a.jsonl", b"{\n", 2, "ends too early"),
         ("a.jsonl", b"[1]\n", 1, "object"),
         ("a.jsonl", b'{"id": "n2", "id": "n3"}\n', 1, "id"),
         ("a.jsonl", b'{"id": "n2", "done": NaN}\n', 1, "JSON"),
         ("a.jsonl", b'{"id": "n2", "done": {"a": 1}}\n', 1, "done"),
         ("a.jsonl", b'{"id": true}\n', 1, "id"),
         ("a.jsonl", b'{"id": "n2", "title": "\\ud800"}\n', 1, ""),
-        ("a.jsonl", b"[" * 100_000 + b"\n", 1, "JSON"),
+        ("a.jsonl", b"[" * 100_000 + b"\n", 2, "ends too early"),
     ],
 )
 def test_an_invalid_row_is_rejected(

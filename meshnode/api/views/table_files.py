@@ -42,16 +42,20 @@ class ImportOptions(View, frozen=True, kw_only=True, forbid_unknown_fields=True)
     null: Sequence[str] = ()  # cell texts that stand for null
     rename: Mapping[str, str] | None = None  # names in the file to column names
     ignore_unknown: bool = False  # leave out columns that the table lacks
-    unescape: bool = False  # remove the apostrophe before formula-like text, also in files from other programs
+    unescape: bool = False  # remove the apostrophes of an export that another program saved again
     mixed_types: bool = False  # store a value that does not fit its column's type as it is
     create: bool = False  # create the table if it does not exist, with types inferred from the file
-    key: Sequence[str] = ()  # the key columns for `create`
+    key: Sequence[str] = ()  # the key columns for `create`; without any, each row gets a random `row_uuid`
     dry_run: bool = False
     atomic: bool = False  # write all rows in one transaction, or none if any is bad
+    text: Sequence[str] = ()  # columns that `create` makes TEXT, whatever their values
+    merged: str | None = None  # "fill" each row of merged cells with their value, or leave the others "empty"
+    allow_duplicates: bool = False  # of rows with the same key, the later values win
+    keep_apostrophes: bool = False  # keep those that `unescape` would remove
 
 
 class ImportProblem(View, frozen=True, kw_only=True):
-    """A bad row, or a warning. `line` is the 1-based line or worksheet row."""
+    """A bad row, or a warning about a part that was left out. `line` is the 1-based line or worksheet row."""
 
     line: int
     message: str

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import unicodedata
 from collections.abc import Sequence
 from typing import Final
 
@@ -25,12 +24,12 @@ _WHOLE: Final = re.compile(r"([+-]?[0-9]+)(\.0*)?")
 _ACCOUNTING: Final = re.compile(r"\(([0-9].*)\)|([0-9].*)-")  # negative numbers as (3) or 3-
 _TO_ASCII: Final = str.maketrans("０１２３４５６７８９．，＋－−", "0123456789.,+--")
 _SWAP_MARKS: Final = str.maketrans(".,", ",.")
-# An amount with something before or after it, such as -$5, US$ 5, (5,00 €) or 5 CHF.
-_AFFIXED: Final = re.compile(r"[-−+(\s]*([^-−+(\d\s]{0,4})[-−+(\s]*[.,]?\d[\d.,'’\s]*+[-–)\s]*([^-)\d\s]{0,4})[-)\s]*")
-_CURRENCY_NAMES: Final = re.compile(
-    r"USD|EUR|GBP|JPY|CNY|CHF|CAD|AUD|NZD|HKD|SGD|SEK|NOK|DKK|PLN|CZK|HUF|RON|TRY|RUB|UAH|INR|KRW|BRL|MXN|ZAR|ILS|AED"
-    r"|([Kk]r|S?Fr|Rs|Rp|руб|грн)\.?|zł|Kč|Ft|lei|円|元|원"
+BLOB_LITERAL: Final = re.compile(r"[xX]'((?:[0-9a-fA-F]{2})*+)'")
+# What programs write for a missing number, including a spreadsheet's errors.
+PLACEHOLDER: Final = re.compile(
+    r"null|none|nil|n[./]?a\.?|nan|\\n|[-–—.?]{1,3}|#[^\W\d][\w/ ]{1,14}[!?]|#n/?[av]", re.I
 )
+EXACT_FLOAT: Final = 2**53  # a larger float may be a rounded integer
 MARK: Final = "'"
 FORMULA: Final = re.compile(r"[\t\r\n]|\s*[=+\-@＝＋－＠]")
 TOTALS_LABEL: Final = re.compile(
@@ -53,14 +52,6 @@ def plain_number(text: str, decimal: str) -> str | None:
         return text
     grouped = _GROUPED.fullmatch(text)  # group 1 is the thousands separator
     return text.replace(grouped[1], "") if grouped else None
-
-
-def has_currency(text: str) -> bool:
-    """Return whether a text is an amount with a currency sign, or with a common currency's code or abbreviation."""
-    found = _AFFIXED.fullmatch(text) if len(text) <= 64 else None
-    return found is not None and any(
-        _CURRENCY_NAMES.fullmatch(affix) or "Sc" in map(unicodedata.category, affix) for affix in found.groups()
-    )
 
 
 def whole_part(number: str | None) -> str | None:

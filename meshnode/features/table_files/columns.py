@@ -8,21 +8,17 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final
 
-import msgspec
-
 from meshnode.api.column_values import suggestion
 from meshnode.api.views.common import ColumnView, TableView
 from meshnode.api.views.table_files import ImportOptions
-from meshnode.errors import UsageError
 from meshnode.features.table_files.cell_text import FORMULA, MARK
 from meshnode.features.table_files.records import BadCell, BadRow, FileRecord, UnreadableError
-from meshnode.features.table_files.text_input import check_decoded
 from meshnode.limits import PAYLOAD_COLUMNS
 
+HEADER_RECORDS: Final = 100  # how far down the header may be
+GENERATED_KEY: Final = ColumnView(name="row_uuid", type="TEXT")  # of a table that is created without --key
 _FOLDED_CHARACTERS: Final = 4096  # the search for a header also tries cells of data, which can be huge
 _IGNORED: Final = re.compile(r"^['#]|[\s_\-\u200b\ufeff]")
-HEADER_RECORDS: Final = 100  # how far down the header may be
-HEADER_CHARACTERS: Final = 2_000_000  # the same in a text file, which is searched once for each possible layout
 
 
 def folded(name: str) -> str:
@@ -32,14 +28,19 @@ def folded(name: str) -> str:
     return _IGNORED.sub("", unicodedata.normalize("NFKC", name).casefold())
 
 
+def names_in(record: FileRecord) -> list[str]:
+    return ["" if isinstance(cell, BadCell) else str(cell) for cell in record.cells]
+
+
 class ColumnMatcher:
     """Finds a table's columns by name. With `growing`, an unknown name becomes a new untyped column."""
 
     def __init__(self, table: TableView, options: ImportOptions, *, growing: bool = False) -> None:
         self.table = table
-        self.key_names = [column.name for column in table.key]
+        self.growing = growing
+        self.generates_key = [(column.name, column.type) for column in table.key] == [(GENERATED_KEY.name, "TEXT")]
+        self.key_names = [] if self.generates_key else [column.name for column in table.key]  # that a file must have
         self.by_name = {column.name: column for column in (*table.key, *table.columns)}
-        self._growing = growing
         self._ignore_unknown = options.ignore_unknown
         self._renamed = {folded(old): new for old, new in (options.rename or {}).items()}
         self._by_folded: dict[str, ColumnView | None] = {}  # None if several columns fold to the name
@@ -55,105 +56,43 @@ class ColumnMatcher:
         found = {column.name for name in names if (column := self.find(name))}
         return next((name for name in self.key_names if name not in found), None)
 
-    def match(self, names: Sequence[str]) -> list[ColumnView | None]:
-        """Return each name's column, or None to ignore it. Raises UsageError for an unknown or repeated name."""
-        found = [self.find(name) or self._unknown(name) for name in names]
+    def rank(self, record: FileRecord) -> tuple[int, int, int]:
+        """Rate a record as the header: by naming the key, by the columns that it names, and by having several cells."""
+        names, filled = names_in(record), len(record.filled())
+        known = sum(self.find(name) is not None for name in names)
+        return filled > 0 and not self.missing_key(names), known, min(filled, 2)
+
+    def header(self, records: Iterable[FileRecord | BadRow]) -> FileRecord:
+        """Return the first of the best candidates for the header. It is blank if there is none."""
+        candidates = (record for record in islice(records, HEADER_RECORDS) if isinstance(record, FileRecord))
+        return max(candidates, key=self.rank, default=FileRecord(1, []))
+
+    def match(self, line: int, names: Sequence[str]) -> list[ColumnView | None]:
+        """Return each name's column, or None to ignore it. Raises UnreadableError for an unknown or repeated name."""
+        found = [self.find(name) or self._unknown(line, name) for name in names]
         seen = set()
         for column in filter(None, found):
             if column.name in seen:
-                raise UsageError(f"the column {column.name!r} is named twice: rename or remove one in the file")
+                raise UnreadableError(line, f"the column {column.name!r} is named twice: rename or remove one")
             seen.add(column.name)
         return found
 
     def _rename(self, name: str) -> str:
         return self._renamed.get(folded(name), name) if self._renamed else name
 
-    def _unknown(self, name: str) -> ColumnView | None:
-        """Handle a name that matches no column: add it to a new table, ignore it, or raise UsageError."""
-        if self._growing and name.strip():
-            return self._add(self._rename(name).strip())
+    def _unknown(self, line: int, name: str) -> ColumnView | None:
+        """Handle a name that matches no column: add it to a new table, ignore it, or raise UnreadableError."""
+        if self.growing and name.strip():
+            return self._add(line, self._rename(name).strip())
         if self._ignore_unknown:
             return None
-        shown = repr(name if len(name) <= 40 else name[:40] + "…")
-        raise UsageError(
-            f"{shown} is not a column of {self.table.table}{suggestion(name[:200], self.by_name) or '.'} "
-            "Pass --rename NAME=COLUMN or --ignore-unknown"
-        )
+        problem = f"{name[:40]!r} is not a column of {self.table.table}{suggestion(name[:200], self.by_name) or '.'}"
+        raise UnreadableError(line, f"{problem} Pass --rename NAME=COLUMN or --ignore-unknown")
 
-    def _add(self, name: str) -> ColumnView:
-        """Add an untyped column. Raises UsageError if its name has undecodable bytes, or the table is full."""
-        check_decoded(name)
-        if len(self.by_name) - len(self.key_names) >= PAYLOAD_COLUMNS:
-            raise UsageError(f"a table can have at most {PAYLOAD_COLUMNS} columns besides its key")
+    def _add(self, line: int, name: str) -> ColumnView:
+        if len(self.by_name) - len(self.table.key) >= PAYLOAD_COLUMNS:
+            raise UnreadableError(line, f"a table can have at most {PAYLOAD_COLUMNS} columns besides its key")
         # `export` puts an apostrophe before a name that looks like a formula.
         name = name[1:] if name.startswith(MARK) and FORMULA.match(name, 1) else name
         column = self.by_name[name] = self._by_folded[folded(name)] = ColumnView(name=name)
         return column
-
-
-class Header(msgspec.Struct, frozen=True):
-    """The record that is most likely the header."""
-
-    record: FileRecord
-    names: list[str]
-    missing_key: str | None  # a key column that it does not name
-    known: int  # names that are columns of the table
-    titles: int  # records above it that are not blank
-
-    @property
-    def rank(self) -> tuple[bool, bool, int, int]:
-        """The sort key of this candidate; the highest wins.
-
-        Naming the whole key counts most. A lone cell that does so may be a title, so wider records come first. Next is
-        the number of names `known` to the table, or of cells if there is none. The earlier line breaks ties.
-        """
-        if self.missing_key is None:
-            return True, len(self.record.filled()) > 1, self.known, -self.record.line
-        return False, self.known > 0, self.known or len(self.record.filled()), -self.record.line
-
-    def check(self, columns: ColumnMatcher) -> None:
-        """Raise UnreadableError unless the header names the table's key."""
-        if self.missing_key is None:
-            return
-        shown = ", ".join(repr(name[:40]) for name in self.names[:8])
-        # A single name that matches no column suggests that the line was not split at the right delimiter.
-        hint = " or --delimiter CHARACTER" if len(self.names) == 1 and not self.known else ""
-        raise UnreadableError(
-            self.record.line,
-            f"the header does not name the key column {self.missing_key!r} of {columns.table.table} (found {shown}): "
-            f"add a header, or pass --rename NAME={self.missing_key}{hint}",
-        )
-
-
-def find_header(records: Iterable[FileRecord | BadRow], columns: ColumnMatcher) -> Header | BadRow | None:
-    """Return the best candidate, or else the first unreadable record, or None if the file is blank."""
-    best, bad, titles = None, None, 0
-    for record in islice(records, HEADER_RECORDS):
-        if isinstance(record, BadRow):
-            bad = bad or record
-        elif record.filled():
-            names = ["" if isinstance(cell, BadCell) else str(cell) for cell in record.cells]
-            known = sum(columns.find(name) is not None for name in names)
-            header = Header(record, names, columns.missing_key(names), known, titles)
-            # Once a record names the key, only one that names more of the table's columns replaces it.
-            if best is None or (header.rank > best.rank and (best.missing_key is not None or known > best.known)):
-                best = header
-            if best.missing_key is None and best.known == len(best.record.filled()) > 1:
-                break  # every cell names a column
-        else:
-            continue
-        titles += 1
-    return best or bad
-
-
-def best_header(found: Iterable[Header | BadRow | None]) -> Header:
-    """Return the best of the headers found with each delimiter or in each worksheet. Raises UnreadableError."""
-    found = list(found)
-    best = max((each for each in found if isinstance(each, Header)), key=lambda header: header.rank, default=None)
-    bad = next((each for each in found if isinstance(each, BadRow)), None)
-    # If the best names none of the table's columns, the unreadable record may be the real header.
-    if best is not None and (best.known or bad is None):
-        return best
-    if bad is not None:
-        raise UnreadableError(bad.line, f"no header: {bad.problem}")
-    raise UnreadableError(1, "the file is empty: its first line must name the columns")

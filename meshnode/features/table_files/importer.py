@@ -93,12 +93,12 @@ async def _find_table(node: Operations, name: str, options: ImportOptions) -> Ta
     if table is None:
         if options.create:
             return None
-        hint = suggestion(name, tables) or "; see `meshnode table list`, or pass --create --key COLUMN"
+        hint = suggestion(name, tables) or "; see `meshnode table list`, or pass --create"
         raise NotFoundError(f"no table {name!r} syncs on this device{hint}")
     if table.unusable:
         raise NotFoundError(f"table {name!r} cannot be used: {table.unusable}")
     key = [column.name for column in table.key]
-    if options.create and set(map(folded, key)) != set(map(folded, options.key)):
+    if options.key and set(map(folded, key)) != set(map(folded, options.key)):
         raise UsageError(f"table {name!r} already exists with the key {', '.join(key)}: omit --create and --key")
     return table
 

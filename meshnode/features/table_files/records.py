@@ -12,7 +12,7 @@ from meshnode.errors import UsageError
 ROW_CELLS: Final = 16_384  # Excel's limit
 
 Warn = Callable[[int, str], None]
-"""Records a warning about a line. A repeated message is recorded once."""
+"""Reports a part of the file that was left out. A repeated message is recorded once."""
 
 
 class UnreadableError(UsageError):
@@ -43,7 +43,6 @@ class RawRow(msgspec.Struct):
 class BadRow(msgspec.Struct, frozen=True):
     line: int
     problem: str
-    once: bool = False  # one flag fixes every row with this problem, so list only the first
 
 
 class MarkedText(msgspec.Struct, frozen=True):
@@ -59,4 +58,4 @@ class BadCell(msgspec.Struct, frozen=True):
 
 
 def is_blank(cell: Any) -> bool:
-    return isinstance(cell, str) and not cell.strip()
+    return cell is None or (isinstance(cell, str) and not cell.strip())

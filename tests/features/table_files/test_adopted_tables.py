@@ -100,7 +100,7 @@ async def test_an_import_writes_only_the_cells_that_it_changes(tmp_path):
         await mesh.partition()
         await write(mesh, theirs, "UPDATE notes SET body = 'edited' WHERE id = 1")
         file.write_text("id,body,color\n1,first,blue\n2,draft,red\n2,second,red\n3,third,red\n", encoding="utf-8")
-        *_, imported = [step async for step in desk.import_table("notes", file)]
+        *_, imported = [step async for step in desk.import_table("notes", file, ImportOptions(allow_duplicates=True))]
         assert imported.rows == 4
         await mesh.heal()
         await mesh.wait_synced()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import io
 import json
+import uuid
 from collections import namedtuple
 
 import openpyxl
@@ -14,7 +15,7 @@ from hypothesis import strategies as st
 
 from meshnode.api.views.common import ColumnView, TableView
 from meshnode.api.views.table_files import ImportOptions
-from meshnode.features.table_files import checked_file, text_input
+from meshnode.features.table_files import checked_file, json_rows, text_input
 from meshnode.features.table_files.checked_file import CheckedFile, TableImportBuilder
 from meshnode.features.table_files.records import UnreadableError
 
@@ -26,6 +27,8 @@ TABLE = TableView(
         ColumnView(name="n", type="INTEGER"),
         ColumnView(name="x", type="REAL"),
         ColumnView(name="raw", type="BLOB"),
+        ColumnView(name="day", type="DATE"),
+        ColumnView(name="sum", type="DECIMAL"),
     ],
 )
 
@@ -93,7 +96,6 @@ def test_cells_take_the_type_of_their_column() -> None:
         (b"a,t,1_000", "takes an integer"),
         (b"a,t", "2 fields, but the header has 3"),
         (b'a,"t" x,1', "invalid quoting"),
-        (b"a,\xff,1", "byte 0xff in column 'title'"),
     ],
 )
 def test_a_bad_row_is_reported_with_its_line_and_skipped(row: bytes, says: str) -> None:
@@ -103,9 +105,11 @@ def test_a_bad_row_is_reported_with_its_line_and_skipped(row: bytes, says: str) 
     assert found[1].line == 3
 
 
-def test_unterminated_quote_reports_its_first_line() -> None:
-    found = read(b'id,title\na,b\nc,"d\ne,f\n')
-    assert [(each.line, each.problem) for each in found[1:]] == [(3, "a quoted field begins here and never ends")]
+@pytest.mark.parametrize("data", [b'id,title\na,b\nc,"d\ne,f\n', b'id\ttitle\na\tb\nc\t"d\ne\t"f" g\n'])
+def test_a_quote_that_takes_in_later_rows_refuses_the_file(data) -> None:
+    with pytest.raises(UnreadableError, match="quoted field begins here") as caught:
+        read(data)
+    assert caught.value.line == 3
 
 
 @pytest.mark.parametrize(
@@ -115,7 +119,7 @@ def test_unterminated_quote_reports_its_first_line() -> None:
         (b"id,titel\n", 1, "'titel' is not a column of notes"),
         (b"title\n", 1, "key column 'id'"),
         (b"id,id\n", 1, "twice"),
-        (b'"id\n', 1, "no header"),
+        (b'"id\n', 1, "header"),
     ],
 )
 def test_a_file_without_a_usable_header_is_one_error(data: bytes, line: int, says: str) -> None:
@@ -134,14 +138,14 @@ def test_explicit_encodings_are_supported() -> None:
     assert values("id,title\na,ü\n".encode("latin-1"), encoding="latin-1") == [{"id": "a", "title": "ü"}]
 
 
-def test_oversized_field_invalidates_only_its_row(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_oversized_row_refuses_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
     big = b"x" * 1_000_000
     assert values(b"id,title\na," + big + b"\n")[0]["title"] == big.decode()
     monkeypatch.setattr(text_input, "LINE_CHARACTERS", 1000)
-    found = read(b"id,title\na," + b"x" * 5000 + b"\nb,y\n")
-    assert [each.row is None for each in found] == [True, False]
-    found = read(b'{"id": "' + b"x" * 5000 + b'"}\n{"id": "b"}\n', "jsonl")
-    assert [each.row is None for each in found] == [True, False]
+    for kind, data in (("csv", b"id,title\na,%s\n"), ("jsonl", b'{"id": "a"}\n{"id": "%s"}'), ("json", b'[\n"%s"]')):
+        with pytest.raises(UnreadableError, match="more than 1000 characters") as caught:
+            read(data % big, kind)
+        assert caught.value.line == 2
 
 
 def test_jsonl_keys_name_the_columns_and_null_clears() -> None:
@@ -158,7 +162,6 @@ def test_jsonl_keys_name_the_columns_and_null_clears() -> None:
         (b"{", "invalid JSON"),
         (b"[1]", "not a JSON object"),
         (b'{"id": "a", "id": "b"}', "twice"),
-        (b'{"id": "a", "titel": 1}', "did you mean 'title'"),
         (b'{"title": "a"}', "key column 'id'"),
         (b'{"id": null}', "key column 'id'"),
         (b'{"id": true}', "treats 1.0 and true as 1"),
@@ -170,7 +173,6 @@ def test_jsonl_keys_name_the_columns_and_null_clears() -> None:
         (b'{"id": "a", "title": {"b": 1}}', "object"),
         (b'{"id": "a", "title": "\\ud800"}', "Unicode"),
         (b'{"id": "a", "title": {"$bytes": "0"}}', "hex"),
-        (b'{"id": "a", "title": "\xff"}', "byte 0xff"),
         (b"[" * 100_000, "nested"),
         (b'{"id": "a", "n": ' + b"1" * 5000 + b"}", "invalid JSON"),
     ],
@@ -243,7 +245,20 @@ def test_unicode_encodings_are_detected(encoding):
     ("data", "line", "flag", "options", "rows"),
     [
         (b"id,title\na,x\nb,\xfc\n", 3, "--encoding", {"encoding": "cp1252"}, [["a", "x"], ["b", "ü"]]),
-        (b"id;x\na;1,5\nb;1.234\n", 2, "--decimal", {"decimal": ","}, [["a", 1.5], ["b", 1234.0]]),
+        (b'id,x\na,"1,5"\nb,1.234\n', 2, "--decimal", {"decimal": ","}, [["a", 1.5], ["b", 1234.0]]),
+        (b"id\tx\na\t1.200\n", 2, "--decimal", {"decimal": ","}, [["a", 1200.0]]),
+        (b"id,n\na,1\nb,NA\n", 3, "--null 'NA'", {"null": ["NA"]}, [["a", 1], ["b", None]]),
+        (b"id,sum\na,1\nb,NA\n", 3, "--mixed-types", {"mixed_types": True}, [["a", 1], ["b", "NA"]]),
+        (b'{"id": "a", "n": "n/a"}', 1, "--null 'n/a'", {"null": ["n/a"]}, [["a", None]]),
+        (b"id,day\na,1/3/2024\n", 2, "--mixed-types", {"mixed_types": True}, [["a", "1/3/2024"]]),
+        (b"id,day\na,45352\n", 2, "--mixed-types", {"mixed_types": True}, [["a", 45352]]),
+        (b"id,n\na,1\na,2\n", 3, "line 2.*--allow-duplicates", {"allow_duplicates": True}, [["a", 1], ["a", 2]]),
+        (b"id,title\na,'=1+1\n", 2, "--unescape", {"unescape": True}, [["a", "=1+1"]]),
+        (b"id,title\na,'=1+1\n", 2, "--keep-apostrophes", {"keep_apostrophes": True}, [["a", "'=1+1"]]),
+        (b"id,n\n'Total,1\n", 2, "--unescape", {"unescape": True}, [["Total", 1]]),
+        (b'{"id": "a"}\n{"id": "b", "m": 1}', 2, "--ignore-unknown", {"ignore_unknown": True}, [["a"], ["b"]]),
+        (b'"id","n"\n"a","1"\n"Source: the shop",""\n', 3, "--footer", {"footer": "skip"}, [["a", 1]]),
+        (b"n,id\n1,a\n1,Total 2024\n", 3, "--footer", {"footer": "skip"}, [["a", 1]]),
         (b"id;x\na;1.234\n", 2, "--decimal", {"decimal": "."}, [["a", 1.234]]),
         (b"id,n\na,1.000\n", 2, "--decimal", {"decimal": ","}, [["a", 1000]]),
         (b'id,x\na,"1,200"\n', 2, "--decimal", {"decimal": "."}, [["a", 1200]]),
@@ -268,45 +283,73 @@ def test_one_certain_decimal_point_decides_for_its_column():
     assert [row["x"] for row in values(b"id;x\na;1.234\nb;0.5\nc;(3)\n")] == [1.234, 0.5, -3.0]
 
 
-def test_a_stray_byte_in_utf8_text_invalidates_only_its_row():
-    found = read("id,title\na,äöü\n".encode() + b"b,\xff\n")
-    assert [each.row is None for each in found] == [False, True]
+def test_a_number_that_contradicts_the_first_rows_refuses_the_file(monkeypatch):
+    monkeypatch.setattr(checked_file, "MARK_ROWS", 1)
+    with pytest.raises(UnreadableError, match=r"'2\.5'.*--decimal"):
+        read(b"id;x\na;1,5\nb;2.5\n")
+
+
+def test_a_byte_order_mark_overrides_the_encoding_option():
+    assert values(PLAIN.encode("utf-8-sig"), encoding="cp1252") == PEOPLE
+
+
+@pytest.mark.parametrize(("encoding", "end"), [("cp1252", "\r\n"), ("cp850", "\r\n"), ("mac-roman", "\r")])
+def test_a_legacy_code_page_is_refused_with_its_line(encoding, end):
+    data = end.join(["id;title", *(f"{number};plain" for number in range(3000)), "last;Müller"]).encode(encoding)
+    with pytest.raises(UnreadableError, match=f"not UTF-8.*--encoding.*{encoding}") as caught:
+        read(data)
+    assert caught.value.line == 3002
+    assert values(data, encoding=encoding)[-1]["title"] == "Müller"
+
+
+@pytest.mark.parametrize(
+    ("text", "encoding"),
+    [
+        ('id,title,n,x\r\na,"Müller, A.","1,200",1.5\r\nb,,TRUE,"1,234.50"\r\n', "utf-8-sig"),
+        ("id;title;n;x\r\na;Müller, A.;1.200;1,5\r\nb;;WAHR;1.234,50\r\n", "utf-8-sig"),
+        ("id;title;n;x\r\na;Müller, A.;1\u202f200;1,500\r\nb;;VRAI;1\u00a0234,50\r\n", "utf-8-sig"),
+        ("id;title;n;x\r\na;Müller, A.;1’200;1.5\r\nb;;WAHR;1’234.50\r\n", "utf-8-sig"),
+        ('id\ttitle\tn\tx\r\na\t"Müller, A."\t"1,200"\t1.5\r\nb\t\tTRUE\t"1,234.50"\r\n', "utf-16"),
+        ("id\ttitle\tn\tx\r\na\tMüller, A.\t1.200\t1,5\r\nb\t\tWAHR\t1.234,50\r\n", "utf-16"),
+    ],
+)
+def test_text_files_that_excel_saves_need_no_flags(text, encoding):
+    rows = [{"id": "a", "title": "Müller, A.", "n": 1200, "x": 1.5}, {"id": "b", "title": "", "n": 1, "x": 1234.5}]
+    assert repr(values(text.encode(encoding), "txt")) == repr(rows)
+    assert repr(new_rows(text.encode(encoding), key=["id"])) == repr(rows)
+
+
+@pytest.mark.parametrize("kind", ["prn", "slk", "dif", "xml", "xlsb", "ods"])
+def test_the_other_forms_that_excel_saves_are_refused_by_name(kind):
+    with pytest.raises(UnreadableError, match=f"{kind} files cannot be read"):
+        read(b"id\na\n", kind)
 
 
 def test_quotes_in_unquoted_tsv_are_text():
-    found = values(b'id\ttitle\na\t"Big" Al\nb\t"open\nc\tx\n', "tsv")
-    assert [row["title"] for row in found] == ['"Big" Al', '"open', "x"]
+    found = values(b'id\ttitle\na\t"Big" Al\nb\t5" nail\nc\tx\n', "tsv")
+    assert [row["title"] for row in found] == ['"Big" Al', '5" nail', "x"]
 
 
-def test_an_empty_key_is_refused_and_a_duplicate_is_reported():
-    rows, result = check(b"id,n\n,1\na,2\na,3\n", "a.csv")
+def test_a_row_with_an_empty_key_is_skipped_and_allowed_duplicates_are_counted():
+    rows, result = check(b"id,n\n,1\na,2\na,3\n", "a.csv", allow_duplicates=True)
     assert (len(rows), result.refused, result.duplicates) == (2, 1, 1)
     assert "empty" in result.problems[0].message
-    assert [(each.line, "first on line 3" in each.message) for each in result.warnings] == [(4, True)]
 
 
-@pytest.mark.parametrize("value", ["n/a", 1.5])
+@pytest.mark.parametrize("value", ["many", 1.5])
 def test_json_values_must_fit_an_integer_column(value):
     data = json.dumps({"id": "a", "n": value}).encode()
     assert "column 'n' takes an integer" in read(data, "jsonl")[0].problem
     assert values(data, "jsonl", mixed_types=True) == [{"id": "a", "n": value}]
-    assert values(b"id,n\na,n/a\n", null=["n/a"]) == [{"id": "a", "n": None}]
 
 
 def test_mixed_types_keeps_a_json_string_that_looks_like_a_number():
     assert values(b'{"id": "a", "x": "1,5"}', "jsonl", mixed_types=True) == [{"id": "a", "x": "1,5"}]
 
 
-def test_apostrophes_in_other_programs_files_are_kept_with_a_warning():
-    data = b"id,title\na,'=1+1\n"
-    [(_, row)], result = check(data, "a.csv")
-    assert (row.columns["title"], "--unescape" in result.warnings[0].message) == ("'=1+1", True)
-    assert values(data, unescape=True)[0]["title"] == "=1+1"
-
-
 def test_a_json_array_is_read_across_buffer_boundaries(monkeypatch):
     rows = [{"id": f"r{number}", "title": "é\n" * number, "x": -1.5e-9, "n": None} for number in range(30)]
-    monkeypatch.setattr("meshnode.features.table_files.json_rows.CHUNK", 7)
+    monkeypatch.setattr(json_rows, "PIECE_CHARACTERS", 7)
     data = json.dumps(rows, indent=1).encode()
     assert values(data, "json") == rows
     assert read(data, "json")[1].line == 8
@@ -343,7 +386,7 @@ def test_several_fitting_worksheets_need_a_choice():
         read(data[:200], "xlsx")
 
 
-MIXED = "id,title,n,x,raw\na, é ,1,2,00ff\nb,,-0,1.50,\n,no key,1,1,\nc,'=1,1e3,(3),\na,t,007,1e-3,\n".encode()
+MIXED = "id,title,n,x,raw\na, é ,1,2,00ff\nb,,-0,1.50,\n,no key,1,1,\nc,'t,1e3,(3),\nd,t,007,1e-3,\n".encode()
 
 
 @pytest.mark.parametrize("kept_bytes", [0, 200])
@@ -368,52 +411,120 @@ def test_only_the_rows_that_were_checked_are_written(monkeypatch):
         check_and_shorten()
 
 
-def created(cells, **options):
-    """Return the values of a new table's column, and the warnings."""
-    data = "id;value\n" + "".join(f"r{number};{cell}\n" for number, cell in enumerate(cells))
-    report, chosen = TableImportBuilder("new"), ImportOptions(create=True, key=["id"], **options)
-    file = CheckedFile(io.BytesIO(data.encode()), "file.csv", None, chosen, report)
+def new_rows(data, name="file", **options):
+    report = TableImportBuilder("new")
+    file = CheckedFile(io.BytesIO(data), name, None, ImportOptions(create=True, **options), report)
     list(file.check())
-    return [row.columns["value"] for batch in file.batches() for _, row in batch], report.view(done=True).warnings
+    assert report.refused == 0
+    return [row.key | row.columns for batch in file.batches() for _, row in batch]
+
+
+def created(cells, **options):
+    """Return the values of a new table's column."""
+    data = "id;value\n" + "".join(f"r{number};{cell}\n" for number, cell in enumerate(cells))
+    return [row["value"] for row in new_rows(data.encode(), key=["id"], **options)]
 
 
 @pytest.mark.parametrize(
-    ("cells", "decimal", "amounts"),
+    ("cells", "numbers"),
     [
-        (["-12,75", "+40,50"], ",", [-12.75, 40.5]),
-        (["+40", "+0,50", "+1.200,00"], ",", [40, 0.5, 1200]),
-        (["1 200,50", "12,75-"], ",", [1200.5, -12.75]),
-        (["(3.50)", "+4"], None, [-3.5, 4]),
-        (["+40", "-3"], None, [40, -3]),
+        (["-12,75", "+40,50"], [-12.75, 40.5]),
+        (["+40", "+0,50", "+1.200,00"], [40.0, 0.5, 1200.0]),
+        (["1 200,50", "12,75-"], [1200.5, -12.75]),
+        (["(3.50)", "+4"], [-3.5, 4.0]),
+        (["+40", "(3)", "", "9007199254740993"], [40, -3, None, 2**53 + 1]),
     ],
 )
-def test_signed_amounts_make_a_column_of_numbers(cells, decimal, amounts) -> None:
-    assert created(cells, decimal=decimal) == (amounts, [])
-
-
-@pytest.mark.parametrize("cells", [["+15550100", "5550101"], ["+1.5550100"], ["555 010 100"]])
-def test_numbers_that_may_be_phone_numbers_stay_text_with_a_warning(cells) -> None:
-    found, (warning,) = created(cells)
-    assert found == cells
-    assert (warning.line, "column 'value' may hold phone numbers" in warning.message) == (2, True)
+def test_amounts_make_a_column_of_numbers(cells, numbers) -> None:
+    assert repr(created(cells)) == repr(numbers)
 
 
 @pytest.mark.parametrize(
-    "cell",
-    ["$300.00", "-$1,936.75", "($16.25)", "$(16.25)", "1.234,50\u00a0€", "R$ 5", "CHF 1’200.–", "12 kr", "₹5-", "$.50"],
+    "cells",
+    [
+        ["01234", "55555", "66666"],
+        ["1" * 20, "1", "2"],
+        ["9007199254740993", "0.5"],
+        ["12345678901234567.89", "1"],
+        ["12", "14", "12a"],
+        ["12e5", "1234"],
+        ["+15550100", "555 010 100", "5550101"],
+        ["Anna", "Bob", "42", "NA"],
+        ["NA", "-"],
+        ["01.03.2024", "3/1/2024"],
+        ["5 kg", "$HOME", "costs $5 a day"],
+    ],
 )
-def test_amounts_with_a_currency_stay_text_with_a_warning(cell) -> None:
-    cells = ["pending", "7", cell, "£2"]
-    found, (warning,) = created(cells)
-    assert found == cells
-    assert (warning.line, "column 'value' has amounts with a currency" in warning.message) == (4, True)
+def test_values_that_a_number_would_change_stay_text(cells) -> None:
+    assert created(cells) == cells
 
 
-def test_other_text_with_digits_gets_no_warning() -> None:
-    cells = ["ABC123", "5 kg", "$HOME", "costs $5 a day"]
-    assert created(cells) == (cells, [])
+@pytest.mark.parametrize("stray", ["NA", "n/a", "-", "#DIV/0!", "unknown", "<5"])
+def test_text_among_numbers_needs_a_choice(stray) -> None:
+    cells = ["950", stray, "1200"]
+    with pytest.raises(UnreadableError, match=r"among numbers: pass --null.*--mixed-types.*--text 'value'") as caught:
+        created(cells)
+    assert caught.value.line == 3
+    assert created(cells, null=[stray]) == [950, None, 1200]
+    assert created(cells, mixed_types=True) == [950, stray, 1200]
+    assert created(cells, text=["Value"]) == cells
 
 
-def test_a_signed_amount_with_a_comma_asks_for_the_decimal_mark() -> None:
+@pytest.mark.parametrize("data", [b'"id","n"\n"a",NA\n"b",NA\n"c",1\n', b'[{"id": 1, "n": "NA"}, {"id": 2, "n": 1}]'])
+def test_a_placeholder_needs_a_choice_however_few_the_numbers(data) -> None:
+    with pytest.raises(UnreadableError, match="--null 'NA'"):
+        new_rows(data, key=["id"])
+
+
+@pytest.mark.parametrize("cell", ["$300.00", "-$1,936.75", "($16.25)", "1.234,50\u00a0€", "R$ 5", "12 kr", "₹5-"])
+def test_amounts_with_a_currency_need_a_choice(cell) -> None:
+    with pytest.raises(UnreadableError, match=r"remove the currency.*--text 'value'"):
+        created([cell])
+    assert created([cell], text=["value"]) == [cell]
+
+
+@pytest.mark.parametrize("cells", [["1,200", "950"], ["1.200", "950"], ["1.5", "2,5"], ["192.168.100.200"]])
+def test_a_new_column_without_a_certain_decimal_mark_needs_a_choice(cells) -> None:
     with pytest.raises(UnreadableError, match="pass --decimal comma"):
-        created(["+40,50"])
+        created(cells)
+
+
+def test_a_point_in_another_column_does_not_decide_in_a_file_with_semicolons():
+    with pytest.raises(UnreadableError, match=r"'1\.200'.*--decimal"):
+        new_rows(b"day;amount\n24.12;1.200\n")
+
+
+def test_a_key_is_an_integer_only_if_every_value_is_one():
+    assert [row["id"] for row in new_rows(b"id\n1.0\n2\n", key=["id"])] == [1, 2]
+    assert [row["id"] for row in new_rows(b"id\n1.1\n1.10\n2\nNA\n", key=["id"])] == ["1.1", "1.10", "2", "NA"]
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        b"id,n\n7,1.5\n7,1.5\n",
+        b"Stock, March\n\nid;n\n7;1,5\n7;1,5\n",
+        b'{"rows": [{"id": 7, "n": 1.5}, {"id": 7, "n": 1.5}]}',
+        workbook(notes=[["About this file"]], data=[["Stock"], ["id", "n"], [7, 1.5], [7, 1.5]]),
+    ],
+    ids=["csv", "title", "json", "xlsx"],
+)
+def test_equal_rows_get_different_keys_without_a_key_column(data):
+    rows = new_rows(data)
+    first, second = (uuid.UUID(row.pop("row_uuid")) for row in rows)
+    assert (first < second, first.version) == (True, 7)
+    assert rows == [{"id": 7, "n": 1.5}] * 2
+
+
+@pytest.mark.parametrize(
+    ("data", "says"),
+    [
+        (b"Anna,5\nBob,6\n", "may be a row"),
+        (b"Made by,Anna\nname,n,x\nBob,6,7\n", "--key"),
+        (b"name\na\nb\nc\nd\nDoe, Jane\n", "--key"),
+        (b"name,n\na,1\nb,2\n,3\n", "--footer"),
+    ],
+)
+def test_a_doubtful_header_or_last_row_is_refused_without_a_key_column(data, says):
+    with pytest.raises(UnreadableError, match=says):
+        new_rows(data)

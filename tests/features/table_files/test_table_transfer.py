@@ -12,6 +12,7 @@ from support.verbs import call, done
 from meshnode import BlockingNode, FileFormatError, ImportOptions, RowChange, UsageError, open_database
 from meshnode.api.views.common import ColumnView
 from meshnode.features.table_files import checked_file, export_service, writers
+from meshnode.testing import LocalMesh
 
 COLUMNS = {"t": "TEXT", "n": "INTEGER", "x": "REAL", "b": "BLOB", "d": "DECIMAL", "=any": ""}
 TEXTS = ["", " ", "=1+1", "'=1", "''@a", "'", "\t+1", " -1", 'a,"b";\tc', "a\r\nb\rc\n", "\\N", "007", "x'00'", "é\0"]
@@ -46,6 +47,11 @@ async def result(steps):
 def written(tmp_path, text):
     (tmp_path / "in.csv").write_text(text)
     return tmp_path / "in.csv"
+
+
+def exported(home, table):
+    done(home, "export", table, str(home.parent / "out.csv"))
+    return (home.parent / "out.csv").read_text("utf-8-sig")
 
 
 def listed(home, table):
@@ -119,6 +125,50 @@ async def test_an_ambiguous_file_writes_nothing(node, tmp_path):
     with pytest.raises(FileFormatError, match=r"in\.csv:3: .*--footer"):
         await result(node.import_table("notes", written(tmp_path, "id,title\na,1\nTotal,1\n")))
     assert await node.rows("notes") == []
+
+
+async def test_a_late_duplicate_creates_no_table(node, tmp_path):
+    file = written(tmp_path, "id,n\n" + "".join(f"{number % 1200},1\n" for number in range(1201)))
+    with pytest.raises(FileFormatError, match=r"in\.csv:1202: duplicate key"):
+        await result(node.import_table("new", file, ImportOptions(create=True, key=["id"])))
+    assert [table.table for table in await node.tables()] == ["notes"]
+
+
+def test_an_export_that_a_spreadsheet_saved_again_needs_a_choice(home, tmp_path):
+    done(home, "table", "add", "t", "--key", "id:TEXT", "--column", "v:TEXT")
+    done(home, "put", "t", "id=ann", "v=+49 170")
+    file = str(written(tmp_path, exported(home, "t").replace('"', "")))
+    refused = call(home, "import", "t", file)
+    assert (refused.code, "--unescape" in refused.err, listed(home, "t")[0]["v"]) == (1, True, "+49 170")
+    for flag, value in (("--keep-apostrophes", "'+49 170"), ("--unescape", "+49 170")):
+        done(home, "import", "t", file, flag)
+        assert listed(home, "t")[0]["v"] == value
+
+
+def test_a_table_without_a_key_column_gains_rows_and_its_export_updates_them(home, tmp_path):
+    file = str(written(tmp_path, "id,item\n1,tea\n1,tea\n2,jam\n"))
+    for _ in range(2):
+        done(home, "import", "log", file, "--create")
+    before = listed(home, "log")
+    assert [row["item"] for row in before] == ["tea", "tea", "jam"] * 2
+    edited = exported(home, "log").replace("jam", "rice") + ',3,"salt"\n'
+    done(home, "import", "log", str(written(tmp_path, edited)))
+    after = listed(home, "log")
+    assert [row["item"] for row in after] == ["tea", "tea", "rice"] * 2 + ["salt"]
+    assert [row["row_uuid"] for row in after[:6]] == [row["row_uuid"] for row in before]
+
+
+@pytest.mark.slow
+async def test_imports_without_a_key_column_on_two_devices_keep_every_row(tmp_path):
+    async with LocalMesh("desk", "lap") as mesh:
+        await mesh.partition()
+        for node, item in zip(mesh, ("jam", "rice"), strict=True):
+            file = written(tmp_path, f"item,n\ntea,1\n{item},2\n")
+            await result(node.import_table("log", file, ImportOptions(create=True)))
+        await mesh.heal()
+        await mesh.wait_synced()
+        for node in mesh:
+            assert sorted(row.columns["item"] for row in await node.rows("log")) == ["jam", "rice", "tea", "tea"]
 
 
 async def test_an_attached_app_imports_and_exports_its_own_schema(node, tmp_path):

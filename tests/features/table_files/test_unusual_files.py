@@ -3,7 +3,6 @@
 import io
 import json
 import re
-import tracemalloc
 import zipfile
 
 import openpyxl
@@ -15,7 +14,6 @@ from meshnode.api.views.table_files import ImportOptions
 from meshnode.features.table_files import text_input
 from meshnode.features.table_files.checked_file import CheckedFile, TableImportBuilder
 from meshnode.features.table_files.columns import folded
-from meshnode.features.table_files.delimited import read_records
 from meshnode.features.table_files.records import UnreadableError
 
 TABLE = TableView(table="t", key=[ColumnView(name="id", type="TEXT")], columns=[ColumnView(name="v", type="TEXT")])
@@ -72,9 +70,31 @@ def test_a_strict_workbook_is_read(stored, text):
     assert read(workbook(f'<c s="1" t="d"><v>{stored}</v></c>', strict=True))[0] == [text]
 
 
-def test_merged_cells_are_reported():
-    _, result = read(workbook("", layout='<mergeCells><mergeCell ref="A2:B2"/></mergeCells>'))
-    assert "merged cells (A2:B2)" in result.warnings[0].message
+def merged(rows, *ranges):
+    book, file = openpyxl.Workbook(), io.BytesIO()
+    for row in rows:
+        book.active.append(row)
+    for cells in ranges:
+        book.active.merge_cells(cells)
+    book.save(file)
+    return file.getvalue()
+
+
+def test_merged_cells_among_the_rows_need_a_choice():
+    data = merged([("id", "v"), (1, "fruit"), (2,), (3,), (4,), (5, "salt")], "B2:B4")
+    with pytest.raises(UnreadableError, match=r"B2 is merged.*--merged fill"):
+        read(data)
+    assert read(data, merged="fill")[0] == ["fruit", "fruit", "fruit", "", "salt"]
+    assert read(data, merged="empty")[0] == ["fruit", "", "", "", "salt"]
+
+
+def test_a_merged_title_or_skipped_note_needs_no_choice():
+    data = merged([("Stock",), ("id", "v"), (1, "salt"), ("Source: the shop",)], "A1:B1", "A4:B4")
+    assert read(data, footer="skip")[0] == ["salt"]
+
+
+def test_an_error_cell_can_stand_for_null():
+    assert read(workbook('<c t="e"><v>#N/A</v></c>'), null=["#N/A"])[0] == [None]
 
 
 def test_a_placeholder_is_not_the_result_of_a_formula():
@@ -90,9 +110,11 @@ def test_a_placeholder_is_not_the_result_of_a_formula():
     [
         (lambda: workbook("<c/>" * 20_000), "16384 cells"),
         (lambda: workbook(f'<c x="{"x" * 6_000_000}"/>'), "one XML tag"),
-        (lambda: workbook(f"<c>{'<v/>' * 140_000}</c>"), "elements in one row"),
+        (lambda: workbook(f"<c>{'<v/>' * 510_000}</c>"), "elements in one row"),
         (lambda: workbook(f'<c t="str"><v>{"x" * 36_000_000}</v></c>'), "32 MiB in one row"),
         (lambda: workbook('<c t="s"><v>2</v></c>' * 400, text="x" * 100_000), "32 MiB"),
+        (lambda: workbook("", layout="<x/>" * 510_000), "layout"),
+        (lambda: workbook('</row><row r="1048577">'), "1048576 rows"),
     ],
 )
 def test_a_workbook_beyond_a_limit_is_refused(build, limit):
@@ -102,9 +124,10 @@ def test_a_workbook_beyond_a_limit_is_refused(build, limit):
 
 def test_only_commas_between_cells_count_towards_the_limit():
     commas = "," * 20_000
-    rows, result = read(f'id,v\na,"{commas}""\n{commas}"\nb"{commas}\n'.encode())
-    assert rows == [f'{commas}"\n{commas}']
-    assert "16384 cells" in result.problems[0].message
+    data = f'id,v\na,"{commas}""\n{commas}"\n'
+    assert read(data.encode())[0] == [f'{commas}"\n{commas}']
+    with pytest.raises(UnreadableError, match="16384 cells"):
+        read(f'{data}b"{commas}\n'.encode())
 
 
 def test_only_json_items_outside_strings_count_towards_the_limit(monkeypatch):
@@ -125,10 +148,10 @@ def test_a_note_directly_below_the_data_needs_a_choice(note):
     assert read(data, footer="skip")[0] == ["1"]
 
 
-@pytest.mark.parametrize("data", [b"id,v\na,1\nNew York,\n", b'"id","v"\n"a","1"\n"Note: an exported key",\n'])
-def test_a_last_row_that_may_be_data_is_imported_with_a_warning(data):
-    rows, result = read(data, footer="skip")
-    assert (len(rows), [each.line for each in result.warnings]) == (2, [3])
+@pytest.mark.parametrize("data", [b"id,v\na,1\nParis,\n", b'"id","v"\n"a","1"\n"Note: an exported key",\n'])
+def test_a_last_row_with_only_a_key_is_data(data):
+    rows, result = read(data)
+    assert (len(rows), result.warnings) == (2, [])
 
 
 def test_a_huge_cell_is_not_folded_as_a_column_name():
@@ -164,8 +187,8 @@ def test_escapes_belong_to_one_run_and_can_form_a_pair():
 
 def test_no_cell_of_an_uncalculated_array_formula_is_imported():
     below = "".join(f"</row><row><c><v>{key}</v></c><c><v>0</v></c>" for key in (2, 3))
-    rows, result = read(workbook(f'<c><f t="array" ref="B2:B3">A2:A3</f><v>0</v></c>{below}'))
-    assert (rows, [each.line for each in result.problems]) == (["0"], [2, 3])
+    with pytest.raises(UnreadableError, match="array formula in B2 has no stored result"):
+        read(workbook(f'<c><f t="array" ref="B2:B3">A2:A3</f><v>0</v></c>{below}'))
 
 
 def test_an_uncalculated_formula_is_not_a_column_name():
@@ -184,14 +207,15 @@ def test_a_link_below_a_note_is_part_of_it():
 
 
 @pytest.mark.parametrize("note", ["Source:,Census", "Source: census, 2020", "Source:ONS,", "Notes,\nRounded,"])
-def test_a_labelled_last_row_gets_a_warning_unless_the_data_has_labels(note):
-    assert [each.line for each in read(f"id,v\na,1\n{note}\n".encode())[1].warnings] == [3]
-    assert read(f"id,v\nnote:1,1\n{note}\n".encode())[1].warnings == []
+def test_a_labelled_last_row_needs_a_choice(note):
+    with pytest.raises(UnreadableError, match="--footer") as caught:
+        read(f"id,v\na,1\n{note}\n".encode())
+    assert caught.value.line == 3
 
 
 def test_the_lines_of_an_oversized_cell_do_not_become_rows(monkeypatch):
     monkeypatch.setattr(text_input, "LINE_CHARACTERS", 1000)
-    with pytest.raises(UnreadableError, match="quoted field"):
+    with pytest.raises(UnreadableError, match="quotes are closed"):
         read(b'id,v\na,"' + b"b,c\n" * 300 + b'"\n')
 
 
@@ -202,33 +226,17 @@ def test_lines_are_counted_through_a_cell_with_very_many(end):
     assert [each.line for each in result.problems] == [50_004]
 
 
-def test_the_search_for_a_header_reads_only_the_start():
-    with pytest.raises(UnreadableError, match="no header in the first"):
-        read(b"," * 3_000_000)
-
-
-def test_only_one_copy_of_a_long_line_is_kept():
-    records = read_records(io.BytesIO(b"x" * 1_000_000), "utf-8", ",")
-    tracemalloc.start()
-    try:
-        record = next(records)
-        assert tracemalloc.get_traced_memory()[0] < 2 * len(record.cells[0])
-    finally:
-        tracemalloc.stop()
-
-
 @pytest.mark.parametrize(
-    ("last_rows", "kept"),
+    ("last_rows", "kept", "skipped_from"),
     [
-        ([("Checked",), (None, "by the shop on Monday")], []),
-        ([("Checked by:", "Anna"), (None, "Monday")], []),
-        ([(), ("Checked", "by Anna")], []),
-        ([("salt",), (), ("Source: the shop",)], [""]),
-        ([("salt",), ("Total", 7)], [""]),
-        ([("salt", "none")], ["none"]),
+        ([("Checked",), (None, "by the shop on Monday")], [], [4]),
+        ([("Checked by:", "Anna"), (None, "Monday")], [], [4]),
+        ([("salt",), (), ("Source: the shop",)], [""], [6]),
+        ([("sea salt",), ("Total", 7)], [""], [5]),
+        ([("salt", "none")], ["none"], []),
     ],
 )
-def test_loose_notes_are_skipped_and_sparse_rows_kept(last_rows, kept):
+def test_loose_notes_are_skipped_and_sparse_rows_kept(last_rows, kept, skipped_from):
     rows, result = read(saved([("id", "v"), ("tea", 3), ("jam", 4), *last_rows]), footer="skip")
     assert rows[2:] == kept
-    assert [each.line for each in result.warnings] == [4 if last_rows[0] else 5]
+    assert [each.line for each in result.warnings] == skipped_from
