@@ -6,6 +6,8 @@ from support.foreign_node import running
 from support.waiting import eventually
 
 from meshnode.features.status.summary import problems
+from meshnode.model.scope import Scope
+from meshnode.store.delivery import peers
 
 pytestmark = pytest.mark.slow
 
@@ -62,3 +64,14 @@ async def test_retiring_it_ends_the_problem(tmp_path):
         await eventually(lambda: names_the_device(here.node))
         await here.node.retire("lap")
         assert not await names_the_device(here.node)
+
+
+async def test_only_a_bundle_from_other_software_ends_the_problem(tmp_path):
+    async with running(tmp_path) as here:
+        peer = await here.member("lap")
+        await refused(here, peer, peer.event({"id": "a"}, {}))
+        await eventually(lambda: names_the_device(here.node))
+        for software, is_named in (("meshnode/0.3.0", True), ("meshnode/0.6.0", False)):
+            header = peers.PeerRow(peer.site.site, "lap", software, 1, 0)
+            await here.node.storage.transact(lambda _, tx, row=header: peers.save_bundle_header(tx, row, Scope()))
+            assert await names_the_device(here.node) == is_named

@@ -66,7 +66,7 @@ def _publish(context: Context, tx: Tx, clocks: Sequence[Hlc], added: Sequence[Pa
     candidates.sort(key=lambda each: each.length_ms / max(now.physical - each.after.physical, 1))
     kept = tuple(sorted(candidates[-PAUSES_PER_SITE:]))
     if kept != published:
-        # Pauses travel as the history cut of a pseudo table, which older releases simply store and relay.
+        # Pauses travel as the history cut of a pseudo table.
         sign_and_store(context, tx, HistoryCut(*PAUSES_TABLE, pauses=kept), "")
     context.cache(_PausesEnd).hlc = max([context.opened_at, *(each.before for each in kept)])
 

@@ -81,8 +81,8 @@ class ExportPlan:
     def opening(self) -> bytes:
         """Encode the frames between the blobs and the first numbered frame."""
         parts: list[Frame] = []
-        # Blobs and `wants` are also encoded as `introduce` frames. An older reader uses only the last such frame, so
-        # the one with the membership records must follow them, even if it is empty.
+        # Blobs and `wants` are also encoded as `introduce` frames. The one with the membership records must follow
+        # them, even if it is empty (protocol §24.4).
         if self.introduce or self.wants or self.blobs:
             parts.append(Introduce(self.introduce))
         parts += [*self.asks, Open(self.epoch, 1)]

@@ -60,8 +60,8 @@ class BundleImporter:
         size = 0
         for data in self._parts:
             part = self._decoded(data)
-            # So that older readers skip them, blobs travel as `introduce` frames, and table definitions as requests to
-            # the dummy `SCHEMA_SITE`. Both are noted on `self` for later.
+            # Blobs travel as `introduce` frames, and table definitions as requests to the dummy `SCHEMA_SITE`.
+            # Both are noted on `self` for later.
             if isinstance(part, Introduce) and content.is_content(part):
                 self._note_content(part)
             elif isinstance(part, Introduce):

@@ -33,7 +33,7 @@ MISMATCHES_SHOWN: Final = 100  # in a status or the result of `wait`
 
 Tables: TypeAlias = Mapping[str, TableDefinition]
 """One device's definitions, by the names that the commands use."""
-RECENT_MS: Final = 30 * DAY_MS  # reports of ignored columns expire, since an older release announces no drop
+RECENT_MS: Final = 30 * DAY_MS  # reports of ignored columns expire, since no definition may ever explain them
 
 
 def find_mismatches(mesh: MeshSnapshot) -> list[MismatchView]:

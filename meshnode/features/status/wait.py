@@ -24,14 +24,12 @@ from meshnode.features.status.service import StatusService
 from meshnode.features.status.wait_result import is_lasting, wait_result, with_reasons, with_rows, with_unsent
 from meshnode.home.config import DISABLED
 from meshnode.limits import HANDSHAKE_S
-from meshnode.model.ancestry import Periods
 from meshnode.model.scope import Scope
 from meshnode.model.transports import TRANSPORT_QUIC
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.delivery import peers
-from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import merge_queue
 from meshnode.util.tasks import ChangeNotifier
@@ -217,8 +215,6 @@ def _as_checked(status: Status, checked: Sequence[PeerView], *, is_changing: boo
 
 
 def _scopes_of_recent_peers(tx: Tx, sites: set[bytes]) -> list[Scope]:
-    """Return the scopes of those sites that were just connected, and whose release can send deleted rows."""
+    """Return the scopes of those sites that were just connected."""
     seen = {site for site, row in peers.read_all(tx).items() if wall_ms() - row.last_seen_ms < _RECONNECT_MS}
-    # Such a release is recognized by its announcement that it can read the ancestry of events.
-    upgraded = Periods(schema_records.announcements(tx)).latest
-    return [peers.scope_of(tx, site) for site in sites & seen if site in upgraded]
+    return [peers.scope_of(tx, site) for site in sites & seen]
