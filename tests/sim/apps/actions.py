@@ -7,20 +7,31 @@ from contextlib import suppress
 from operator import length_hint
 from unittest.mock import patch
 
-import meshnode
 from meshnode.errors import BusyError, MembershipError, NoRoomError, NotFoundError, UsageError
 from meshnode.features.adoption.adopting import lifecycle
-from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
 from meshnode.limits import MIB
-from meshnode.node.local import open_local
 from sim.apps import commands, typed
 from sim.apps.application import Transaction
 from sim.apps.checkers import QUICK, attachment_names
+from sim.apps.cluster import GLANCE_S, Finding, describe
 from sim.apps.device import Device
+from sim.apps.disruptions import (  # noqa: F401 (plans and scenarios name these actions too)
+    carry_bundle,
+    connect,
+    copy_file,
+    cut,
+    is_current,
+    pause,
+    repair,
+    restart,
+    send_bundle,
+    set_clock,
+    shift_clock,
+)
 from sim.apps.history import Write
-from sim.apps.mesh import GLANCE_S, Finding, Mesh, describe
-from sim.apps.oracle import SETS_CLOCK_BACK, check
+from sim.apps.mesh import Mesh
+from sim.apps.oracle import check
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.chance import Chance
 
@@ -68,7 +79,7 @@ async def race(mesh: Mesh, _device: Device, chance: Chance) -> None:
 async def put(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Write one cell through the API."""
     device, table, column = _writer(mesh, device), chance.pick(mesh.schema.tables), chance.pick(("b", "b", "w"))
-    if not await _is_current(device):
+    if not await is_current(device):
         return
     value = chance.pick((1, 2, 3)) if column == "w" else mesh.history.issue(f"v{mesh.history.next_number()}")
     value = None if chance.hit(0.2) or (column == "w" and mesh.plain_file) else value  # a plain file refuses a clash
@@ -80,7 +91,7 @@ async def put(mesh: Mesh, device: Device, chance: Chance) -> None:
 
 
 async def edit_note(mesh: Mesh, device: Device, chance: Chance) -> None:
-    if await _is_current(device := _writer(mesh, device)):
+    if await is_current(device := _writer(mesh, device)):
         await mesh.notes.edit(device, chance)
 
 
@@ -124,19 +135,11 @@ async def change_starter_row(mesh: Mesh, device: Device, chance: Chance) -> None
     await mesh.starter_rows.change_random(_writer(mesh, device), chance)
 
 
-async def copy_file(mesh: Mesh, device: Device, _chance: Chance) -> None:
-    await device.until_closed()
-    device.file_copy = device.file.read_bytes()
-    mesh.did(device, "copies its file")
-
-
 async def put_file_back(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Replace the file with the application's backup, after the node has read it."""
     device = chance.pick([each for each in mesh.members if each.file_copy] or [device])
-    if device.file_copy and await _is_current(device):
-        await device.until_closed()
-        device.file.write_bytes(device.file_copy)
-        mesh.sandbox.date_files()
+    if device.file_copy and await is_current(device):
+        await device.put_file_back()
         replaced = mesh.history.replacements().possible
         for each in mesh.shown(device):
             each.put_back |= bool(replaced[each])
@@ -147,29 +150,12 @@ async def put_file_back(mesh: Mesh, device: Device, chance: Chance) -> None:
 # --- Time, connections and processes
 
 
-async def pause(_mesh: Mesh, _device: Device, chance: Chance) -> None:
-    await asyncio.sleep(chance.spread(2))
-
-
 async def days_pass(mesh: Mesh, device: Device, _chance: Chance) -> None:
     """Suspend every device for longer than `history_days`, and than unused blobs are kept."""
     mesh.sandbox.loop.now_s += 1.5 * DAY_S
     mesh.resumed_s.append(mesh.sandbox.loop.now_s)
     mesh.did(device, "sleeps for days")
     await asyncio.sleep(3)
-
-
-async def cut(mesh: Mesh, device: Device, _chance: Chance) -> None:
-    mesh.cut(device)
-    mesh.did(device, "is cut off")
-
-
-async def connect(mesh: Mesh, device: Device, chance: Chance) -> None:
-    other = chance.pick([each for each in mesh.members if each is not device])
-    await mesh.connect([device, other])
-    await device.node.request_sync()
-    mesh.did(device, "connects", f"to {other.name}")
-    await asyncio.sleep(chance.spread(1))
 
 
 async def interrupt(mesh: Mesh, device: Device, chance: Chance) -> None:
@@ -201,28 +187,6 @@ async def end_turn(mesh: Mesh, action: str) -> None:
     await asyncio.sleep(0.5)
     if action in ("put", "change_starter_row") or mesh.difference():  # these may leave the compared rows equal
         await check(mesh, QUICK)
-
-
-async def set_clock(mesh: Mesh, device: Device, chance: Chance) -> None:
-    """Set a device's clock wrong or right again. Devices reject writes that are over five minutes ahead."""
-    if len(mesh.members) == len(mesh.devices):  # a device whose clock went back refuses to invite another
-        shift_clock(mesh, device, chance.pick((0, 120, 20, -20, -120)))
-
-
-def shift_clock(mesh: Mesh, device: Device, error_s: int) -> None:
-    mesh.sandbox.clock_errors_ms[device.home] = 1000 * error_s
-    mesh.did(device, SETS_CLOCK_BACK if error_s < 0 else "sets its clock ahead", f"by {abs(error_s)} s")
-
-
-async def restart(mesh: Mesh, device: Device, chance: Chance) -> None:
-    """Stop a running node, and start it again now or later."""
-    if device.is_running:
-        await device.stop()
-        mesh.did(device, "stops")
-        if chance.hit(0.5):
-            return
-    await device.start()
-    mesh.did(device, "starts")
 
 
 async def crash(mesh: Mesh, device: Device, chance: Chance) -> None:
@@ -283,21 +247,6 @@ async def retire(mesh: Mesh, _device: Device, _chance: Chance) -> None:
             return
         mesh.devices.pop(), mesh.members.pop()
         _lost_disk(mesh, lost, "is retired", -1, set())
-
-
-async def carry_bundle(mesh: Mesh, device: Device, chance: Chance) -> None:
-    await send_bundle(mesh, device, chance.pick([each for each in mesh.members if each is not device]))
-
-
-async def send_bundle(mesh: Mesh, device: Device, other: Device) -> None:
-    bundle = mesh.folder / "bundle"
-    await device.start()
-    await other.start()
-    async for _ in device.node.export_events(bundle, force=True):
-        pass
-    async for _ in other.node.import_events(bundle):
-        pass
-    mesh.did(device, "sends a bundle", f"to {other.name}")
 
 
 async def carry_folder(mesh: Mesh, device: Device, chance: Chance) -> None:
@@ -364,11 +313,8 @@ async def restore(mesh: Mesh, device: Device, chance: Chance) -> None:
     device = chance.pick([each for each in mesh.members if each.backup.exists()] or [device])
     if device.is_released or not device.backup.exists():
         return
-    await device.lose_home()
-    if loses_file := chance.hit(0.5):
-        await device.until_closed()
-        device.file.unlink()
-    await asyncio.to_thread(meshnode.restore, device.backup, device.home)
+    loses_file = chance.hit(0.5)
+    await device.restore(with_file=loses_file)
     device.is_full = Home(device.home).config.blob_quota_mib > 0
     action = "restores home and file" if loses_file else "restores its home"
     # The backup's file has none of the later writes, even if it has an earlier row under the same key.
@@ -376,18 +322,9 @@ async def restore(mesh: Mesh, device: Device, chance: Chance) -> None:
     await device.start()
 
 
-async def repair(mesh: Mesh, device: Device, _chance: Chance) -> None:
-    await device.start()
-    await device.node.check(repair=True)
-    mesh.did(device, "repairs")
-
-
 async def rebuild(mesh: Mesh, device: Device, _chance: Chance) -> None:
     """Lose the node's database, and rebuild it from the manifest and the peers."""
-    await device.stop()
-    home = Home(device.home)
-    home.database_path.write_bytes(b"")
-    await repair_home(home, lambda: open_local(home, writing=True))
+    await device.rebuild()
     _lost_disk(mesh, device, "rebuilds", -1, mesh.shown(device))
     await device.start()
 
@@ -429,7 +366,7 @@ async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
     await device.start()
     if device.is_released:
         await _adopt_again(mesh, device)
-    elif await _is_current(device):
+    elif await is_current(device):
         with patch.object(lifecycle, "check_nothing_hidden"):  # as if the user had dismissed the conflicts
             await device.node.release_file()
         device.is_released = mesh.had_accident = True
@@ -443,21 +380,12 @@ async def _adopt_again(mesh: Mesh, device: Device) -> None:
     mesh.did(device, "adopts again")
 
 
-async def _is_current(device: Device) -> bool:
-    """Return whether `status` says that the node has signed all of the file's writes."""
-    if device.is_released:
-        return False
-    await device.start()
-    await device.flush()
-    return not any(file.problem or file.unsigned for file in await device.node.adopted_files())
-
-
 # --- Decisions
 
 
 async def resolve(mesh: Mesh, device: Device, chance: Chance) -> None:
     with_conflicts = [each for each in mesh.writers if each.is_running and await each.node.conflicts(limit=1)]
-    if not (with_conflicts and await _is_current(device := chance.pick(with_conflicts))):
+    if not (with_conflicts and await is_current(device := chance.pick(with_conflicts))):
         return
     for conflict in chance.shuffled(await mesh.conflicts(device))[:1]:
         name = chance.pick((conflict.ours, conflict.theirs)).name
@@ -472,7 +400,7 @@ async def resolve(mesh: Mesh, device: Device, chance: Chance) -> None:
 async def revert(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Revert a row to the time of an earlier step."""
     rows = [row for write in mesh.history.writes if (row := write.cell.row).table != "j"]
-    if rows and await _is_current(device := _writer(mesh, device)):
+    if rows and await is_current(device := _writer(mesh, device)):
         (table, (key,), _), to_ms = chance.pick(rows), chance.pick(mesh.step_times_ms)
         if await commands.revert(mesh, device, table=table, key={"id": key}, to_ms=to_ms):
             mesh.did(device, "reverts", f"{table}[{key!r}] to step {mesh.step_times_ms.index(to_ms)}")
@@ -480,7 +408,7 @@ async def revert(mesh: Mesh, device: Device, chance: Chance) -> None:
 
 async def undo(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Undo one of the latest transactions, whichever device made it."""
-    if await _is_current(device := _writer(mesh, device)):
+    if await is_current(device := _writer(mesh, device)):
         latest = (await device.node.activity(limit=5)).transactions
         for each in chance.shuffled([each for each in latest if {*each.tables} <= {*mesh.schema.synced}])[:1]:
             if await commands.revert(mesh, device, transaction=each.id):

@@ -16,9 +16,10 @@ from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.errors import MeshError, NotFoundError
 from sim.apps import pages, starter_rows
 from sim.apps.cells import EXISTS, Cell, Missing, Row, Rows, Snapshot, key_of, row_of
+from sim.apps.cluster import Finding, describe
 from sim.apps.device import Device
 from sim.apps.history import HIDING, Kind, Replacements, Write
-from sim.apps.mesh import Finding, Mesh, describe
+from sim.apps.mesh import Mesh
 from sim.apps.migration_windows import SET_BACK
 from sim.apps.profiles import LOCAL
 from sim.apps.sandbox import PAYLOAD_BYTES

@@ -10,9 +10,12 @@ from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import meshnode
 from meshnode import Node
+from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
+from meshnode.node.local import open_local
 from sim.apps.migration_windows import MigrationWindows
 from sim.apps.sandbox import Sandbox
 from sim.apps.udp import HOST
@@ -113,6 +116,27 @@ class Device:
     async def lose_home(self) -> None:
         await self.stop()
         shutil.rmtree(self.home)
+
+    async def restore(self, *, with_file: bool) -> None:
+        """Lose the home, and perhaps the application's file, and restore the last backup. The node stays stopped."""
+        await self.lose_home()
+        if with_file:
+            await self.until_closed()
+            self.file.unlink()
+        await asyncio.to_thread(meshnode.restore, self.backup, self.home)
+
+    async def rebuild(self) -> None:
+        """Lose the node's database, and create it again from the manifest. The node stays stopped."""
+        await self.stop()
+        home = Home(self.home)
+        home.database_path.write_bytes(b"")
+        await repair_home(home, lambda: open_local(home, writing=True))
+
+    async def put_file_back(self) -> None:
+        """Replace the file with the application's backup."""
+        await self.until_closed()
+        self.file.write_bytes(self.file_copy)
+        self._sandbox.date_files()
 
     async def adopt(self, profile: Path | None = None) -> None:
         await self.node.adopt_file(self.file, whole=False, profile=profile)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from typing import Any
 from unittest.mock import patch
@@ -57,9 +57,9 @@ def _thrown_away(is_affected: Callable[[Unsigned], bool]) -> Patch:
     return _around(signing, "_sign_row", settle)
 
 
-def reference_edits_thrown_away() -> Patch:
+def reference_edits_thrown_away(references: Iterable[str] = ("r0", "r1")) -> Patch:
     """An UPDATE of nothing but foreign keys is not signed, and the next checkout undoes it. The files converge."""
-    return _thrown_away(lambda each: each.action is Action.UPDATE and set() < set(each.written) <= {"r0", "r1"})
+    return _thrown_away(lambda each: each.action is Action.UPDATE and set() < set(each.written) <= set(references))
 
 
 def deletes_thrown_away() -> Patch:
@@ -106,11 +106,11 @@ def hidden_rows_recorded_as_resolved() -> Patch:
     )
 
 
-def updates_not_checked_out() -> Patch:
-    """A checkout leaves out the updates of the column `a`."""
+def updates_not_checked_out(column: str = "a") -> Patch:
+    """A checkout leaves out the updates of one column."""
 
     def update(original, db, edit):
-        if edit.before.get("a") == edit.after.get("a"):
+        if edit.before.get(column) == edit.after.get(column):
             original(db, edit)
 
     return _around(writer, "_update", update)

@@ -16,9 +16,10 @@ from meshnode.api.states import UP_TO_DATE
 from meshnode.api.views.common import Status
 from meshnode.model.event import Event
 from sim.apps import notes, tasks
+from sim.apps.cluster import Finding
 from sim.apps.device import Device
 from sim.apps.holdings import EventId, Holdings, Report, store_of
-from sim.apps.mesh import Finding, Mesh
+from sim.apps.mesh import Mesh
 from sim.chance import Chance
 
 UNSENT: Final = "good_states_have_sent_all"

@@ -17,8 +17,9 @@ from meshnode.errors import MeshError
 from meshnode.store.sqlite.database import Database, Tx
 from sim.apps import pages, starter_rows, tasks
 from sim.apps.cells import Rows
+from sim.apps.cluster import Finding
 from sim.apps.device import Device
-from sim.apps.mesh import Finding, Mesh
+from sim.apps.mesh import Mesh
 from sim.apps.migration_windows import SET_BACK
 from sim.apps.tasks import Task, Transaction
 from sim.watch import EXCUSE

@@ -5,17 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from itertools import product
-from typing import Final
 
 from sim.apps.checkers import COUNTED_AFTER_ACCIDENTS, Checker, State
-from sim.apps.mesh import Finding, Mesh, describe
+from sim.apps.cluster import Failed, Finding, describe
+from sim.apps.disruptions import SETS_CLOCK_BACK
+from sim.apps.mesh import Mesh
 from sim.watch import EXCUSE
-
-SETS_CLOCK_BACK: Final = "sets its clock back"
-
-
-class Failed(Exception):
-    """Ends a run that has a finding."""
 
 
 async def check(mesh: Mesh, checkers: Iterable[Checker]) -> None:

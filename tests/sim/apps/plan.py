@@ -80,6 +80,7 @@ class Plan:
 
     seed: int
     schema: Schema
+    simulator: str = "apps"  # its folder in tests/sim
     tier: str = EVERYDAY
     features: tuple[str, ...] = ()
     steps: tuple[tuple[int, str], ...] = ()  # each action has a number, which seeds its choices

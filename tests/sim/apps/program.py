@@ -107,7 +107,7 @@ class Program:
         return max(each for each in (0, *of_pages, *converting) if each <= self.release)
 
     def _install(self) -> None:
-        if not columns_of(self._db, "t0"):
+        if not any(columns_of(self._db, table) for table in self._mesh.schema.tables):
             self._db.executescript(self._sql)
 
     async def _upgrade_to(self, version: int) -> None:

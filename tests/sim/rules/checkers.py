@@ -6,7 +6,7 @@ import asyncio
 from typing import NamedTuple
 
 from meshnode.engine.conflicts import revoked_shares
-from sim.apps.mesh import Finding, describe
+from sim.apps.cluster import Finding, describe
 from sim.apps.notes import KEPT, summary
 from sim.rules.mesh import RuleMesh
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from sim.apps.cluster import WAIT_S
 from sim.apps.device import Device
-from sim.apps.mesh import WAIT_S, Mesh
+from sim.apps.mesh import Mesh
 
 
 class Unsynced(Exception):

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import traceback
-from contextlib import closing
-from pathlib import Path
 
+from sim.apps.cluster import Finding
 from sim.apps.good_states import checking_states
-from sim.apps.mesh import Finding
+from sim.apps.harness import Outcome, logged_errors, sandboxed
 from sim.apps.plan import Plan
-from sim.apps.run import Outcome, logged_errors
-from sim.apps.sandbox import Sandbox
 from sim.rules import workload
 from sim.rules.checkers import check
 from sim.rules.mesh import RuleMesh, Unsynced
-from sim.run import TRACEBACK, remembered_signatures
-from sim.tables import memory_folder
+from sim.run import TRACEBACK
 
 
 def play(plan: Plan, script, tell=None) -> Outcome:
@@ -30,11 +26,10 @@ def play(plan: Plan, script, tell=None) -> Outcome:
             for device in mesh.devices:
                 await device.stop()
 
-    sandbox = Sandbox(plan)
-    with memory_folder() as folder, remembered_signatures(), sandbox.entered(), closing(sandbox.loop) as loop:
-        mesh = RuleMesh(plan, sandbox, Path(folder), tell)
+    with sandboxed(plan) as (sandbox, folder):
+        mesh = RuleMesh(plan, sandbox, folder, tell)
         with logged_errors(mesh), checking_states(mesh):
-            loop.run_until_complete(main())
+            sandbox.loop.run_until_complete(main())
     return Outcome(plan, mesh.findings, mesh.happened)
 
 
