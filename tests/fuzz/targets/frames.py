@@ -1,7 +1,7 @@
 """Frames of every stream: an accepted frame must survive encoding and decoding."""
 
-from bytes.test_frames_compare import FRAMES as COMPARE_FRAMES
 from support import vectors
+from wire.test_comparison_decoder import FRAMES as COMPARE_FRAMES
 
 from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import ProtocolError
