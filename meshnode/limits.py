@@ -206,7 +206,3 @@ MERGE_STEPS = 2_000_000  # lines and words visited in one text merge, which keep
 MERGE_JSON_ITEMS = 100_000  # commas and opening brackets per version of a value
 
 INLINE_MERGE_CHARACTERS = 32 * KIB  # a longer value is merged off the writer thread
-
-# --- Unused, because aioquic now has its own. They remain for programs that import them.
-DATAGRAM_SIZES = (1232, 1372, 1444, 1452, 8952)  # UDP payloads that release 0.2.0 probed for
-KEPT_PACKETS = 16_384  # sent packets that it tracked per peer
