@@ -25,7 +25,8 @@ from meshnode.store.log.event_log import HELD
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.sync.effects import Advance, Commit
 from meshnode.sync.handshake import holds_more
-from meshnode.wire.frames import BatchFrame, Inbound, Live, Records
+from meshnode.wire.frames import BatchFrame, Inbound, Live, Offer, Records
+from meshnode.wire.offer_encoding import unpack
 from meshnode.wire.stream_state import PATH
 from sim.books import name_of
 from sim.conflicts import ConflictsTrue
@@ -419,7 +420,7 @@ class ClocksRise(Checker):
 
 
 class RecordsFirst(Checker):
-    """A node is never sent an event before the vouch for its signer (protocol §8)."""
+    """A node is never sent or offered an event before the vouch for its signer (protocol §8)."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -443,18 +444,24 @@ class RecordsFirst(Checker):
                     self._learn(node, record)
             elif isinstance(frame.content, BatchFrame | Live):
                 for data in frame.content.events:
-                    self._check(node, side.peer, data)
+                    self._check_event(node, side.peer, data)
+            elif isinstance(frame.content, Offer):
+                for offered in unpack(frame.content.events):
+                    self._check_signer(node, side.peer, offered.site)
 
     def _learn(self, node: Node, data: bytes) -> None:
         site = _site_vouched_for(data)
         if site is not None:
             self._vouched[node.number].add(site)
 
-    def _check(self, node: Node, peer: Node, data: bytes) -> None:
+    def _check_event(self, node: Node, peer: Node, data: bytes) -> None:
         try:
             signer = split_untrusted(data, CONTENT_TYPE).kid
         except EnvelopeError:
             return
+        self._check_signer(node, peer, signer)
+
+    def _check_signer(self, node: Node, peer: Node, signer: bytes) -> None:
         if signer not in self._vouched[node.number]:
             self.fail(f"node {peer.number} sent node {node.number} an event of {signer.hex()[:8]} before its vouch")
 
