@@ -13,6 +13,7 @@ from meshnode.engine.conflicts.records import Conflict
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
+from meshnode.model.tokens import lost_name
 from meshnode.store.tables import row_states
 from sim.books import names_a_row
 from sim.network import Side
@@ -106,22 +107,35 @@ class ConflictsTrue(Checker):
             self.world.happened["contested value"] += len(expected)
             for each in sorted(expected - listed, key=repr):
                 self._account_for_missing(node, each)
-            if needless := sorted(listed - expected, key=repr):
-                self.fail(f"node {node.number} needlessly lists {needless[0]}")
+            for each in sorted(listed - expected, key=repr):
+                self._account_for_needless(node, each)
+
+    def _account_for_needless(self, node: Node, needless: Contested) -> None:
+        events = self.world.watch.books.events.values()
+        annotations = [each for each in events if each.is_annotation and (each.table, each.key_bytes) == needless.row]
+        lost = [cell for each in annotations for cell in (each.columns or {}).items()]
+        # A store that was put back signs its lost value again, perhaps before it learns that a peer has replaced it.
+        if not self.excused(
+            {"signed again after a fork": lambda: (lost_name(needless.column), needless.value) in lost}
+        ):
+            self.fail(f"node {node.number} needlessly lists {needless}")
 
     def _account_for_missing(self, node: Node, missing: Contested) -> None:
         books = self.world.watch.books
         writes = _by_row(books.events.values())[missing.row]
         clocks = [each.hlc for each in writes if each.site not in books.authored]
-        sources = [each for each in writes if (each.columns or {}).get(missing.column, ...) == missing.value]
+        sources = [each for each in writes if (missing.column, missing.value) in (each.columns or {}).items()]
+        # Each pair is a write of the value, and an own event that its author had lost with its disk.
+        forks = [(each, lost) for each in sources for lost in writes if lost.data in books.unseen.get(each.data, ())]
+        winner = _history(writes, missing.column)[-1]
         excuses = {
             # Ancestry names a write by its clock, so whoever replaces one of the two also replaces the other.
             "the hostile member used a clock twice": lambda: len(set(clocks)) < len(clocks),
             # The store cannot tell such a write from one that it made before it was copied (protocol §27.7).
-            "a store that was put back wrote below its lost events": lambda: any(
-                lost.data in books.unseen.get(each.data, ()) and lost.rank > each.rank
-                for each in sources
-                for lost in writes
+            "a fork wrote below its lost events": lambda: any(lost.rank > each.rank for each, lost in forks),
+            # The value is shown, so only the news of the delete is missing.
+            "a fork wrote over its lost delete": lambda: any(
+                missing.by_delete and each is winner and lost.columns is None for each, lost in forks
             ),
         }
         if not self.excused(excuses):
