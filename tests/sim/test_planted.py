@@ -23,11 +23,11 @@ CAUGHT_BY: Final[dict[str, tuple[str, tuple[int, ...]]]] = {
     "rejected lost with a repeated ack": ("CursorsBehindPeers", (15,)),
     "log positions reused": ("PositionsUsedOnce", (91,)),
     "no tombstone clock": ("Convergence", (1, 4)),
-    "arrival-order tie-break": ("Convergence", (19,)),
+    "arrival-order tie-break": ("Convergence", (1,)),
     "watermark over a hole": ("WatermarksTrue", (7, 6)),
     "re-offer set not durable": ("CursorsBehindPeers", (15, 7)),
-    "records after events": ("RecordsFirst", (13,)),
-    "decline of a merely offered id": ("CursorsBehindPeers", (5,)),
+    "records after events": ("RecordsFirst", (12,)),
+    "decline of a merely offered id": ("CursorsBehindPeers", (6,)),
     "frontier slot merged from a peer": ("FrontierIsOurs", (1, 6)),
     "resume from a pruned frame": ("CursorsBehindPeers", (86,)),
     "clock not kept": ("ClocksRise", (1,)),
@@ -38,7 +38,7 @@ CAUGHT_BY: Final[dict[str, tuple[str, tuple[int, ...]]]] = {
     "events not counted": ("CheckIsClean", (1,)),
     "late losers taken for seen": ("ConflictsTrue", (1,)),
     "seen values not named": ("ConflictsTrue", (1,)),
-    "watermark over an unanswered request": ("WatermarksTrue", (183,)),
+    "watermark over an unanswered request": ("WatermarksTrue", (1310,)),
 }
 
 

@@ -57,7 +57,7 @@ ACCIDENT = Accident(
         "history is not requested": PlantedFault(
             patch=lambda: patch.object(purge, "request_table_history", return_value=0),
             checker="Convergence",
-            seed=19,
+            seed=117,
         ),
         "no notice is recorded": PlantedFault(
             patch=lambda: patch.object(purge, "HISTORY_INCOMPLETE", "taken-back"), checker="PurgesAreNoticed", seed=3

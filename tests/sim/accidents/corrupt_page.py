@@ -56,6 +56,16 @@ def strike(world, chance):
         raise Violation("OwnWritesSalvaged", f"node {node.number} lost {len(lost)} readable events of its own")
     node.restore(Copy(path.read_bytes(), b""), node.dropped)
     world.happened["rebuilt"] += 1
+    if chance.hit(0.3):
+        wipe(world, chance.pick([each for each in world.nodes if each is not node]))
+
+
+def wipe(world, node):
+    """Lose another node's disk too. It writes at once, so that its newest event does not reveal the loss."""
+    world.crash(node)
+    node.restore(node.first_copy())
+    node.boot()
+    world.workload.burst(node)
 
 
 def log_not_salvaged():

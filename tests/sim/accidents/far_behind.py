@@ -103,7 +103,7 @@ ACCIDENT = Accident(
         "history is skipped as if it went ahead": PlantedFault(
             patch=lambda: patch.object(catch_up.Superseded, "omit", return_value=True),
             checker="CursorsBehindPeers",
-            seed=10,
+            seed=2,
         ),
         "the gap is never closed": PlantedFault(
             patch=lambda: patch.object(catch_up_receiver, "_end"), checker="MissingHistoryIsKnown", seed=59

@@ -95,7 +95,7 @@ ACCIDENT = Accident(
         "clock continues from the backup": PlantedFault(
             patch=lambda: patch.object(Stride, "tick", lambda _self, last, now_ms: tick(last, now_ms)),
             checker="NoHlcReused",
-            seed=1,
+            seed=2,
         ),
         "backup ignores the WAL": PlantedFault(
             patch=lambda: patch.object(Reader, "copy_into", lambda self, path, _report: shutil.copy(self._path, path)),
