@@ -321,12 +321,12 @@ def read_all(tx: Queryable) -> Iterator[Conflict]:
 
 
 def _drop(tx: Tx, dropped_open: dict[int, int], their_no: int, count: int) -> None:
-    """Delete `count` of a site's oldest conflicts, closed ones first. Add the open ones to `dropped_open`."""
+    """Delete `count` of a site's oldest conflicts, closed and then possible ones first. Count the open ones."""
     if count <= 0:
         return
     rows = tx.execute(
         f"SELECT no, status FROM meshnode_conflicts WHERE their_no = ? AND {_TRIMMED}"  # noqa: S608
-        " ORDER BY status = 'open', status <> 'agreed', no LIMIT ?",
+        " ORDER BY status = 'open', certain, no LIMIT ?",
         (their_no, count),
     ).fetchall()
     tx.executemany("DELETE FROM meshnode_conflicts WHERE no = ?", [(no,) for no, _ in rows])

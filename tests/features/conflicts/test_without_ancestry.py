@@ -130,6 +130,17 @@ def test_a_write_conflicts_with_one_that_a_third_device_has_replaced_since(devic
     assert listed(a) == [("a", "seen", "unseen", True)]
 
 
+def test_possible_conflicts_do_not_displace_a_certain_one(devices, monkeypatch):
+    monkeypatch.setattr("meshnode.engine.conflicts.conflict_store.CONFLICTS_PER_SITE", 2)
+    a, old, _ = devices
+    earlier = write_old(old, {"a": "lost"})
+    a.write({"a": 1, "b": 1, "c": 1})
+    a.take([earlier])
+    a.take([write_old(old, {"b": 2, "c": 2})])
+    assert listed(a) == [("a", 1, "lost", True), ("c", 1, 2, False)]
+    assert "conflicts-dropped" in a.notices()
+
+
 def test_a_later_write_ends_no_conflict(devices):
     a, b, _ = devices
     write_old(a, {"a": 1})
