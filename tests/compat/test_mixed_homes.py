@@ -39,20 +39,19 @@ def old(tmp_path):
     return tmp_path / "old"
 
 
-def sync_notes(*homes):
+def sync_notes(host, *guests):
     """Run the nodes until they have the same notes. Their other tables may differ."""
-    devices = host, *guests = [Device(home) for home in homes]
     with host.running() as address, ExitStack() as running:
         for guest in guests:
             running.enter_context(guest.running(address))
-        until(lambda: len({device.run("digest", "notes") for device in devices}) == 1, 20)
+        until(lambda: len({device.run("digest", "notes") for device in (host, *guests)}) == 1, 20)
         host.run("wait", "--live", "--timeout", 20)
 
 
 @pytest.fixture
 def edited_apart(unpack, desk, old, tmp_path):
     unpack("concurrent-edits")
-    sync_notes(desk, old, tmp_path / "laptop")
+    sync_notes(Device(desk), Device(old), Device(tmp_path / "laptop"))
 
 
 def test_concurrent_edits_without_ancestry_are_listed(edited_apart, desk):
@@ -69,7 +68,7 @@ def test_edits_after_the_upgrade_conflict_although_a_member_was_never_upgraded(u
     laptop = tmp_path / "laptop"
     for home in (desk, laptop):
         done(home, "put", "notes", "id=mixed", f"body={home.name}")
-    sync_notes(desk, laptop)
+    sync_notes(Device(desk), Device(laptop))
     at_desk, at_laptop = ([each for each in conflicts(home) if each["column"] == "body"] for home in (desk, laptop))
     assert [(each["ours"]["value"], each["theirs"]["value"], each["certainty"]) for each in at_desk] == [
         ("desk", "laptop", "certain")
@@ -77,11 +76,24 @@ def test_edits_after_the_upgrade_conflict_although_a_member_was_never_upgraded(u
     assert [each["id"] for each in at_laptop] == [at_desk[0]["id"]]
 
 
+def test_a_device_of_the_last_release_that_still_waits_agrees_with_an_upgraded_one(
+    unpack, desk, last_release, tmp_path
+):
+    unpack("concurrent-edits")
+    devices = Device(desk), Device(tmp_path / "laptop", last_release)
+    for device in devices:
+        device.run("put", "notes", "id=mixed", f"body={device.home.name}")
+    sync_notes(*devices)
+    at_desk, at_laptop = ({each["id"]: each["column"] for each in device.json("conflicts")} for device in devices)
+    assert at_desk == at_laptop
+    assert sorted(at_desk.values()) == ["body", "title"]
+
+
 def test_a_decision_closes_a_conflict_without_ancestry_for_both_authors(edited_apart, desk, tmp_path):
     laptop = tmp_path / "laptop"
     (conflict,) = (each for each in conflicts(laptop) if each["key"] == {"id": "newer"})
     done(laptop, "conflicts", "resolve", conflict["id"], "--prefer", "desk")
-    sync_notes(desk, laptop)
+    sync_notes(Device(desk), Device(laptop))
     for home in (desk, laptop):
         assert [each for each in conflicts(home) if each["key"] == {"id": "newer"}] == []
         assert {row["id"]: row["title"] for row in ask(home, "rows", "notes")}["newer"] == "desk"
