@@ -1,4 +1,4 @@
-"""A value that is typed near a migration is shown or kept in a conflict, with and without ancestry."""
+"""A value that is typed near a migration is shown or kept in a conflict."""
 
 import pytest
 from support.working_copies import agreed, contested, devices, migrate, open_conflicts, sync, with_profile
@@ -106,7 +106,6 @@ def publish_cut(device):
     device.transact(lambda context, tx: announce_cut(context, tx, context.tables.numbered(tx, table.no)))
 
 
-@pytest.mark.parametrize("pair", ["ancestry"], indirect=True)
 def test_a_cut_that_leaves_out_an_edit_keeps_the_conflict_open(pair):
     a, b = pair
     b.do("UPDATE t SET price = 7 WHERE id = 1")
@@ -130,9 +129,6 @@ def test_a_version_that_is_recorded_late_keeps_the_values_that_were_converted_on
     assert contested(pair) == {100, 200, 300, 10_000, 20_000, 30_000}
 
 
-@pytest.mark.parametrize(
-    "pair", ["ancestry"], indirect=True
-)  # without it, these devices cannot tell what each had seen
 @pytest.mark.parametrize(
     ("batches", "pause_ms", "kept"),
     [
@@ -201,7 +197,6 @@ def test_a_row_that_waits_through_two_migrations_follows_its_deleted_parent(tmp_
     assert agreed(members, "SELECT * FROM t") == [("c", 20_000, None)]
 
 
-@pytest.mark.parametrize("pair", ["ancestry"], indirect=True)
 def test_restoring_an_edit_that_lost_to_a_migration_keeps_an_earlier_loser(pair):
     a, b = pair
     for mine, theirs, then in [(11, 21, ""), (12, 22, "PRAGMA user_version = 1")]:
