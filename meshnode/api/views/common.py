@@ -216,7 +216,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     unfinished: str = ""  # why the node is not known to have all of the file's writes, or the file all of the node's
     left_behind: str = ""  # what it has and cannot send: "rows", "tables" or ""
     lacking: list[str] = []  # the tables that have rows in another device's copy, and that this file does not have
-    stranded: list[str] = []  # the tables in `local` that have rows, although nobody chose to leave them out
+    unsyncable: list[str] = []  # the tables in `local` that have rows, although nobody chose to leave them out
     versions_elsewhere: list[str] = []  # those of `versions` in which the other device is behind
     awaits_upgrade: list[str] = []  # the devices whose changes wait here until the application is upgraded there
     needs_upgrade: bool = False  # one of `versions` is known to be newer than this file's

@@ -129,8 +129,8 @@ def _file_problems(condition: Condition, file: AdoptedFileView, problem: Problem
             yield from (
                 replace(problem, data=problem.data | {"table": each.table}, detail=each.text) for each in causes
             )
-        case Condition.TABLES_LEFT if file.stranded:  # a program's own file has a warning for each table instead
-            tables = f"table{'s' if file.stranded[1:] else ''} {first_names([*map(repr, file.stranded)], 3)}"
+        case Condition.TABLES_LEFT if file.unsyncable:  # a program's own file has a warning for each table instead
+            tables = f"table{'s' if file.unsyncable[1:] else ''} {first_names([*map(repr, file.unsyncable)], 3)}"
             yield replace(problem, text=f"the {tables} of {_name_of(file)} cannot sync")
         case Condition.TABLES_LEFT:
             return

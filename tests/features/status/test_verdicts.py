@@ -119,7 +119,7 @@ SITUATIONS = [
     (file(unsigned=1) | {"role": "reader"}, BUSY, "waiting", "names it", "names it", ""),
     (file(left_behind="rows", warnings=warning("float-key")), BAD, "incomplete", "fails", "fails", "adopted"),
     (file(left_behind="tables", warnings=warning("no-key")), BAD, GOOD, "names it", "names it", "adopted"),
-    (file(left_behind="tables", stranded=["log"]), GOOD, GOOD, "names it", "names it", ""),
+    (file(left_behind="tables", unsyncable=["log"]), GOOD, GOOD, "names it", "names it", ""),
     (file(warnings=warning("unkept-reference")), GOOD, GOOD, "names it", "names it", ""),
     (file(versions=["2"]), BAD, "versions differ", "names it", "fails", "schema"),
     (file(versions=["2"], needs_upgrade=True), BAD, "versions differ", "names it", "fails", "schema"),

@@ -47,7 +47,7 @@ class Readings:
 
         return end
 
-    async def cover_file(self, wake: Callable[[], None]) -> bool:
+    async def have_seen_all_commits(self, wake: Callable[[], None]) -> bool:
         """Return whether a round has seen all commits so far. If that is in doubt, wake the task and wait for one."""
         if database_stamp(self._path) == self._read_stamp:
             return True

@@ -25,7 +25,7 @@ def left_behind(state: FileState) -> LeftBehind:
     if state.unsynced:
         return LeftBehind.ROWS
     has_unsynced_tables = any(each.is_unsynced for each in file_warnings(Path(), state))
-    return LeftBehind.TABLES if state.stranded or has_unsynced_tables else LeftBehind.NOTHING
+    return LeftBehind.TABLES if state.unsyncable or has_unsynced_tables else LeftBehind.NOTHING
 
 
 def unsynced_warning(path: Path, entry: Unsynced) -> TableWarning:

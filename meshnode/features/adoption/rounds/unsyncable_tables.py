@@ -18,12 +18,12 @@ def follow(session: Session, db: sqlite3.Connection) -> None:
     unchosen = [name for name in session.state.local if not _is_meant_to_be_local(name, session.options)]
     tables = set(schema.application_tables(db)) if unchosen else set()
     unreadable = schema.unreadable_tables(db) if unchosen else {}
-    stranded = sorted(name for name in unchosen if name in unreadable or (name in tables and _has_rows(db, name)))
+    unsyncable = sorted(name for name in unchosen if name in unreadable or (name in tables and _has_rows(db, name)))
 
     def record(_workspace: Workspace, state: FileState) -> None:
-        state.stranded = stranded
+        state.unsyncable = unsyncable
 
-    if stranded != session.state.stranded:
+    if unsyncable != session.state.unsyncable:
         session.update(record)
 
 
