@@ -155,18 +155,11 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.errors import StoreError as StoreError
     from meshnode.errors import TransportError as TransportError
     from meshnode.errors import UsageError as UsageError
-    from meshnode.features.backup.backup import backup as backup
-    from meshnode.features.backup.restore import restore as restore
-    from meshnode.features.pairing.invite_join import join as join
-    from meshnode.features.tables.change import Change as Change
-    from meshnode.features.tables.table import Table as Table
-    from meshnode.features.tables.transaction import Transaction as Transaction
-    from meshnode.features.tables.transaction import WritableTable as WritableTable
-    from meshnode.features.tables.where import Where as Where
     from meshnode.home.app_home import app_home as app_home
     from meshnode.home.config import Config as Config
     from meshnode.home.database_file import open_database as open_database
     from meshnode.home.directory import Home as Home
+    from meshnode.mesh.pairing.invite_join import join as join
     from meshnode.model.blobs import Attachment as Attachment
     from meshnode.model.policy import TableClass as TableClass
     from meshnode.model.problems import Problem as Problem
@@ -184,6 +177,13 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.node.open_options import Settings as Settings
     from meshnode.node.pairing import Pairing as Pairing
     from meshnode.node.threaded import BlockingIterator as BlockingIterator
+    from meshnode.recovery.backup.backup import backup as backup
+    from meshnode.recovery.backup.restore import restore as restore
+    from meshnode.tables.typed.change import Change as Change
+    from meshnode.tables.typed.table import Table as Table
+    from meshnode.tables.typed.transaction import Transaction as Transaction
+    from meshnode.tables.typed.transaction import WritableTable as WritableTable
+    from meshnode.tables.typed.where import Where as Where
 
 __version__ = "0.6.0"
 
@@ -230,13 +230,13 @@ _MODULES = {
         "IdentityError InternalError InviteError LockedError MembershipError MeshError NoRoomError NotAllowedError "
         "NotFoundError PairingError RegistrationError RowError StoreError TransportError UsageError"
     ),
-    "features.backup.backup": "backup",
-    "features.backup.restore": "restore",
-    "features.pairing.invite_join": "join",
-    "features.tables.change": "Change",
-    "features.tables.table": "Table",
-    "features.tables.transaction": "Transaction WritableTable",
-    "features.tables.where": "Where",
+    "recovery.backup.backup": "backup",
+    "recovery.backup.restore": "restore",
+    "mesh.pairing.invite_join": "join",
+    "tables.typed.change": "Change",
+    "tables.typed.table": "Table",
+    "tables.typed.transaction": "Transaction WritableTable",
+    "tables.typed.where": "Where",
     "home.app_home": "app_home",
     "home.config": "Config",
     "home.database_file": "open_database",

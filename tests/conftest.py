@@ -15,8 +15,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from meshnode.codec import pkcs8
-from meshnode.features.discovery import dial_plan
 from meshnode.home import directory
+from meshnode.mesh.discovery import dial_plan
 from meshnode.model.notice_kinds import NOTICE_KINDS
 from meshnode.store.log.notices import NoticeBuffer
 

@@ -9,7 +9,7 @@ hiddenimports += collect_submodules("zeroconf")  # compiled modules that import 
 hiddenimports += ["email.mime.text", "email.parser", "fractions", "ipaddress"]  # imported by cbor2's C extension
 hiddenimports += ["_csv"]  # loaded by name
 hiddenimports += ["dataclasses", "datetime", "decimal", "enum", "uuid"]  # imported by msgspec's C extension
-datas = collect_data_files("meshnode.features.adoption.profiles") + collect_data_files("meshnode.net.hyperswarm")
+datas = collect_data_files("meshnode.app_files.adoption.profiles") + collect_data_files("meshnode.net.hyperswarm")
 if can_import_module("sqlcipher3.dbapi2"):
     hiddenimports.append("sqlcipher3.dbapi2")  # the extra `encrypted`
 if can_import_module("iroh"):  # the extra `iroh`, which loads its library with ctypes

@@ -1,4 +1,4 @@
-"""The words for the states of devices, files and the node. `features/status/state.py` decides which applies."""
+"""The words for the states of devices, files and the node. `admin/status/state.py` decides which applies."""
 
 from __future__ import annotations
 

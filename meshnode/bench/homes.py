@@ -10,9 +10,9 @@ from pathlib import Path
 
 from meshnode.bench.workload import add_table
 from meshnode.errors import CloseCode, StoreError
-from meshnode.features.pairing.invite_listener import PairingJobs
 from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
+from meshnode.mesh.pairing.invite_listener import PairingJobs
 from meshnode.model.iroh_address import IrohAddress, iroh_id
 from meshnode.node.local import LocalNode, open_local
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, create_mesh, initialize_joined_home

@@ -13,9 +13,9 @@ from typing import Final
 from meshnode.bench.homes import open_read_only
 from meshnode.bench.plan import BenchPlan
 from meshnode.bench.results import Reads, median_result, safe_ratio
-from meshnode.features.tables.live_query import LiveQuery
 from meshnode.node.blocking import BlockingNode
 from meshnode.runtime.reader_pool import CACHE_KIB
+from meshnode.tables.typed.live_query import LiveQuery
 
 _SELECT: Final = "SELECT id, title, body, done, folder FROM notes"
 _BY_KEY: Final = f"{_SELECT} WHERE id = ?"

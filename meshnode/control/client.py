@@ -213,7 +213,7 @@ def _request_body(operation: Operation, args: tuple[Any, ...], kwargs: dict[str,
         # The path of an adopted file is its name, so it is normalized. Imports and exports, which stream, only open it.
         arguments["file"] = str(Path(file).absolute()) if operation.streams else os.path.abspath(file)
     if (profile := arguments.get("profile")) is not None:
-        from meshnode.features.adoption.profiles import catalog  # loads the engine
+        from meshnode.app_files.adoption.profiles import catalog  # loads the engine
 
         arguments["profile"] = profile if catalog.is_name(profile) else absolute_as_written(profile, "profile")
     if companions := arguments.get("companions"):

@@ -28,7 +28,7 @@ WRITE: Final = "write"  # two events conflict
 VALUE: Final = "value"  # a value of an adopted file has lost
 INCOMPLETE: Final = "incomplete"  # a file hides what an edit has left of a deleted row
 
-# The values of `Detail.text` for totals (`features/adoption/showing/wrong_totals.py`).
+# The values of `Detail.text` for totals (`app_files/adoption/showing/wrong_totals.py`).
 COMPUTED_TOTAL: Final = "in doubt: the application's triggers give this total another value"
 UNCHECKED_TOTAL: Final = "in doubt: this total could not be checked against the rows behind it"
 UNCHECKED_ROW: Final = "in doubt: the totals that depend on this row could not be checked"

@@ -9,18 +9,18 @@ from itertools import chain
 from typing import Any, Generic, Self, TypeVar
 
 from meshnode.api.views.common import Receipt
-from meshnode.features.tables.change import Change
-from meshnode.features.tables.live_query import live_rows, query_rows, rows_until
-from meshnode.features.tables.pydantic_models import copy_row
-from meshnode.features.tables.read_cache import ReadCache
-from meshnode.features.tables.row_types import DICT, RowT
-from meshnode.features.tables.row_writes import RequestedWrite, check_one_base, no_row_to_edit
-from meshnode.features.tables.sql_query import Params, SqlQuery
-from meshnode.features.tables.table import Key, MismatchHandler, Table
-from meshnode.features.tables.where import Where
 from meshnode.node.callbacks import Subscription
 from meshnode.node.threaded import BlockingIterator, ErrorCallback, N, Threaded
 from meshnode.store.sqlite.database import Tx
+from meshnode.tables.typed.change import Change
+from meshnode.tables.typed.live_query import live_rows, query_rows, rows_until
+from meshnode.tables.typed.pydantic_models import copy_row
+from meshnode.tables.typed.read_cache import ReadCache
+from meshnode.tables.typed.row_types import DICT, RowT
+from meshnode.tables.typed.row_writes import RequestedWrite, check_one_base, no_row_to_edit
+from meshnode.tables.typed.sql_query import Params, SqlQuery
+from meshnode.tables.typed.table import Key, MismatchHandler, Table
+from meshnode.tables.typed.where import Where
 from meshnode.util.public_errors import BOUNDARY, public, public_methods
 
 T = TypeVar("T")

@@ -15,23 +15,23 @@ from meshnode.api.operation import Operation
 from meshnode.api.views.common import Receipt, WaitResult, table_text
 from meshnode.engine.core import ancestry_periods
 from meshnode.errors import MeshError
-from meshnode.features.identity.renewal import finish_renewal
-from meshnode.features.retention import maintenance, upkeep
-from meshnode.features.tables.indexes import Indexes
-from meshnode.features.tables.row_writes import RequestedWrite
-from meshnode.features.tables.save_bases import with_bases
-from meshnode.features.tables.seen_rows import Source
-from meshnode.features.tables.table_access import TableAccess
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.home.directory import Home
 from meshnode.home.merge_files import finish_merge
 from meshnode.home.move_marker import check_not_moved
+from meshnode.mesh.retention import maintenance, upkeep
 from meshnode.model.blobs import Attachment
 from meshnode.model.site import SiteKey
 from meshnode.node.services import Services
+from meshnode.recovery.identity.renewal import finish_renewal
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage
 from meshnode.store.tables import adopted_files
+from meshnode.tables.typed.indexes import Indexes
+from meshnode.tables.typed.row_writes import RequestedWrite
+from meshnode.tables.typed.save_bases import with_bases
+from meshnode.tables.typed.seen_rows import Source
+from meshnode.tables.typed.table_access import TableAccess
 from meshnode.util.public_errors import public
 from meshnode.util.supervisor import Supervisor
 
@@ -182,7 +182,7 @@ def open_storage(
     if key is not None:
         finish_merge(home, key)  # in case a move into another mesh was interrupted
     if key is not None and _is_in_adopted_file(database_of(home, key)):
-        from meshnode.features.adoption.embedding import move_store_out
+        from meshnode.app_files.adoption.embedding import move_store_out
 
         move_store_out(home)
     return Storage.open(database_of(home, key), key, writes_paused, is_embedded=is_embedded)

@@ -21,24 +21,15 @@ from typing import TYPE_CHECKING, Self, Unpack
 import cryptography.hazmat.backends.openssl  # noqa: F401 - the first TLS handshake would import it
 from msgspec.structs import replace
 
+from meshnode.admin.settings.service import store_policy
+from meshnode.admin.status import alerts
+from meshnode.admin.status.sending import log_unsent, send_last_save
 from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport
 from meshnode.api.views.pairing import PairingState
 from meshnode.api.views.replication import SyncStatus
 from meshnode.engine.core import ancestry_periods
 from meshnode.errors import CloseCode, ClosedError, CorruptStateError, DamagedError, UsageError
-from meshnode.features.identity.renewal import finish_renewal
-from meshnode.features.pairing.invite_format import parse_invite_untrusted
-from meshnode.features.pairing.invite_join import join
-from meshnode.features.pairing.invite_listener import InviteListener
-from meshnode.features.reconcile.coordinator import ComparisonCoordinator
-from meshnode.features.replication.network import Network
-from meshnode.features.retention.history_limit import limit_history
-from meshnode.features.retention.maintenance import finish_evictions, follow_purges, follow_requests, run_maintenance
-from meshnode.features.retention.upkeep import finish_upkeep
-from meshnode.features.settings.service import store_policy
-from meshnode.features.status import alerts
-from meshnode.features.status.sending import log_unsent, send_last_save
 from meshnode.home import location
 from meshnode.home.app_home import app_home, default_home
 from meshnode.home.config import Config, require_enabled
@@ -46,6 +37,13 @@ from meshnode.home.directory import Home
 from meshnode.home.lock import EMBEDDED, LOCK_WAIT_S, HomeLock, acquire_lock, holder_of
 from meshnode.home.move_marker import check_not_moved
 from meshnode.home.network_settings import SOFTWARE, NetworkSettings
+from meshnode.mesh.pairing.invite_format import parse_invite_untrusted
+from meshnode.mesh.pairing.invite_join import join
+from meshnode.mesh.pairing.invite_listener import InviteListener
+from meshnode.mesh.replication.network import Network
+from meshnode.mesh.retention.history_limit import limit_history
+from meshnode.mesh.retention.maintenance import finish_evictions, follow_purges, follow_requests, run_maintenance
+from meshnode.mesh.retention.upkeep import finish_upkeep
 from meshnode.model.site import SiteKey
 from meshnode.node.callbacks import ErrorCallback, Subscription, report_error, subscribe_on_loop
 from meshnode.node.control_socket import serve_control
@@ -53,6 +51,8 @@ from meshnode.node.everyday import everyday_dir
 from meshnode.node.local import LocalNode, open_storage
 from meshnode.node.open_options import OpenOptions, Settings, has_outlived_home, use_database
 from meshnode.node.pairing import Pairing
+from meshnode.recovery.identity.renewal import finish_renewal
+from meshnode.recovery.reconcile.coordinator import ComparisonCoordinator
 from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.delivery.site_names import store_own_name
@@ -64,8 +64,8 @@ from meshnode.util.supervisor import Work, report_success
 from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 
 if TYPE_CHECKING:
-    from meshnode.features.folder.service import FolderSync
     from meshnode.node.database.database import Database
+    from meshnode.offline.folder.service import FolderSync
 
 _CLEANUP, _COMPACTION = "cleaning up the database", "compacting old history"  # `finish_upkeep` takes these over
 
@@ -239,7 +239,7 @@ class Node(LocalNode):
         Use this for a file whose schema your program controls, and `adopt_file` for another application's.
         """
         self.refuse_ended()
-        from meshnode.features.adoption.embedding import arguments  # these load adoption
+        from meshnode.app_files.adoption.embedding import arguments  # these load adoption
         from meshnode.node.database import database, opening
 
         declared = arguments.parse(local, synced, merge, id_block, setup)
@@ -280,7 +280,7 @@ class Node(LocalNode):
         # Only `meshnode up` can close the database and rebuild its file, since no application shares its process.
         if self._is_embedded:
             return await in_place()
-        from meshnode.features.integrity.repair_service import repair_running
+        from meshnode.recovery.integrity.repair_service import repair_running
 
         async def run() -> CheckReport:
             async with self._repairing:
@@ -299,7 +299,7 @@ class Node(LocalNode):
     ) -> BackupView:
         """Write a verified backup as `meshnode.backup` does. `progress` is called on a worker thread."""
         self.refuse_ended()
-        from meshnode.features.backup.backup import backup  # most runs do not need it
+        from meshnode.recovery.backup.backup import backup  # most runs do not need it
 
         write = partial(backup, file, self.home, passphrase=passphrase, force=force, progress=progress)
         return await run_in_thread_shielded(write)
@@ -424,7 +424,7 @@ class Node(LocalNode):
         """Start the exchange through the sync folder, now or as soon as one is set."""
 
         def start() -> None:
-            from meshnode.features.folder.service import FolderSync  # most nodes do not need it
+            from meshnode.offline.folder.service import FolderSync  # most nodes do not need it
 
             self._folder = FolderSync(self._runtime, self._mesh, self._services.bundles)
             self._tasks.append(self._folder.task)

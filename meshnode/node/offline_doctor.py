@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
+from meshnode.admin.doctor.context import DiagnosticContext
+from meshnode.admin.doctor.service import ProgressCallback, diagnose
 from meshnode.api.views.doctor import DoctorView
 from meshnode.errors import ConfigError, MeshError
-from meshnode.features.doctor.context import DiagnosticContext
-from meshnode.features.doctor.service import ProgressCallback, diagnose
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home

@@ -6,10 +6,10 @@ import asyncio
 import os
 
 from meshnode.api.views.common import CheckReport
-from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
 from meshnode.home.lock import acquire_lock
 from meshnode.node.local import open_local
+from meshnode.recovery.integrity.repair_service import repair_home
 from meshnode.util.loop_thread import new_loop
 from meshnode.util.paths import path_of
 from meshnode.util.public_errors import public

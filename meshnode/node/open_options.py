@@ -105,8 +105,8 @@ def use_database(home: Home, database: Path | None) -> None:
 
 def _follow_move(home: Home, database: Path) -> None:
     """Use the home's database, an adopted file or a former home's database at this path, or raise ConfigError."""
-    from meshnode.features.adoption.embedding import moved_to  # these load adoption
-    from meshnode.features.joining.reinstalled import take_over
+    from meshnode.app_files.adoption.embedding import moved_to  # these load adoption
+    from meshnode.recovery.joining.reinstalled import take_over
 
     files = read_adopted_files(database_of(home)) if adopted_paths(home) else []
     if _read_meta(home, database, meta.SITE) == home.site_key().site:

@@ -10,8 +10,8 @@ from functools import partial
 from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import ANY_DEVICE, PairingState
 from meshnode.errors import ClosedError, MeshError, PairingError
-from meshnode.features.pairing.attempt import Attempt, ended
 from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS
+from meshnode.mesh.pairing.attempt import Attempt, ended
 from meshnode.node.callbacks import Call, Subscription, checked, report_error
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import CLOSED_MESSAGE

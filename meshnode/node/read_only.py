@@ -31,7 +31,7 @@ class ReadOnlyNode(Operations):
         """Return why each adopted file differs from the stored rows, by path."""
         if not await self._storage.read(lambda tx: bool(adopted_files.read_all(tx) or whole_files.read_all(tx))):
             return {}
-        from meshnode.features.status.files import unfinished_work  # slow to load
+        from meshnode.admin.status.files import unfinished_work  # slow to load
 
         home = self._runtime.home.path
         return await self._storage.read(lambda tx: unfinished_work(tx, home, self._runtime.membership(tx)))

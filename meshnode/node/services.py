@@ -10,51 +10,51 @@ from typing import TYPE_CHECKING, Any, Final
 
 from meshnode.api.interface import OPERATIONS, Operations
 from meshnode.api.operation import Operation
-from meshnode.features.adoption.shown_changes import ShownChanges
-from meshnode.features.replication.mesh import Mesh
-from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.app_files.adoption.shown_changes import ShownChanges
 from meshnode.home.network_settings import SOFTWARE
+from meshnode.mesh.replication.mesh import Mesh
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.delivery.site_names import changed_own_name
 from meshnode.store.tables import adopted_files, whole_files
+from meshnode.tables.typed.transaction_scope import TransactionScope
 from meshnode.util.supervisor import report_success
 
 if TYPE_CHECKING:
-    from meshnode.features.adoption.service import AdoptionService
-    from meshnode.features.apps.queries import AppQueries
-    from meshnode.features.apps.service import AppService
-    from meshnode.features.blobs.service import AttachmentService
-    from meshnode.features.bundles.service import BundleService
-    from meshnode.features.clock.service import ClockService
-    from meshnode.features.conflicts.conflict_queries import ConflictQueries
-    from meshnode.features.conflicts.service import ConflictService
-    from meshnode.features.conflicts.write_backs import WriteBacks
-    from meshnode.features.definitions.service import DefinitionService
-    from meshnode.features.doctor.service import DoctorService
-    from meshnode.features.history.queries import HistoryQueries
-    from meshnode.features.history.service import RevertService
-    from meshnode.features.identity.service import IdentityService
-    from meshnode.features.integrity.service import IntegrityService
-    from meshnode.features.joining.service import JoinService
-    from meshnode.features.members.queries import MemberQueries
-    from meshnode.features.members.service import MemberService
-    from meshnode.features.mismatches.report import TableDetailService
-    from meshnode.features.pairing.service import PairingService
-    from meshnode.features.reconcile.service import ReconcileService
-    from meshnode.features.replication.service import ReplicationService
-    from meshnode.features.retention.service import RetentionService
-    from meshnode.features.settings.reload import LiveConfig
-    from meshnode.features.settings.service import ConfigSource, SettingsService
-    from meshnode.features.status.log_queries import LogService
-    from meshnode.features.status.service import StatusService
-    from meshnode.features.status.wait import WaitService
-    from meshnode.features.table_files.export_service import ExportService
-    from meshnode.features.table_files.import_service import ImportService
-    from meshnode.features.tables.queries import TableQueries
-    from meshnode.features.tables.service import TableService
-    from meshnode.features.whole_files.router import FileRouter
-    from meshnode.features.whole_files.service import WholeFileService
+    from meshnode.admin.apps.queries import AppQueries
+    from meshnode.admin.apps.service import AppService
+    from meshnode.admin.doctor.service import DoctorService
+    from meshnode.admin.settings.reload import LiveConfig
+    from meshnode.admin.settings.service import ConfigSource, SettingsService
+    from meshnode.admin.status.log_queries import LogService
+    from meshnode.admin.status.service import StatusService
+    from meshnode.admin.status.wait import WaitService
+    from meshnode.app_files.adoption.service import AdoptionService
+    from meshnode.app_files.whole_files.router import FileRouter
+    from meshnode.app_files.whole_files.service import WholeFileService
+    from meshnode.mesh.blobs.service import AttachmentService
+    from meshnode.mesh.clock.service import ClockService
+    from meshnode.mesh.members.queries import MemberQueries
+    from meshnode.mesh.members.service import MemberService
+    from meshnode.mesh.pairing.service import PairingService
+    from meshnode.mesh.replication.service import ReplicationService
+    from meshnode.mesh.retention.service import RetentionService
     from meshnode.model.membership import Member
+    from meshnode.offline.bundles.service import BundleService
+    from meshnode.recovery.identity.service import IdentityService
+    from meshnode.recovery.integrity.service import IntegrityService
+    from meshnode.recovery.joining.service import JoinService
+    from meshnode.recovery.reconcile.service import ReconcileService
+    from meshnode.review.conflicts.conflict_queries import ConflictQueries
+    from meshnode.review.conflicts.service import ConflictService
+    from meshnode.review.conflicts.write_backs import WriteBacks
+    from meshnode.review.history.queries import HistoryQueries
+    from meshnode.review.history.service import RevertService
+    from meshnode.review.mismatches.report import TableDetailService
+    from meshnode.review.table_files.export_service import ExportService
+    from meshnode.review.table_files.import_service import ImportService
+    from meshnode.tables.definitions.service import DefinitionService
+    from meshnode.tables.typed.queries import TableQueries
+    from meshnode.tables.typed.service import TableService
 
 OCCASIONAL: Final = frozenset(
     {"adoption", "bundles", "conflicts", "doctor", "files", "history_queries", "integrity", "joining", "reverts"}
@@ -136,221 +136,221 @@ class Services:
     @cached_property
     def config(self) -> ConfigSource:
         """The settings in effect in a running node. Without one, a command works on the settings file."""
-        from meshnode.features.settings.service import StoredConfig
+        from meshnode.admin.settings.service import StoredConfig
 
         return self.live_config if self._runtime.running else StoredConfig(self._runtime)
 
     @cached_property
     def table_queries(self) -> TableQueries:
-        from meshnode.features.tables.queries import TableQueries
+        from meshnode.tables.typed.queries import TableQueries
 
         return TableQueries(self._runtime)
 
     @cached_property
     def tables(self) -> TableService:
-        from meshnode.features.table_files.import_changes import changes_to_import
-        from meshnode.features.tables.service import TableService
+        from meshnode.review.table_files.import_changes import changes_to_import
+        from meshnode.tables.typed.service import TableService
 
         return TableService(self._runtime, self.table_queries, self.transactions, self._node.policy, changes_to_import)
 
     @cached_property
     def definitions(self) -> DefinitionService:
-        from meshnode.features.definitions.service import DefinitionService
+        from meshnode.tables.definitions.service import DefinitionService
 
         return DefinitionService(self._runtime, lambda: self.mesh.config)
 
     @cached_property
     def table_details(self) -> TableDetailService:
-        from meshnode.features.mismatches.report import TableDetailService
+        from meshnode.review.mismatches.report import TableDetailService
 
         return TableDetailService(self.mesh)
 
     @cached_property
     def adoption(self) -> AdoptionService:
-        from meshnode.features.adoption.service import AdoptionService
+        from meshnode.app_files.adoption.service import AdoptionService
 
         self._adoption_built.set()  # lets `follow_files` start
         return AdoptionService(self._runtime, self.replication.has_caught_up, self._paused)
 
     @cached_property
     def whole_files(self) -> WholeFileService:
-        from meshnode.features.whole_files.service import WholeFileService
+        from meshnode.app_files.whole_files.service import WholeFileService
 
         return WholeFileService(self._runtime, self.replication.has_caught_up)
 
     @cached_property
     def files(self) -> FileRouter:
-        from meshnode.features.whole_files.router import FileRouter
+        from meshnode.app_files.whole_files.router import FileRouter
 
         return FileRouter(self._runtime, self.adoption, self.whole_files, self.status.status)
 
     @cached_property
     def retention(self) -> RetentionService:
-        from meshnode.features.app_files import remnants
-        from meshnode.features.retention.service import RetentionService
+        from meshnode.app_files.sqlite import remnants
+        from meshnode.mesh.retention.service import RetentionService
 
         return RetentionService(self._runtime, self.mesh, remnants.erase)
 
     @cached_property
     def replication(self) -> ReplicationService:
-        from meshnode.features.replication.service import ReplicationService
+        from meshnode.mesh.replication.service import ReplicationService
 
         return ReplicationService(self._runtime, self.mesh)
 
     @cached_property
     def waiting(self) -> WaitService:
-        from meshnode.features.status.wait import WaitService
+        from meshnode.admin.status.wait import WaitService
 
         return WaitService(self._runtime, self.mesh, self.status, lambda: self.definitions.update())
 
     @cached_property
     def reconcile(self) -> ReconcileService:
-        from meshnode.features.reconcile.service import ReconcileService
+        from meshnode.recovery.reconcile.service import ReconcileService
 
         return ReconcileService(self._runtime, self.mesh, self.status.compare_files)
 
     @cached_property
     def bundles(self) -> BundleService:
-        from meshnode.features.bundles.service import BundleService
+        from meshnode.offline.bundles.service import BundleService
 
         return BundleService(self._runtime, self.mesh, SOFTWARE, self.definitions.update)
 
     @cached_property
     def attachments(self) -> AttachmentService:
-        from meshnode.features.blobs.service import AttachmentService
+        from meshnode.mesh.blobs.service import AttachmentService
 
         return AttachmentService(self._runtime)
 
     @cached_property
     def table_export(self) -> ExportService:
-        from meshnode.features.table_files.export_service import ExportService
+        from meshnode.review.table_files.export_service import ExportService
 
         return ExportService(self._runtime)
 
     @cached_property
     def table_import(self) -> ImportService:
-        from meshnode.features.table_files.import_service import ImportService
+        from meshnode.review.table_files.import_service import ImportService
 
         return ImportService(self._runtime, self._node, self.transactions)
 
     @cached_property
     def conflict_queries(self) -> ConflictQueries:
-        from meshnode.features.conflicts.conflict_queries import ConflictQueries
+        from meshnode.review.conflicts.conflict_queries import ConflictQueries
 
         return ConflictQueries(self._runtime)
 
     @cached_property
     def conflicts(self) -> ConflictService:
-        from meshnode.features.conflicts.service import ConflictService
+        from meshnode.review.conflicts.service import ConflictService
 
         return ConflictService(self._runtime, self.adoption)
 
     @cached_property
     def write_backs(self) -> WriteBacks:
-        from meshnode.features.conflicts.write_backs import WriteBacks
+        from meshnode.review.conflicts.write_backs import WriteBacks
 
         return WriteBacks(self._runtime)
 
     @cached_property
     def history_queries(self) -> HistoryQueries:
-        from meshnode.features.history.queries import HistoryQueries
+        from meshnode.review.history.queries import HistoryQueries
 
         return HistoryQueries(self._runtime)
 
     @cached_property
     def reverts(self) -> RevertService:
-        from meshnode.features.history.service import RevertService
+        from meshnode.review.history.service import RevertService
 
         return RevertService(self._runtime, self.transactions)
 
     @cached_property
     def member_queries(self) -> MemberQueries:
-        from meshnode.features.members.queries import MemberQueries
-        from meshnode.features.retention.risks import preview_retirement
+        from meshnode.mesh.members.queries import MemberQueries
+        from meshnode.mesh.retention.risks import preview_retirement
 
         return MemberQueries(self.mesh, preview_retirement)
 
     @cached_property
     def members(self) -> MemberService:
-        from meshnode.features.members.service import MemberService
+        from meshnode.mesh.members.service import MemberService
 
         return MemberService(self._runtime, self.mesh, self._node, self._read_last_files)
 
     async def _read_last_files(self, member: Member) -> None:
         if self.mesh.config.sync_folder:
-            from meshnode.features.folder.last_files import read_last_files  # most nodes do not need it
+            from meshnode.offline.folder.last_files import read_last_files  # most nodes do not need it
 
             await read_last_files(self._runtime, self.mesh, self.bundles, member)
 
     @cached_property
     def pairing(self) -> PairingService:
-        from meshnode.features.pairing.service import PairingService
+        from meshnode.mesh.pairing.service import PairingService
 
         return PairingService(self._runtime, self.mesh)
 
     @cached_property
     def joining(self) -> JoinService:
-        from meshnode.features.joining.service import JoinService
+        from meshnode.recovery.joining.service import JoinService
 
         return JoinService(self._runtime, self.mesh, self.adoption, self.definitions.attach)
 
     @cached_property
     def clock(self) -> ClockService:
-        from meshnode.features.clock.service import ClockService
-        from meshnode.features.members.administration import recovery_signer
+        from meshnode.mesh.clock.service import ClockService
+        from meshnode.mesh.members.administration import recovery_signer
 
         return ClockService(self._runtime, recovery_signer)
 
     @cached_property
     def identity(self) -> IdentityService:
-        from meshnode.features.identity.service import IdentityService
+        from meshnode.recovery.identity.service import IdentityService
 
         return IdentityService(self._runtime, self.mesh, self.status.status)
 
     @cached_property
     def integrity(self) -> IntegrityService:
-        from meshnode.features.integrity.service import IntegrityService
+        from meshnode.recovery.integrity.service import IntegrityService
 
         return IntegrityService(self._runtime)
 
     @cached_property
     def live_config(self) -> LiveConfig:
-        from meshnode.features.settings.reload import LiveConfig
+        from meshnode.admin.settings.reload import LiveConfig
 
         return LiveConfig(self._runtime, self.mesh)
 
     @cached_property
     def settings(self) -> SettingsService:
-        from meshnode.features.settings.service import SettingsService
+        from meshnode.admin.settings.service import SettingsService
 
         return SettingsService(self._runtime, self.config)
 
     @cached_property
     def apps(self) -> AppService:
-        from meshnode.features.apps.service import AppService
+        from meshnode.admin.apps.service import AppService
 
         return AppService(self._runtime)
 
     @cached_property
     def app_queries(self) -> AppQueries:
-        from meshnode.features.apps.queries import AppQueries
+        from meshnode.admin.apps.queries import AppQueries
 
         return AppQueries(self._runtime, self._node, self.tables.set_indexes)
 
     @cached_property
     def status(self) -> StatusService:
-        from meshnode.features.status.service import StatusService
+        from meshnode.admin.status.service import StatusService
 
         return StatusService(self._runtime, self.mesh, lambda: self.config.effective())
 
     @cached_property
     def log(self) -> LogService:
-        from meshnode.features.status.log_queries import LogService
+        from meshnode.admin.status.log_queries import LogService
 
         return LogService(self._runtime)
 
     @cached_property
     def doctor(self) -> DoctorService:
-        from meshnode.features.doctor.service import DoctorService
+        from meshnode.admin.doctor.service import DoctorService
 
         return DoctorService(self._runtime, self.config, self._node)

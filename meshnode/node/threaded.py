@@ -13,12 +13,12 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
 
 from meshnode.api.views.common import Receipt
 from meshnode.errors import ClosedError, MeshError, UsageError
-from meshnode.features.tables.row_writes import RequestedWrite
-from meshnode.features.tables.table_access import AccessHost
-from meshnode.features.tables.transaction import Transaction
 from meshnode.node.callbacks import Deliver, Subscription, make_dispatcher
 from meshnode.node.callbacks import ErrorCallback as ErrorCallback
 from meshnode.store.tables import queries
+from meshnode.tables.typed.row_writes import RequestedWrite
+from meshnode.tables.typed.table_access import AccessHost
+from meshnode.tables.typed.transaction import Transaction
 from meshnode.util.loop_thread import LoopThread
 from meshnode.util.public_errors import public
 

@@ -1,4 +1,4 @@
-"""A node's counters and histograms, exposed by `features/status/metrics.py`. Nothing is measured per event."""
+"""A node's counters and histograms, exposed by `admin/status/metrics.py`. Nothing is measured per event."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ the terms for streams.
 - A receiver that has been sent everything *adopts* the sender's watermarks, which is how they pass through relays.
 - An HLC is beyond the *skew bound* if it is too far in the future.
 
-A driver (`features.replication` over QUIC, `tests/support/pair.py` in memory) follows these rules:
+A driver (`mesh.replication` over QUIC, `tests/support/pair.py` in memory) follows these rules:
 
 1.  Create a `SyncSession` once the peer is authenticated. If the peer is not in the keyring, pass `admitted=False` and
     feed only the control stream; the session returns `Introduced` or `Close`. Store the introduced records, and close

@@ -113,7 +113,7 @@ class PeerWatermarks(msgspec.Struct, frozen=True):
 
 
 class PeerCompares(msgspec.Struct, frozen=True):
-    """A frame for `features.reconcile` (protocol §15); it does not affect delivery."""
+    """A frame for `recovery.reconcile` (protocol §15); it does not affect delivery."""
 
     frame: CompareFrame
 
@@ -125,7 +125,7 @@ class PeerIrohRecords(msgspec.Struct, frozen=True):
 
 
 class PeerProgress(msgspec.Struct, frozen=True):
-    """A frame for the node's `features.progress.gossip` (protocol §20); it does not affect delivery."""
+    """A frame for the node's `mesh.progress.gossip` (protocol §20); it does not affect delivery."""
 
     frame: Progress
 

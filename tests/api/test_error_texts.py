@@ -10,10 +10,10 @@ import pytest
 from support.nodes import loopback
 
 from meshnode import Node, errors
+from meshnode.app_files.adoption.profiles.mistakes import ProfileError
 from meshnode.control.client import ControlClient
 from meshnode.control.requests import decode_error, encode_error
 from meshnode.errors import CloseCode, ErrorText, MeshError, PairingError, PairingOutcome
-from meshnode.features.adoption.profiles.mistakes import ProfileError
 from meshnode.model.problems import Problem
 
 DETAILS = "peer 127.0.0.1:4433 lacks a large value: run `meshnode doctor`"

@@ -17,7 +17,7 @@ from unittest.mock import patch
 from meshnode import Config, Node, RowChange
 from meshnode.bench.homes import database_bytes, open_read_only
 from meshnode.bench.workload import TABLE, add_table, values
-from meshnode.features.retention import history_limit
+from meshnode.mesh.retention import history_limit
 from meshnode.model.policy import DAY_MS
 from meshnode.runtime import storage
 

@@ -18,7 +18,7 @@ from unittest.mock import patch
 from meshnode.bench import workload
 from meshnode.bench.homes import create_founder_home
 from meshnode.bench.workload import TABLE
-from meshnode.features.retention.space_queries import usage
+from meshnode.mesh.retention.space_queries import usage
 from meshnode.model.event import author_event
 from meshnode.node.local import open_local
 from meshnode.store.log import event_log

@@ -21,9 +21,9 @@ from contextlib import closing
 from pathlib import Path
 from statistics import median
 
+from meshnode.app_files.whole_files import inspection, pages
 from meshnode.bench.nodes import NodeProcess
 from meshnode.bench.two_nodes import pair
-from meshnode.features.whole_files import inspection, pages
 from meshnode.util.paths import file_size
 
 TIMEOUT_S = 1800.0

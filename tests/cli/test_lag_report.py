@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from support.command import meshnode
 from support.memory_node import PEER, MemoryNode
 
+from meshnode.admin.status.summary import progress_lines
 from meshnode.api.views.common import GroupView, LaggingView, PeerView, Status
 from meshnode.cli.commands.status import peer_lines
 from meshnode.control.server import ControlServer
-from meshnode.features.status.summary import progress_lines
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.model.formatting import span

@@ -16,11 +16,11 @@ from support.nodes import Process, free_port, loopback
 
 from meshnode import Home, Node
 from meshnode.errors import ConfigError, IdentityError, UsageError
-from meshnode.features.identity.key_encryption import protect
 from meshnode.home import key_file
 from meshnode.home.directory import Home as NodeHome
 from meshnode.home.key_file import is_protected, keyring_entry_name
 from meshnode.home.recovery_key import encode_mnemonic
+from meshnode.recovery.identity.key_encryption import protect
 from meshnode.util.private_files import write_private
 
 SAID, OTHER = "correct horse battery", "\N{LATIN SMALL LETTER U WITH DIAERESIS}ber alles"
@@ -284,7 +284,7 @@ async def test_interrupted_protect_can_be_repeated(tmp_path: Path, monkeypatch: 
 DIES = """
 import os, sys
 from pathlib import Path
-from meshnode.home import directory as home; from meshnode.features.identity import key_encryption as protecting
+from meshnode.home import directory as home; from meshnode.recovery.identity import key_encryption as protecting
 Path.replace = lambda *_: os._exit(9)
 getattr(protecting, sys.argv[2])(home.Home(sys.argv[1], passphrase="correct horse battery"), *sys.argv[3:])
 """

@@ -17,10 +17,10 @@ from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, note, 
 
 from meshnode import Node
 from meshnode.api.views.metrics import exposition
-from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.home.directory import Home
 from meshnode.home.passphrase import Passphrase
 from meshnode.home.recovery_key import encode_mnemonic
+from meshnode.mesh.pairing.invite_format import parse_invite_untrusted
 
 SAID = "correct horse battery staple"
 FD = ("--passphrase-fd", "0")

@@ -92,15 +92,15 @@ asyncio.run(open_local(Home(sys.argv[1]), writing=True).__aenter__())
 @pytest.mark.parametrize(
     "step",
     [
-        "features.adoption.adopting.store_move.create_private",
+        "app_files.adoption.adopting.store_move.create_private",
         "store.sqlite.migrations.migrate",
-        "features.adoption.adopting.store_move._record_file",
-        "features.adoption.adopting.store_move._build_store",
+        "app_files.adoption.adopting.store_move._record_file",
+        "app_files.adoption.adopting.store_move._build_store",
         "home.directory.Home.change_setting",
-        "features.adoption.adopting.store_move.remove_old_store",
-        "features.adoption.rounds.preparation.Preparation._install",
-        "features.adoption.rounds.reading.FileReader._match",
-        "features.adoption.rounds.reading.FileReader.capture",
+        "app_files.adoption.adopting.store_move.remove_old_store",
+        "app_files.adoption.rounds.preparation.Preparation._install",
+        "app_files.adoption.rounds.reading.FileReader._match",
+        "app_files.adoption.rounds.reading.FileReader.capture",
     ],
 )
 def test_a_kill_after_any_step_of_the_move_loses_nothing(desk, step):

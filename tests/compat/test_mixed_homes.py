@@ -147,6 +147,6 @@ def test_local_values_sync_if_their_rows_events_were_evicted(unpack, old, desk):
 def test_local_values_survive_a_kill_during_the_move(unpack, old, desk):
     unpack(f"local-values-{OLDEST_RELEASE}")
     expected = sql(old / "app.db", ROWS)
-    for step in ("features.adoption.adopting.store_move._build_store", "home.directory.Home.change_setting"):
+    for step in ("app_files.adoption.adopting.store_move._build_store", "home.directory.Home.change_setting"):
         assert asyncio.run(run_code(KILLED, str(old), f"meshnode.{step}")).code == 9
     assert_synced(old, desk, expected)

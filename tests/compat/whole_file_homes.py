@@ -12,7 +12,7 @@ EDITS_AFTER_ALTERATION = {"header-only": [], "padded": ["one"], "stray-pages": [
 INTERRUPTIONS = ("idle", "edited", "before-rename", "after-rename")
 KILLED_IN_A_REVERT = """
 import os, runpy, sys
-from meshnode.features.whole_files import replacement
+from meshnode.features.whole_files import replacement  # where the old release has it
 moment = sys.argv.pop()
 replacement.replace_file = lambda *paths: (moment == "after-rename" and os.replace(*paths), os._exit(9))
 runpy.run_module("meshnode", run_name="__main__")

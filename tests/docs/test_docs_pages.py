@@ -134,7 +134,7 @@ def test_source_paths_exist():
 def test_adoption_paths_exist():
     paths = set(re.findall(r"`([\w/]+(?:/|\.py))`", read("docs/internals/working-copies.md")))
     assert len(paths) > 20
-    folders = (ROOT, ROOT / "meshnode/features/adoption")
+    folders = (ROOT, ROOT / "meshnode/app_files/adoption")
     assert sorted(path for path in paths if not any((each / path).exists() for each in folders)) == []
 
 

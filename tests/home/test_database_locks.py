@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from meshnode import open_database
-from meshnode.features.doctor.context import DiagnosticContext
-from meshnode.features.doctor.database import scan_database
+from meshnode.admin.doctor.context import DiagnosticContext
+from meshnode.admin.doctor.database import scan_database
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of, is_encrypted
 from meshnode.home.directory import Home

@@ -13,10 +13,10 @@ from support.embedded import in_a_fork
 from support.nodes import loopback
 
 from meshnode import IdentityError, Node, StoreError, UsageError
-from meshnode.features.members.administration import recovery_signer
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.lock import try_lock
 from meshnode.home.sqlcipher import sqlcipher
+from meshnode.mesh.members.administration import recovery_signer
 from meshnode.util import file_locks
 
 OUTSIDER = """

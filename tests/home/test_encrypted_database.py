@@ -16,10 +16,10 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopb
 
 from meshnode import Home, Node, join, open_database
 from meshnode.errors import IdentityError, NotFoundError, StoreError
-from meshnode.features.identity import renewal
-from meshnode.features.identity.transfer import export_device, import_device
 from meshnode.home.database_file import database_of, is_encrypted
 from meshnode.model.site import SiteKey
+from meshnode.recovery.identity import renewal
+from meshnode.recovery.identity.transfer import export_device, import_device
 from meshnode.store.sqlite.database import Database
 
 WORD = "correct horse"
@@ -258,7 +258,7 @@ async def test_an_application_opens_its_tables_through_the_package(tmp_path: Pat
 DIES = """
 import os, sys, asyncio
 from meshnode import Home
-from meshnode.features.identity import renewal as identity
+from meshnode.recovery.identity import renewal as identity
 from meshnode.store.sqlite.database import Database
 when, folder, invite = sys.argv[1:]
 wanted = Database.rekey

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from meshnode.errors import ConfigError, IdentityError, StoreError, UsageError
-from meshnode.features.bundles.bundle_file import BundleReader
 from meshnode.home.config_file import load_config
 from meshnode.home.database_file import is_encrypted
+from meshnode.offline.bundles.bundle_file import BundleReader
 from meshnode.util.file_watch import stamp_of
 from meshnode.util.private_files import open_file, read_private
 

@@ -14,10 +14,10 @@ from typing import Any
 import msgspec
 
 import meshnode
-from meshnode.features.tables.row_writes import RequestedWrite
 from meshnode.node.everyday import EVERYDAY
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
+from meshnode.tables.typed.row_writes import RequestedWrite
 
 BETWEEN_CLASSES = {
     "Node": {

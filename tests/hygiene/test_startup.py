@@ -30,7 +30,7 @@ REST = {
     "importlib.metadata",
     "prometheus_client",
     "psutil",
-    "meshnode.features.status.discovery_report",
+    "meshnode.admin.status.discovery_report",
 }
 DASHBOARD = {"jinja2", "markupsafe", "meshnode.control.web", "webbrowser"}
 

@@ -5,7 +5,7 @@ from support.foreign_bytes import FEATURES
 from support.foreign_node import running
 from support.waiting import eventually
 
-from meshnode.features.status.summary import problems
+from meshnode.admin.status.summary import problems
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import peers
 

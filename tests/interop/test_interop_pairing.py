@@ -17,10 +17,10 @@ from support.nodes import PATIENCE_S
 from support.seeded import random_bytes
 
 from meshnode.errors import PairingError
-from meshnode.features.pairing import invite_handshake, invite_store
-from meshnode.features.pairing.nearby_guest import pair_nearby
-from meshnode.features.pairing.nearby_handshake import MAX_HANDSHAKES
-from meshnode.features.pairing.nearby_protocol import CodeComparison
+from meshnode.mesh.pairing import invite_handshake, invite_store
+from meshnode.mesh.pairing.nearby_guest import pair_nearby
+from meshnode.mesh.pairing.nearby_handshake import MAX_HANDSHAKES
+from meshnode.mesh.pairing.nearby_protocol import CodeComparison
 
 # --- invites
 

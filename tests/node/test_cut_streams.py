@@ -9,7 +9,7 @@ from support.blobs import data
 from meshnode import BlockingAttached, BlockingNode, ClosedError, Home, MeshError, Node, TransportError
 from meshnode.api.interface import OPERATIONS
 from meshnode.control.client import ControlClient
-from meshnode.features.history.queries import HistoryQueries
+from meshnode.review.history.queries import HistoryQueries
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,8 @@ from support.embedded import in_a_fork
 from support.nodes import PATIENCE_S
 
 from meshnode import BlockingNode, ClosedError
-from meshnode.features.integrity.repair_service import _rebuild
 from meshnode.home.directory import Home
+from meshnode.recovery.integrity.repair_service import _rebuild
 
 pytestmark = pytest.mark.slow
 

@@ -17,10 +17,10 @@ from support.nodes import free_port
 
 from meshnode import BlockingNode, Node, TableClass
 from meshnode.errors import BehindError, ClosedError, ConfigError, RowError, UsageError
-from meshnode.features.tables.table import Table
-from meshnode.features.tables.where import Where
 from meshnode.node.local import LocalNode
 from meshnode.node.open_options import Settings
+from meshnode.tables.typed.table import Table
+from meshnode.tables.typed.where import Where
 
 PATIENCE_S = 60.0
 

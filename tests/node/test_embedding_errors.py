@@ -19,8 +19,8 @@ from support.seeded import random_bytes
 
 from meshnode import BlockingNode, Node
 from meshnode.errors import ClosedError, ConfigError, RowError, StoreError, UsageError
-from meshnode.features.tables.where import Where
 from meshnode.node.open_options import Settings
+from meshnode.tables.typed.where import Where
 
 
 @dataclass

@@ -11,9 +11,9 @@ from functools import partial
 import pytest
 from support import waiting
 
+from meshnode.app_files.adoption.rounds.working_copy import WorkingCopy
+from meshnode.app_files.whole_files.follower import Follower
 from meshnode.control.web.live import Hub
-from meshnode.features.adoption.rounds.working_copy import WorkingCopy
-from meshnode.features.whole_files.follower import Follower
 from meshnode.testing import LocalMesh
 from meshnode.util import supervisor
 

@@ -17,7 +17,7 @@ from meshnode import Node
 from meshnode.cli.main import main
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
-from meshnode.features.pairing.invite_format import PREFIX, Invite, parse_invite_untrusted
+from meshnode.mesh.pairing.invite_format import PREFIX, Invite, parse_invite_untrusted
 
 Capture = pytest.CaptureFixture[str]
 FOREVER_MS = 2**52

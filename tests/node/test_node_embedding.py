@@ -28,7 +28,7 @@ from support.nodes import (
 import meshnode
 from meshnode import Config, Home, Node, RowChange, join
 from meshnode.errors import BusyError, IdentityError, NotFoundError, StoreError, TransportError, UsageError
-from meshnode.features.tables import change_feed
+from meshnode.tables.typed import change_feed
 
 
 async def test_entering_creates_a_mesh_and_exiting_releases_resources(tmp_path: Path) -> None:

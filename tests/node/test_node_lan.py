@@ -14,7 +14,7 @@ from support.lan_mesh import discovery_on, links_to
 from support.nodes import PATIENCE_S, TABLE, Process, add_notes, take
 
 from meshnode.api.interface import Operations
-from meshnode.features.pairing.invite_format import parse_invite_untrusted
+from meshnode.mesh.pairing.invite_format import parse_invite_untrusted
 
 pytestmark = pytest.mark.needs("root", "ip", "tc")
 

@@ -19,11 +19,11 @@ from support.nodes import free_port, linked, until
 
 from meshnode import Config, Node
 from meshnode.errors import BehindError, BusyError, ClosedError, ConfigError, InviteError, NotFoundError, UsageError
-from meshnode.features.tables.table import Table
-from meshnode.features.tables.where import Where
 from meshnode.home import directory
 from meshnode.node.open_options import Settings
 from meshnode.store.sqlite.database import Tx
+from meshnode.tables.typed.table import Table
+from meshnode.tables.typed.where import Where
 
 
 def alone(*peers: int) -> Settings:

@@ -10,7 +10,7 @@ import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, pair_of_homes
 
 from meshnode import Node, StoreError, TransportError
-from meshnode.features.replication.network import Network
+from meshnode.mesh.replication.network import Network
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from meshnode import InternalError
-from meshnode.features.status.service import StatusService
+from meshnode.admin.status.service import StatusService
 from meshnode.store.sqlite.database import Tx
 from meshnode.testing import BlockingLocalMesh
 

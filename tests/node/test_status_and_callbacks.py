@@ -10,7 +10,7 @@ import pytest
 from support.nodes import PATIENCE_S
 
 from meshnode import SyncStatus, UsageError
-from meshnode.features.status.service import StatusService
+from meshnode.admin.status.service import StatusService
 from meshnode.testing import BlockingLocalMesh, LocalMesh
 
 pytestmark = pytest.mark.slow

@@ -13,9 +13,9 @@ from meshnode.api.interface import PAGE_BYTES
 from meshnode.api.views.common import RowChange, RowView
 from meshnode.api.views.events import EventPage, EventQuery
 from meshnode.errors import UsageError
-from meshnode.features.tables import change_feed
 from meshnode.node.local import LocalNode, open_local
 from meshnode.node.node import Node
+from meshnode.tables.typed import change_feed
 
 LARGE, ROWS = PAGE_BYTES // 4, 11  # value size in bytes, number of rows
 IDS = [f"n{number:02}" for number in range(ROWS)]

@@ -15,7 +15,7 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, changes_until, ids, loop
 
 from meshnode import Node, join
 from meshnode.engine.delivery import outbox, session_setup
-from meshnode.features.replication.session_driver import SessionDriver
+from meshnode.mesh.replication.session_driver import SessionDriver
 from meshnode.runtime import storage
 from meshnode.runtime.storage import FEW_CHANGES, FEW_READERS
 from meshnode.store.sqlite.database import Tx

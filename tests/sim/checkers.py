@@ -12,11 +12,11 @@ from support.store_jobs import Job
 from meshnode.codec.cose import split_untrusted
 from meshnode.engine.core.missed_events import covers
 from meshnode.errors import EnvelopeError
-from meshnode.features.integrity.check import check_store
 from meshnode.limits import NOTICE_ROWS, REQUESTS_PER_PEER, STORED_ACK_WINDOWS, WINDOW_FRAMES
 from meshnode.model.event import CONTENT_TYPE, Event
 from meshnode.model.hlc import ZERO, Hlc, beyond_skew
 from meshnode.model.record import Vouch, parse_record_untrusted, split_record_untrusted
+from meshnode.recovery.integrity.check import check_store
 from meshnode.store.delivery import inbound, outbound_stream
 from meshnode.store.delivery.backlog import backlog
 from meshnode.store.delivery.outbound_stream import PAST_EPOCHS, Outbound, StagedRow, Stream

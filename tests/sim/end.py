@@ -18,8 +18,8 @@ from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.relay_watermarks import save_peer_watermarks_untrusted
 from meshnode.engine.members.membership import accept_introduction_untrusted
 from meshnode.errors import CloseCode, MeshError, ProtocolError
-from meshnode.features.clock.recovery import recover_if_confirmed
 from meshnode.limits import INTRODUCE_S
+from meshnode.mesh.clock.recovery import recover_if_confirmed
 from meshnode.sync.effects import (
     Advance,
     Close,

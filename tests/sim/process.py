@@ -1,4 +1,4 @@
-"""A simulated node process, standing in for `features.replication.network`.
+"""A simulated node process, standing in for `mesh.replication.network`.
 
 Only the disk survives a crash, which can happen before any statement (`fuse`) or session effect (`effects_left`).
 """

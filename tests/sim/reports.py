@@ -1,7 +1,7 @@
-"""Drives `features.progress.gossip` on virtual time, as `features.progress.report_exchange` does in a real node."""
+"""Drives `mesh.progress.gossip` on virtual time, as `mesh.progress.report_exchange` does in a real node."""
 
-from meshnode.features.progress.gossip import Gossip
-from meshnode.features.progress.report_jobs import active_sites, update_reports
+from meshnode.mesh.progress.gossip import Gossip
+from meshnode.mesh.progress.report_jobs import active_sites, update_reports
 from sim.schedule import MS, SECOND
 
 JOB = "reports"

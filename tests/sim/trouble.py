@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from meshnode.features.retention import eviction
-from meshnode.features.retention.sweep import Sweep
+from meshnode.mesh.retention import eviction
+from meshnode.mesh.retention.sweep import Sweep
 from sim.chance import Chance
 from sim.disk import Copy
 from sim.schedule import SECOND

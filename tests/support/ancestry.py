@@ -4,7 +4,7 @@ from meshnode.engine.apply.forked_writes import keep_hidden_values
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.members.membership import add_schema_records_untrusted
-from meshnode.features.retention import eviction
+from meshnode.mesh.retention import eviction
 from meshnode.model.conflict import Status
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.stored_events import unpack

@@ -6,9 +6,9 @@ from functools import partial
 from pathlib import Path
 
 from meshnode.api.views.bundles import IntakeView
-from meshnode.features.bundles import exporter, ingest
-from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
-from meshnode.features.bundles.importer import BundleImporter
+from meshnode.offline.bundles import exporter, ingest
+from meshnode.offline.bundles.bundle_file import BundleReader, BundleWriter
+from meshnode.offline.bundles.importer import BundleImporter
 from meshnode.wire.frames import Records, Watermarks
 from support.pair import Node
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from meshnode.features.reconcile import table_negotiation
-from meshnode.features.reconcile.classification import Divergence, classify_differences
-from meshnode.features.reconcile.local_side import LocalSide
-from meshnode.features.reconcile.range_search import Query, RangeSearch
-from meshnode.features.reconcile.scanner import SnapshotScan
 from meshnode.model.scope import Scope
+from meshnode.recovery.reconcile import table_negotiation
+from meshnode.recovery.reconcile.classification import Divergence, classify_differences
+from meshnode.recovery.reconcile.local_side import LocalSide
+from meshnode.recovery.reconcile.range_search import Query, RangeSearch
+from meshnode.recovery.reconcile.scanner import SnapshotScan
 from meshnode.wire import comparison as words
 from meshnode.wire.comparison import (
     Agreement,

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Self
 import msgspec
 
 from meshnode import Node
+from meshnode.admin.status.summary import with_states
 from meshnode.api.interface import ALL_EVENTS
 from meshnode.api.views.common import AdoptedFileView, NoticeView, PeerView, Status, Values
 from meshnode.api.views.conflicts import ConflictCard
@@ -28,7 +29,6 @@ from meshnode.api.views.history import ActivityPage, RowHistory
 from meshnode.api.views.metrics import GAUGE, MetricView, labelled
 from meshnode.api.views.replication import AskedView, SyncRequest
 from meshnode.control.web.dashboard import Dashboard, serve_dashboard
-from meshnode.features.status.summary import with_states
 from meshnode.runtime.storage import wall_ms
 from support.memory_node import SITE, MemoryNode
 

@@ -20,9 +20,9 @@ from contextlib import suppress
 from typing import Any
 
 from meshnode.errors import CloseCode
-from meshnode.features.discovery.dial_plan import DialPlan
-from meshnode.features.discovery.dial_plans import Dialer
-from meshnode.features.discovery.dial_state import Attempt
+from meshnode.mesh.discovery.dial_plan import DialPlan
+from meshnode.mesh.discovery.dial_plans import Dialer
+from meshnode.mesh.discovery.dial_state import Attempt
 from meshnode.model.record import EndpointAttestation, seal_record
 from meshnode.model.site import mesh_tag
 from meshnode.net.host.addresses import Address, parse_address

@@ -13,11 +13,11 @@ PATHS = (
     "tests/merge",
     "tests/sync",
     "tests/engine/apply",
-    "tests/features/conflicts/test_detection.py",
-    "tests/features/adoption/test_capture.py",
-    "tests/features/adoption/test_checkout.py",
-    "tests/features/adoption/test_hidden_rows.py",
-    "tests/features/adoption/test_integer_keys.py",
+    "tests/review/conflicts/test_detection.py",
+    "tests/app_files/adoption/test_capture.py",
+    "tests/app_files/adoption/test_checkout.py",
+    "tests/app_files/adoption/test_hidden_rows.py",
+    "tests/app_files/adoption/test_integer_keys.py",
 )
 FORBIDDEN = ("socket.bind", "socket.connect", "subprocess.Popen", "os.fork", "os.posix_spawn")  # audit events
 

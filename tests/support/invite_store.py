@@ -6,16 +6,16 @@ import asyncio
 
 from meshnode.api.views.pairing import CandidateView
 from meshnode.errors import CloseCode
-from meshnode.features.pairing import approval, invite_store, invite_validation
-from meshnode.features.pairing.invite_validation import InviterReply, PendingApproval
-from meshnode.features.pairing.proofs import Proof
+from meshnode.mesh.pairing import approval, invite_store, invite_validation
+from meshnode.mesh.pairing.invite_validation import InviterReply, PendingApproval
+from meshnode.mesh.pairing.proofs import Proof
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.tasks import ChangeNotifier
 from support.mesh_context import NodeStore
 
 
 class SyncInviteStore:
-    """Implements `features.pairing.invite_handshake.InviteStore`.
+    """Implements `mesh.pairing.invite_handshake.InviteStore`.
 
     `asked` is set once a candidate awaits approval. `decide` stands in for the user's decision.
     """

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 from meshnode.errors import CloseCode
-from meshnode.features.pairing.invite_format import Invite
-from meshnode.features.pairing.proofs import PairingParties
+from meshnode.mesh.pairing.invite_format import Invite
+from meshnode.mesh.pairing.proofs import PairingParties
 from meshnode.model.site import SiteKey
 from meshnode.net.transport.interface import CloseInfo
 

@@ -8,6 +8,8 @@ from typing import Any
 
 import msgspec
 
+from meshnode.admin.settings.effective_config import EffectiveConfig, config_digest
+from meshnode.admin.settings.service import config_view, receipt_of
 from meshnode.api.interface import CONFLICTS_PER_PAGE, LEAVE_S, ROWS_PER_PAGE
 from meshnode.api.views.apps import ProjectionPage, RowWrite, WrittenView
 from meshnode.api.views.clock import ClockStatus
@@ -64,8 +66,6 @@ from meshnode.api.views.reconcile import ComparedEvent, ComparedRowView, Compare
 from meshnode.api.views.replication import AskedView, FrontierView, RequestView, StagedView, SyncRequest, SyncStateView
 from meshnode.api.views.settings import ConfigReceipt, ConfigView, PolicyName, PolicyValue, ReloadView
 from meshnode.errors import NotFoundError, PairingError, UsageError
-from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
-from meshnode.features.settings.service import config_view, receipt_of
 from meshnode.home.config import Config, with_settings
 from meshnode.home.config_file import FileChange
 from meshnode.home.config_toml import ParsedConfig, parse_config

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from meshnode.api.views.common import ChangeView, RowView
-from meshnode.features.tables import change_feed
-from meshnode.features.tables.change_feed import ChangeCursor
+from meshnode.tables.typed import change_feed
+from meshnode.tables.typed.change_feed import ChangeCursor
 from support.engines import Bench
 
 

@@ -4,7 +4,7 @@ import re
 import sqlite3
 from contextlib import closing
 
-from meshnode.features.adoption.state import base_rows
+from meshnode.app_files.adoption.state import base_rows
 from meshnode.store.log import changes
 from meshnode.store.sqlite import layouts, stored_bases, stored_keys, stored_states
 from meshnode.store.sqlite.database import Tx, no_fault

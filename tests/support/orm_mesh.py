@@ -13,7 +13,7 @@ from meshnode import Node, join
 from support.forks import fork
 from support.nodes import PATIENCE_S, free_port, loopback
 
-CONSOLE = Path(__file__).parents[1] / "features" / "adoption" / "orm_apps" / "console.py"
+CONSOLE = Path(__file__).parents[1] / "app_files" / "adoption" / "orm_apps" / "console.py"
 
 # Importing these takes longer than anything that the applications do with them.
 ORM_MODULES = (

@@ -18,9 +18,9 @@ from blake3 import blake3
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import MeshError
-from meshnode.features.integrity.check import check_store
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
+from meshnode.recovery.integrity.check import check_store
 from meshnode.store.sqlite.database import GUARD_PREFIX, Tx, no_fault
 from meshnode.store.tables import queries
 from support.engines import MemoryBench

@@ -10,7 +10,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
-from meshnode.features.replication.session_jobs import OutboundJob, Reply, run_commit, run_outbound, stream_failed
+from meshnode.mesh.replication.session_jobs import OutboundJob, Reply, run_commit, run_outbound, stream_failed
 from meshnode.sync.effects import Commit
 from meshnode.wire.stream_state import CommitResult
 

@@ -25,7 +25,7 @@ if __name__ == "__main__":
         setattr(limits, name, value)  # before anything reads it
 
     from meshnode.cli.main import main
-    from meshnode.features.replication import session_driver
+    from meshnode.mesh.replication import session_driver
 
     if hello_s is not None:
         session_driver.HANDSHAKE_S = hello_s

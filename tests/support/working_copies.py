@@ -8,20 +8,20 @@ from contextlib import closing, contextmanager
 from functools import partial
 from itertools import permutations
 
+from meshnode.app_files.adoption.adopting import lifecycle
+from meshnode.app_files.adoption.adopting.lifecycle import Request
+from meshnode.app_files.adoption.profiles import catalog
+from meshnode.app_files.adoption.rounds.working_copy import WorkingCopy
+from meshnode.app_files.sqlite.access import Timing
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.members.membership import add_records
-from meshnode.features.adoption.adopting import lifecycle
-from meshnode.features.adoption.adopting.lifecycle import Request
-from meshnode.features.adoption.profiles import catalog
-from meshnode.features.adoption.rounds.working_copy import WorkingCopy
-from meshnode.features.app_files.access import Timing
-from meshnode.features.conflicts.causes import Causes
-from meshnode.features.conflicts.conflict_queries import stored_conflicts
-from meshnode.features.conflicts.plans import Pick, Plan, Scope
-from meshnode.features.integrity.check_adopted import check_adopted
-from meshnode.features.integrity.findings import Findings
 from meshnode.model.tokens import plain_name, without_internal
+from meshnode.recovery.integrity.check_adopted import check_adopted
+from meshnode.recovery.integrity.findings import Findings
+from meshnode.review.conflicts.causes import Causes
+from meshnode.review.conflicts.conflict_queries import stored_conflicts
+from meshnode.review.conflicts.plans import Pick, Plan, Scope
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.stored_events import load

@@ -19,8 +19,8 @@ from meshnode.bench.plan import QUICK
 from meshnode.bench.results import ratios
 from meshnode.bench.runner import measure
 from meshnode.errors import CloseCode, TransportError
-from meshnode.features.discovery.dial_plans import DialPlans
-from meshnode.features.pairing.invite_format import parse_invite_untrusted
+from meshnode.mesh.discovery.dial_plans import DialPlans
+from meshnode.mesh.pairing.invite_format import parse_invite_untrusted
 from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.record import seal_binding
 from meshnode.net.host.addresses import Address

@@ -11,15 +11,15 @@ import pytest
 from support.separate import separate
 
 from meshnode import Config, Node, join
+from meshnode.admin.doctor.context import DiagnosticContext
+from meshnode.admin.doctor.network import check_iroh
 from meshnode.codec import cbor
 from meshnode.errors import ConfigError, InviteError, MalformedError, PairingError
-from meshnode.features.doctor.context import DiagnosticContext
-from meshnode.features.doctor.network import check_iroh
-from meshnode.features.pairing import invite_format
-from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.home.config import with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.iroh_settings import iroh_options
+from meshnode.mesh.pairing import invite_format
+from meshnode.mesh.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.model.iroh_address import IrohAddress, parse_iroh_address_untrusted
 from meshnode.net.host.addresses import parse_peer
 from meshnode.runtime.storage import wall_ms
@@ -128,7 +128,7 @@ def test_an_invalid_token_is_refused_without_being_shown(tmp_path, content):
 async def iroh_finding(transports=("iroh",), relays=("public",), relay=None, missing=""):
     config = Config(transports=[*transports], iroh_relays=[*relays])
     node = AsyncMock(status=AsyncMock(return_value=Mock(iroh_relay=relay)))
-    with patch("meshnode.features.doctor.network.missing_extra", return_value=missing):
+    with patch("meshnode.admin.doctor.network.missing_extra", return_value=missing):
         (finding,) = await check_iroh(DiagnosticContext(Mock(), 0, config, node, running=True))
     return finding
 

@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 from support.waiting import wait_until
 
-from meshnode.features.app_files import app_file
-from meshnode.features.app_files.access import InUseError, open_if_closed
+from meshnode.app_files.sqlite import app_file
+from meshnode.app_files.sqlite.access import InUseError, open_if_closed
 from meshnode.util import file_use, private_files
 
 CONNECT = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1], timeout=0, isolation_level=None)"

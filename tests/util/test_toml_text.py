@@ -2,8 +2,8 @@
 
 import pytest
 
+from meshnode.app_files.adoption.profiles.catalog import parse
 from meshnode.errors import UsageError
-from meshnode.features.adoption.profiles.catalog import parse
 from meshnode.home.config_toml import find_config_errors
 from meshnode.util.toml_text import load_toml
 

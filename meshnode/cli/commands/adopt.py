@@ -132,7 +132,7 @@ def run_adopt(options: argparse.Namespace) -> None:
     mesh's wins. With `--existing edited`, a value that the mesh has never had counts as an edit.
     """
     if options.draft_profile:
-        from meshnode.features.adoption.profiles.draft import draft_profile  # it needs no node, but loads the engine
+        from meshnode.app_files.adoption.profiles.draft import draft_profile  # it needs no node, but loads the engine
 
         draft = draft_profile(Path(options.database).absolute())
         print(json.dumps({"profile": draft}) if options.as_json else draft.rstrip())

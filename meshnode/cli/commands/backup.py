@@ -36,7 +36,7 @@ def run_backup(options: argparse.Namespace) -> int:
     Anyone who can read the file can act as this device, unless it is encrypted. `--passphrase` asks for a passphrase at
     the terminal. With `--passphrase-fd`, the passphrase read there both encrypts the backup and opens protected keys.
     """
-    from meshnode.features.backup.backup import backup
+    from meshnode.recovery.backup.backup import backup
 
     if options.file == "-":
         raise UsageError("a backup is verified by reading it back, so FILE cannot be standard output: name a file")
@@ -114,7 +114,7 @@ def run_restore(options: argparse.Namespace) -> None:
     The whole backup is verified before anything changes. The result is the same device, so never run the original as
     well. Once the node is up, the other devices supply what was written after the backup.
     """
-    from meshnode.features.backup.restore import restore
+    from meshnode.recovery.backup.restore import restore
 
     with _step_progress() as report:
         view = restore(

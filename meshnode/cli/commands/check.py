@@ -47,7 +47,7 @@ def run_check(options: argparse.Namespace) -> int:
 
 def _print(report: CheckReport, *, repaired: bool) -> None:
     """Print the repairs (`mendings`), the remaining differences and a summary. `repaired` means that --repair ran."""
-    from meshnode.features.integrity.service import NOT_SALVAGED
+    from meshnode.recovery.integrity.service import NOT_SALVAGED
 
     for item in report.mendings:
         line = f"{' '.join(filter(None, (item.table, item.where)))}: {item.what}"
@@ -77,8 +77,8 @@ async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
     async with connect.open_for_config(options, "check --repair") as (_, running):
         if running is not None:
             return await running.check(repair=True, invite=invite or None)
-        from meshnode.features.integrity.repair_service import repair_home
         from meshnode.node.local import open_local
+        from meshnode.recovery.integrity.repair_service import repair_home
 
         home = connect.loaded_home(options)
         home.site_key()  # any passphrase prompt comes before the progress bar

@@ -33,7 +33,7 @@ def run_discover(options: argparse.Namespace) -> None:
 async def _discover(options: argparse.Namespace, seconds: float) -> DiscoverView:
     home = connect.resolve_home(options)
     if not home.founded:  # the home has no node yet, so there is no database to open
-        from meshnode.features.status.discovery_report import discover_without_node
+        from meshnode.admin.status.discovery_report import discover_without_node
 
         return await discover_without_node(home.config, seconds)
     async with connect.open_for_reading(options, with_engine=True) as operations:

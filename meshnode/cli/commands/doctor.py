@@ -7,6 +7,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Sequence
 
+from meshnode.admin.doctor.service import CHECKS, ProgressCallback, select_checks
 from meshnode.api.views.doctor import FAIL, PASS, WARN, DoctorView, FindingView, worst
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument
@@ -15,7 +16,6 @@ from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.cli.progress import status_line
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError
-from meshnode.features.doctor.service import CHECKS, ProgressCallback, select_checks
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.model.formatting import pluralize

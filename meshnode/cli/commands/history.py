@@ -181,7 +181,7 @@ def run_revert(options: argparse.Namespace) -> int:
 
 def _scope(options: argparse.Namespace) -> dict[str, Any]:
     """Return the arguments of `revert` that need no node to work out."""
-    from meshnode.features.history.transactions import is_id  # `history` does without it
+    from meshnode.review.history.transactions import is_id  # `history` does without it
 
     scope = {"by": options.by, "file": options.file}
     if options.to is not None:

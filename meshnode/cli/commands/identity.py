@@ -11,8 +11,8 @@ from meshnode.cli.commands.backup import adopted_lines, warn_left_out
 from meshnode.cli.commands.join import INVITE, invite_text, search_timeout
 from meshnode.cli.output import print_note, print_progress, print_result, printable
 from meshnode.cli.passphrase import new_passphrase, read_descriptor
-from meshnode.features.identity.key_encryption import protect, unprotect
 from meshnode.home.key_file import is_protected
+from meshnode.recovery.identity.key_encryption import protect, unprotect
 
 
 @has_subcommands()
@@ -64,7 +64,7 @@ async def _unprotect(options: argparse.Namespace) -> None:
 @argument("file", metavar="FILE", type=Path, help="the file to write, encrypted with a passphrase")
 async def _export(options: argparse.Namespace) -> None:
     """Export this device to move it to another machine. Stop the node first."""
-    from meshnode.features.identity.transfer import export_device
+    from meshnode.recovery.identity.transfer import export_device
 
     async with connect.lock_stopped_home(options, "identity export") as home:
         passphrase, number = None, options.passphrase_fd
@@ -85,7 +85,7 @@ async def _export(options: argparse.Namespace) -> None:
 @flag("--encrypt", "encrypt the database if it is not already encrypted")
 async def _import(options: argparse.Namespace) -> None:
     """Import an exported device into this home."""
-    from meshnode.features.identity.transfer import import_device
+    from meshnode.recovery.identity.transfer import import_device
 
     async with connect.new_home(options, "identity import") as home:
         moved = import_device(home, options.file)
@@ -113,7 +113,7 @@ async def _resume(options: argparse.Namespace) -> None:
 @search_timeout("the inviter", 60)
 def _renew(options: argparse.Namespace) -> None:
     """Rejoin the mesh as a new device, using an invite. Stop the node first."""
-    from meshnode.features.identity.renewal import renew
+    from meshnode.recovery.identity.renewal import renew
 
     invite, _ = invite_text(options.invite)  # prompts before the event loop takes over Ctrl-C
     identity = connect.run_with(

@@ -13,8 +13,8 @@ from meshnode.cli.arguments import Arguments, argument, flag, number
 from meshnode.cli.output import json_line, print_many, print_message, print_note, print_result, print_table, printable
 from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
-from meshnode.features.pairing.dialogue import follow_invite, follow_nearby, format_pairing_code, namesakes
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
+from meshnode.mesh.pairing.dialogue import follow_invite, follow_nearby, format_pairing_code, namesakes
 from meshnode.model.record import MEMBER, ROLES
 
 _FAILURES = {
@@ -182,7 +182,7 @@ async def run_nearby(options: argparse.Namespace) -> None:
 
 
 async def _list_devices(options: argparse.Namespace) -> None:
-    from meshnode.features.pairing.nearby_guest import nearby_devices
+    from meshnode.mesh.pairing.nearby_guest import nearby_devices
 
     devices, problem = await nearby_devices(connect.resolve_home(options).config, options.seconds)
     if devices or options.as_json:

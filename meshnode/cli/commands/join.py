@@ -16,13 +16,13 @@ from meshnode.cli.passphrase import PROTECTION
 from meshnode.cli.progress import status_line
 from meshnode.cli.prompts import ask, ask_async
 from meshnode.errors import UsageError
-from meshnode.features.pairing.dialogue import follow_join, format_pairing_code
-from meshnode.features.pairing.invite_format import parse_invite_untrusted
-from meshnode.features.pairing.nearby_protocol import CodeComparison
 from meshnode.home.config import with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
 from meshnode.home.iroh_settings import require_extra
+from meshnode.mesh.pairing.dialogue import follow_join, format_pairing_code
+from meshnode.mesh.pairing.invite_format import parse_invite_untrusted
+from meshnode.mesh.pairing.nearby_protocol import CodeComparison
 from meshnode.model.site import mesh_tag, short_text
 from meshnode.model.transports import BINDING_TRANSPORTS
 from meshnode.util.tasks import cancel_and_wait
@@ -76,7 +76,7 @@ def run_join(options: argparse.Namespace) -> None:
     if home.founded:  # it already belongs to a mesh
         _merge_home(options, "join", lambda node, **choices: node.join(text, **choices))
         return
-    from meshnode.features.pairing.invite_join import join
+    from meshnode.mesh.pairing.invite_join import join
 
     joining = join(home, text, name=options.name, timeout_s=options.timeout, tell=print_progress)
     _print_joined(connect.run(joining), options.output)
@@ -113,7 +113,7 @@ def run_pair(options: argparse.Namespace) -> None:
     `meshnode nearby`, or the `host:port` that `meshnode nearby --open` prints. A device that already has rows needs
     --merge, as with `meshnode join`.
     """
-    from meshnode.features.pairing.nearby_guest import pair_nearby
+    from meshnode.mesh.pairing.nearby_guest import pair_nearby
 
     async def confirm(comparison: CodeComparison) -> bool:
         return await _ask_about_code(comparison.name, comparison.code)

@@ -203,7 +203,7 @@ def _watch_sighup() -> asyncio.Event:
 
 async def _reload_on_hangup(node: Node, requested: asyncio.Event) -> None:
     """Reload config.toml on each SIGHUP. An invalid file is logged and ignored."""
-    from meshnode.features.settings.reload import log_reload
+    from meshnode.admin.settings.reload import log_reload
     from meshnode.util.supervisor import report_success
 
     while True:

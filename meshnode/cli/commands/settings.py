@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from meshnode.admin.settings.receipt_text import path_warning, receipt_lines
 from meshnode.api.views.settings import ConfigCheck, ConfigReceipt, FaultView, SettingView
 from meshnode.cli import connect
 from meshnode.cli.arguments import argument, has_subcommands, subcommand
@@ -26,7 +27,6 @@ from meshnode.cli.output import (
     printable,
 )
 from meshnode.errors import ConfigError, UsageError, unreadable_file
-from meshnode.features.settings.receipt_text import path_warning, receipt_lines
 from meshnode.home.config import SETTINGS, Config, find_setting, with_settings
 from meshnode.home.config_encoding import decode_config
 from meshnode.home.config_toml import (
@@ -39,8 +39,8 @@ from meshnode.home.config_toml import (
 from meshnode.limits import CONFIG_BYTES
 
 if TYPE_CHECKING:
+    from meshnode.admin.settings.service import SettingsService
     from meshnode.api.interface import Operations
-    from meshnode.features.settings.service import SettingsService
     from meshnode.home.directory import Home
 
 CONFIRMS = 3  # attempts to confirm a change, since the file may be edited concurrently
@@ -132,7 +132,7 @@ async def _change(
 
 
 def _offline_config(home: Home) -> SettingsService:
-    from meshnode.features.settings.service import file_settings
+    from meshnode.admin.settings.service import file_settings
 
     return file_settings(home)
 
@@ -151,7 +151,7 @@ async def _confirmed(home: Home, node: Operations, receipt: ConfigReceipt, wante
 
     The file may be edited between our read and the node's. The digests then differ, and the check is repeated.
     """
-    from meshnode.features.settings.effective_config import config_digest
+    from meshnode.admin.settings.effective_config import config_digest
     from meshnode.home.config_file import load_config
 
     with suppress(ConfigError):  # a concurrent edit made the file invalid

@@ -10,6 +10,8 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import asdict
 
+from meshnode.admin.status.summary import progress_lines
+from meshnode.admin.status.verdicts import age_text
 from meshnode.api.states import UP_TO_DATE
 from meshnode.api.views.common import (
     IDENTITY_CHOICE_HINT,
@@ -22,8 +24,6 @@ from meshnode.api.views.common import (
 from meshnode.api.views.schema import MismatchView
 from meshnode.cli import connect
 from meshnode.cli.output import cell, print_message, print_one, print_table, printable
-from meshnode.features.status.summary import progress_lines
-from meshnode.features.status.verdicts import age_text
 from meshnode.home.config import DISABLED, ENABLE_HINT
 from meshnode.model.formatting import pluralize, span, transport_text
 

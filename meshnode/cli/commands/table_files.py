@@ -21,8 +21,8 @@ from meshnode.cli.columns import find_table
 from meshnode.cli.output import print_progress, print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import FileFormatError, TransportError, UsageError, unreadable_file
-from meshnode.features.table_files.formats import EXPORT_FORMATS, IMPORT_FORMATS, format_of
 from meshnode.model.formatting import pluralize
+from meshnode.review.table_files.formats import EXPORT_FORMATS, IMPORT_FORMATS, format_of
 from meshnode.util.temp_files import TempFile
 
 _DECIMAL_MARKS: Final = {"point": ".", "comma": ","}
@@ -114,8 +114,8 @@ def run_import(options: argparse.Namespace) -> int:
 
 async def _import(options: argparse.Namespace, shown: str) -> TableImport:
     """Import the file with a progress bar. Messages call it `shown`. A format error counts as one refused row."""
-    from meshnode.features.table_files.importer import import_file
-    from meshnode.features.table_files.source import check_options
+    from meshnode.review.table_files.importer import import_file
+    from meshnode.review.table_files.source import check_options
 
     settings, last = _import_options(options), None
     check_options(settings)

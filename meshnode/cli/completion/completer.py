@@ -83,7 +83,7 @@ def _local_candidates(command: str, metavar: str, prefix: str) -> Iterable[str]:
 
             return list(TableClass)
         case "CHECK":
-            from meshnode.features.doctor.service import CHECKS
+            from meshnode.admin.doctor.service import CHECKS
 
             return [check.name for check in CHECKS]
     return ()

@@ -17,8 +17,8 @@ from meshnode.cli.conform.report import (
 from meshnode.codec import cbor, ed25519, framing
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CodecError, EnvelopeError
-from meshnode.features.pairing import proofs
-from meshnode.features.pairing.invite_format import parse_invite_untrusted
+from meshnode.mesh.pairing import proofs
+from meshnode.mesh.pairing.invite_format import parse_invite_untrusted
 from meshnode.model import hlc
 from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import BINDING, Record, Vouch, open_binding_untrusted, open_record_untrusted

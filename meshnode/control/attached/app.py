@@ -16,6 +16,8 @@ from typing import Final, Self
 
 import msgspec
 
+from meshnode.admin.apps.projection import Projection
+from meshnode.admin.apps.projection_tables import SCHEMA
 from meshnode.api.interface import ATTACHMENT_WAIT_S, DEFAULT_IMPORT, HISTORY_PER_PAGE, QUERY_S
 from meshnode.api.views.apps import RowWrite
 from meshnode.api.views.blobs import AttachmentProgress
@@ -25,28 +27,26 @@ from meshnode.api.views.table_files import ImportOptions, TableExport, TableImpo
 from meshnode.control.attached.follower import ProjectionFollower, is_permanent_error, not_running_message
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, ClosedError, ConfigError, MeshError, TransportError, UsageError
-from meshnode.features.apps.projection import Projection
-from meshnode.features.apps.projection_tables import SCHEMA
-from meshnode.features.history.queries import limited_query
-from meshnode.features.tables.change_feed import ChangeFeed
-from meshnode.features.tables.indexes import Indexes
-from meshnode.features.tables.row_pages import matching_keys
-from meshnode.features.tables.row_writes import Intent, RequestedWrite, check_patches, keeping_unknown_in_copy
-from meshnode.features.tables.save_bases import with_bases
-from meshnode.features.tables.seen_rows import Source
-from meshnode.features.tables.table_access import TableAccess
-from meshnode.features.tables.transaction_scope import TransactionScope
-from meshnode.features.tables.where import named_key, stored_key
 from meshnode.home import attached_files
 from meshnode.home.app_home import default_home
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.directory import Home
 from meshnode.home.lock import HomeLock, acquire_lock, holder_of
 from meshnode.model.blobs import Attachment
+from meshnode.review.history.queries import limited_query
 from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
+from meshnode.tables.typed.change_feed import ChangeFeed
+from meshnode.tables.typed.indexes import Indexes
+from meshnode.tables.typed.row_pages import matching_keys
+from meshnode.tables.typed.row_writes import Intent, RequestedWrite, check_patches, keeping_unknown_in_copy
+from meshnode.tables.typed.save_bases import with_bases
+from meshnode.tables.typed.seen_rows import Source
+from meshnode.tables.typed.table_access import TableAccess
+from meshnode.tables.typed.transaction_scope import TransactionScope
+from meshnode.tables.typed.where import named_key, stored_key
 from meshnode.util.public_errors import public_methods
 from meshnode.util.supervisor import BackgroundTasks
 from meshnode.util.tasks import ChangeNotifier

@@ -7,16 +7,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from typing import Final
 
+from meshnode.admin.apps.projection import CopyPosition, Projection
 from meshnode.api.interface import values_size
 from meshnode.api.views.apps import ProjectionPage, WrittenView
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError, TransportError
-from meshnode.features.apps.projection import CopyPosition, Projection
-from meshnode.features.tables.change_feed import CHANGE_PAGE
-from meshnode.features.tables.indexes import Indexes
 from meshnode.home.directory import Home
 from meshnode.home.lock import unreachable_node, unreachable_text
 from meshnode.limits import KIB, MIB
+from meshnode.tables.typed.change_feed import CHANGE_PAGE
+from meshnode.tables.typed.indexes import Indexes
 from meshnode.util.supervisor import BackgroundTasks, Supervisor, describe, report_success
 from meshnode.util.tasks import ChangeNotifier
 

@@ -19,6 +19,7 @@ from starlette.responses import HTMLResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from meshnode.admin.status.summary import problem_label, problems
 from meshnode.api.interface import Operations
 from meshnode.api.states import UP_TO_DATE
 from meshnode.api.views.common import Status
@@ -45,7 +46,6 @@ from meshnode.control.web.page_context import (
 from meshnode.control.web.pages import PAGES
 from meshnode.control.web.rendering import Assets, Renderer, named_home
 from meshnode.errors import ConfigError, InternalError, MeshError
-from meshnode.features.status.summary import problem_label, problems
 from meshnode.home.app_home import platform_home
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.log_events import LogEvent, log_event

@@ -11,12 +11,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from meshnode.admin.doctor.service import CHECKS, select_checks
 from meshnode.api.interface import Operations
 from meshnode.api.views.doctor import FAIL, FindingView, worst
 from meshnode.control.responses import unless_stopped
 from meshnode.control.web.live import Hub, RefreshTrigger
 from meshnode.errors import MeshError
-from meshnode.features.doctor.service import CHECKS, select_checks
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.dashboard")

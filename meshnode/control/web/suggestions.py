@@ -9,8 +9,8 @@ from pathlib import Path, PurePath
 from typing import Final
 
 from meshnode.api.views.common import Status
-from meshnode.features.adoption.profiles.applications import FoundDatabase, find_databases, recognize
-from meshnode.features.whole_files import usual_options
+from meshnode.app_files.adoption.profiles.applications import FoundDatabase, find_databases, recognize
+from meshnode.app_files.whole_files import usual_options
 
 ROW_OPTIONS: Final = ("profile", "local", "small-ids")  # the form's fields that do not apply to a whole file
 _NAME_CHARACTERS: Final = 30

@@ -6,7 +6,7 @@ costs a conflict and never a value. `View.unseen` applies this rule to every wri
 
 | The author                        | Has read                                     | Stated by                         |
 |-----------------------------------|----------------------------------------------|-----------------------------------|
-| A caller of the API               | The store's row, or the base that it passes  | `API_VIEW`, `features/tables/`    |
+| A caller of the API               | The store's row, or the base that it passes  | `API_VIEW`, `tables/typed/`    |
 | An application with a file        | The writes that the file showed              | `Comparison.view`                 |
 | A user who decides a conflict     | Those, and the sides of that conflict        | `authoring/user_views.py`         |
 | The node, in a repair or a merge  | The columns that it has copied or examined   | The repair, as it makes its write |

@@ -16,7 +16,7 @@ a series of events that one author wrote in one period, each of which replaces t
 | Anything else, or the row has saved ranks   | Concurrent edits       | The row's heads, or its whole history  |
 
 Only the last case, `_derive`, changes the conflict store. It keeps a conflict unlisted if its column has a merge rule
-or a side is outdated (`merge/equal_inserts.py`). It then queues the row for `features/conflicts/write_backs.py`, which
+or a side is outdated (`merge/equal_inserts.py`). It then queues the row for `review/conflicts/write_backs.py`, which
 merges the edits or lists the conflict.
 """
 

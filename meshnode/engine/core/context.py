@@ -76,7 +76,7 @@ class Context:
         self.schema = SchemaState()
         self.pending = PendingWork()
         self.outcomes = Outcomes()
-        self.on_definitions: Callable[[Context, Tx], None] = lambda _context, _tx: None  # see `features.definitions`
+        self.on_definitions: Callable[[Context, Tx], None] = lambda _context, _tx: None  # see `tables.definitions`
         self.commits = 0  # transactions committed since the store was opened
         self.schema_records_added = 0  # from peers; adopted files watch it
         self.blob_changes = 0  # transactions that changed the blobs to download or to serve

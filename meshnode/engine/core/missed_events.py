@@ -29,7 +29,7 @@ The protocol's own exchanges handle the remaining cases:
 | An ack rejects events or wants offered ones    | `outbox.advance`         | Those events                             |
 | A peer's hello does not match our stream       | `outbox.open_epoch`      | The log from genesis, except its events  |
 | A peer's events came by relay or bundle        | `OfferPlanner`           | Those events, in case it lost them       |
-| A comparison finds differences                 | `features.reconcile`     | Exactly the missing events               |
+| A comparison finds differences                 | `recovery.reconcile`     | Exactly the missing events               |
 """
 
 from __future__ import annotations

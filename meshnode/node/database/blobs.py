@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from meshnode.features.app_files import app_file, commits, sql_text
+from meshnode.app_files.sqlite import app_file, commits, sql_text
 from meshnode.node.database.statements import NO_BEGIN
 from meshnode.store.tables.definition import quote
 

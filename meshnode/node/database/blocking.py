@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshnode.api.views.history import RevertReport
-from meshnode.features.tables.live_query import Params
-from meshnode.features.tables.row_types import DICT, RowT
 from meshnode.node.callbacks import ErrorCallback, Subscription
 from meshnode.node.threaded import BlockingIterator, Threaded
+from meshnode.tables.typed.live_query import Params
+from meshnode.tables.typed.row_types import DICT, RowT
 from meshnode.util.public_errors import public
 
 if TYPE_CHECKING:  # it loads adoption

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from meshnode.features.app_files import app_file, commits
-from meshnode.features.app_files.app_file import NoteId
+from meshnode.app_files.sqlite import app_file, commits
+from meshnode.app_files.sqlite.app_file import NoteId
 
 sqlite_total: Final = vars(sqlite3.Connection)["total_changes"].__get__
 

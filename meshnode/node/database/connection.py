@@ -21,11 +21,11 @@ from itertools import islice
 from typing import Any, ClassVar, Final, Self, TypeVar
 from weakref import WeakSet, proxy
 
+from meshnode.app_files.adoption.embedding import Barrier
+from meshnode.app_files.sqlite import sql_text
+from meshnode.app_files.sqlite.app_file import NoteId
+from meshnode.app_files.sqlite.commits import Recorder, restore_changes
 from meshnode.errors import MeshError
-from meshnode.features.adoption.embedding import Barrier
-from meshnode.features.app_files import sql_text
-from meshnode.features.app_files.app_file import NoteId
-from meshnode.features.app_files.commits import Recorder, restore_changes
 from meshnode.home.application_setup import Setup, keep_file_shared
 from meshnode.model.collations import define_collations
 from meshnode.node.database import blobs

@@ -10,8 +10,6 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from meshnode.api.views.history import RevertReport
-from meshnode.features.tables.live_query import Params, live_rows
-from meshnode.features.tables.row_types import DICT, RowT
 from meshnode.node.callbacks import ErrorCallback, Subscription, subscribe_on_loop
 from meshnode.node.database import editing, undo
 from meshnode.node.database.connection import Connection
@@ -20,6 +18,8 @@ from meshnode.node.database.own_file import OwnFile
 from meshnode.node.database.readers import checked_query
 from meshnode.node.local import LocalNode
 from meshnode.store.sqlite.database import BUSY_MS
+from meshnode.tables.typed.live_query import Params, live_rows
+from meshnode.tables.typed.row_types import DICT, RowT
 from meshnode.util.public_errors import mark_own, public
 from meshnode.util.sqlite_uri import sqlite_uri
 

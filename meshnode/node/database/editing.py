@@ -14,14 +14,10 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from meshnode.app_files.sqlite.app_file import Key
+from meshnode.app_files.sqlite.commits import StaleCells
+from meshnode.app_files.sqlite.tables import AppTable, Values
 from meshnode.errors import BusyError, NotFoundError, UsageError
-from meshnode.features.app_files.app_file import Key
-from meshnode.features.app_files.commits import StaleCells
-from meshnode.features.app_files.tables import AppTable, Values
-from meshnode.features.tables.base_edits import EarlierSaves
-from meshnode.features.tables.row_writes import Intent, RequestedWrite
-from meshnode.features.tables.save_bases import fields_as_read
-from meshnode.features.tables.seen_rows import Source
 from meshnode.merge.counts import may_count
 from meshnode.merge.rules import CONFLICT, merge_values
 from meshnode.model.collations import fold_case
@@ -30,6 +26,10 @@ from meshnode.node.database.connection import Connection
 from meshnode.node.database.own_file import OwnFile
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import quote
+from meshnode.tables.typed.base_edits import EarlierSaves
+from meshnode.tables.typed.row_writes import Intent, RequestedWrite
+from meshnode.tables.typed.save_bases import fields_as_read
+from meshnode.tables.typed.seen_rows import Source
 from meshnode.util import own_connections
 
 WriteRows: TypeAlias = Callable[[Sequence[RequestedWrite]], Awaitable[object]]

@@ -12,7 +12,7 @@ import sqlite3
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from meshnode.features.app_files.tables import AppTable
+from meshnode.app_files.sqlite.tables import AppTable
 from meshnode.model.collations import fold_case
 from meshnode.node.database.change_count import sqlite_total
 from meshnode.node.database.statements import REMEMBERED, Statement, Statements, Write, without_values

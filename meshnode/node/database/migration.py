@@ -10,10 +10,10 @@ from functools import partial
 from typing import Final, TypeVar
 
 from meshnode.api.views.table_warnings import SyncWarning, TableWarning
+from meshnode.app_files.adoption.embedding import Follower, blocks, empty_file, findings
+from meshnode.app_files.sqlite import app_file
+from meshnode.app_files.sqlite.migration_record import MigrationRecord
 from meshnode.errors import MeshError, UsageError
-from meshnode.features.adoption.embedding import Follower, blocks, empty_file, findings
-from meshnode.features.app_files import app_file
-from meshnode.features.app_files.migration_record import MigrationRecord
 from meshnode.model.collations import define_collations
 from meshnode.model.schema_records import MAX_REVISION
 from meshnode.node.database.own_file import OwnFile

@@ -13,9 +13,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+from meshnode.app_files.adoption.embedding import Session, has_events, mesh_name
+from meshnode.app_files.sqlite import app_file, schema
 from meshnode.errors import MeshError
-from meshnode.features.adoption.embedding import Session, has_events, mesh_name
-from meshnode.features.app_files import app_file, schema
 from meshnode.model.tokens import token_name
 from meshnode.runtime.files import FLUSH_S
 from meshnode.runtime.storage import Storage

@@ -10,10 +10,10 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from meshnode.app_files.adoption.embedding import arguments
+from meshnode.app_files.adoption.profiles import catalog
+from meshnode.app_files.sqlite import app_file
 from meshnode.errors import NotFoundError
-from meshnode.features.adoption.embedding import arguments
-from meshnode.features.adoption.profiles import catalog
-from meshnode.features.app_files import app_file
 from meshnode.home.application_setup import Setup, keep_file_shared
 from meshnode.home.database_file import create_private
 from meshnode.model.declarations import Declarations

@@ -14,12 +14,12 @@ from datetime import datetime
 from typing import Any, Final
 
 from meshnode.errors import UsageError
-from meshnode.features.tables.decimal_sql import texts_before
-from meshnode.features.tables.read_cache import ReadCache
-from meshnode.features.tables.sql_query import Params, SqlQuery
 from meshnode.home.database_file import DatabaseFile
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.reader import Reader
+from meshnode.tables.typed.decimal_sql import texts_before
+from meshnode.tables.typed.read_cache import ReadCache
+from meshnode.tables.typed.sql_query import Params, SqlQuery
 from meshnode.util.own_connections import STORABLE
 
 _OPEN_S: Final = 0.5

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple, Self, TypeAlias
 
-from meshnode.features.app_files import app_file, sql_text
+from meshnode.app_files.sqlite import app_file, sql_text
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.util import own_connections
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from meshnode.api.views.history import RevertReport
+from meshnode.app_files.adoption.embedding import Barrier, Follower, UndoStep
+from meshnode.app_files.sqlite.app_file import NoteId
 from meshnode.errors import BusyError, ErrorText, NotFoundError, UsageError
-from meshnode.features.adoption.embedding import Barrier, Follower, UndoStep
-from meshnode.features.app_files.app_file import NoteId
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.services import Services
 from meshnode.store.tables.adopted_files import Wait

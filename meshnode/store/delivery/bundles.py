@@ -1,4 +1,4 @@
-"""Store exported bundles and each peer's bundle cursor (see `features/bundles/bundle_format.py`)."""
+"""Store exported bundles and each peer's bundle cursor (see `offline/bundles/bundle_format.py`)."""
 
 from __future__ import annotations
 

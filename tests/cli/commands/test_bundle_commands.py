@@ -22,8 +22,8 @@ from meshnode.cli.main import main
 from meshnode.control.client import ControlClient
 from meshnode.control.server import ControlServer
 from meshnode.errors import BundleError, NotFoundError, UsageError
-from meshnode.features.replication.network import Network
 from meshnode.home.directory import Home
+from meshnode.mesh.replication.network import Network
 
 
 @pytest.fixture(scope="module")
@@ -188,7 +188,7 @@ async def test_bundles_work_through_running_nodes(
 async def test_client_disconnect_leaves_no_partial_bundle(
     homes: tuple[Path, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshnode.features.bundles.service.PROGRESS_INTERVAL_S", 0.0)
+    monkeypatch.setattr("meshnode.offline.bundles.service.PROGRESS_INTERVAL_S", 0.0)
     async with Node(homes[0], config=loopback(name="a")) as node:
         await node.put("notes", {"id": "n1"}, {"title": "Milk"})
         writing = node.export_events(tmp_path / "stick.bundle")

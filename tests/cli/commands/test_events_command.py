@@ -14,10 +14,10 @@ from support.engines import PLAIN, Bench
 from support.verbs import call, done
 
 from meshnode import Node
+from meshnode.admin.status.log_queries import event_page
 from meshnode.api.views.events import EventQuery
 from meshnode.control.client import ControlClient
 from meshnode.control.server import ControlServer
-from meshnode.features.status.log_queries import event_page
 from meshnode.home.config import Config
 from meshnode.store.log import search
 

@@ -64,7 +64,7 @@ async def test_future_dated_notice_stays_acknowledged_when_the_event_is_resent(
 
 
 async def test_follow_yields_each_occurrence_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("meshnode.features.status.log_queries.NOTICE_PAGE", 2)
+    monkeypatch.setattr("meshnode.admin.status.log_queries.NOTICE_PAGE", 2)
     async with Node(tmp_path / "n", config=QUIET) as node, asyncio.timeout(60):
         for kind in ("skew", "quota", "role"):
             await surface(node, kind, "before")

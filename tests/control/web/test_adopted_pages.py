@@ -44,7 +44,7 @@ def test_a_hidden_row_is_marked_and_can_be_brought_back(browser, tmp_path):
 
 @pytest.mark.slow
 def test_a_hidden_row_beyond_one_page_of_conflicts_is_explained(browser, tmp_path, monkeypatch):
-    for module in ("features.conflicts.conflict_queries", "control.web.pages.rows"):
+    for module in ("review.conflicts.conflict_queries", "control.web.pages.rows"):
         monkeypatch.setattr(f"meshnode.{module}.CONFLICTS_PER_PAGE", 1)
     for name in ("FRESH_S", "SHARE"):  # no page may show counts from before the writes
         monkeypatch.setattr(f"meshnode.control.web.page_context.{name}", 0)

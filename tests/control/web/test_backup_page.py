@@ -10,7 +10,7 @@ from support.nodes import PATIENCE_S, TABLE
 from support.separate import separate, write
 
 from meshnode import open_database, restore
-from meshnode.features.backup import backup
+from meshnode.recovery.backup import backup
 
 SECRET = "correct horse battery"
 

@@ -2,9 +2,9 @@
 
 import pytest
 
+from meshnode.app_files.adoption.state import questions
 from meshnode.control.web.display.messages import format_message, format_remedy
 from meshnode.control.web.rendering import named_home
-from meshnode.features.adoption.state import questions
 from meshnode.model.problems import Remedy, as_problem
 
 

@@ -8,13 +8,13 @@ from support.dashboard import MeshInMemory
 from support.desktop import user_environment
 
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView
+from meshnode.app_files.adoption.profiles import catalog
+from meshnode.app_files.adoption.profiles.applications import find_databases, known, title_of
 from meshnode.control.web import path_completion
 from meshnode.control.web.display.texts import typed_path
 from meshnode.control.web.path_completion import completions
 from meshnode.control.web.suggestions import unadopted_databases, with_usual_options
 from meshnode.errors import UsageError
-from meshnode.features.adoption.profiles import catalog
-from meshnode.features.adoption.profiles.applications import find_databases, known, title_of
 
 EMPTY = dict.fromkeys(("schema", "whole", "companions", "profile"), "")
 FIREFOX = ".mozilla/firefox/a.default/places.sqlite"

@@ -13,8 +13,8 @@ from support.records import site_key
 from meshnode.engine.members import purge
 from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.integrity.check import check_store
 from meshnode.model.hlc import Hlc
+from meshnode.recovery.integrity.check import check_store
 from meshnode.store.delivery import inbound
 from meshnode.store.sqlite.database import Tx
 

@@ -15,9 +15,9 @@ from meshnode.engine.members import purge
 from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema import schema_changes
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.integrity.check import check_store
-from meshnode.features.retention import eviction
+from meshnode.mesh.retention import eviction
 from meshnode.model.hlc import Hlc
+from meshnode.recovery.integrity.check import check_store
 from meshnode.store.sqlite.database import Tx
 
 OWN_NUMBERS = TableSpec("main", "t", own_numbers=True)

@@ -20,12 +20,12 @@ from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError
-from meshnode.features.integrity.check import check_store
-from meshnode.features.retention import eviction
-from meshnode.features.retention.erasure import forget, unforget
-from meshnode.features.retention.sweep import Sweep
+from meshnode.mesh.retention import eviction
+from meshnode.mesh.retention.erasure import forget, unforget
+from meshnode.mesh.retention.sweep import Sweep
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
+from meshnode.recovery.integrity.check import check_store
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.stored_events import unpack

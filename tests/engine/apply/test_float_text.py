@@ -8,10 +8,10 @@ from support.nodes import loopback
 from support.working_copies import adopted, agreed, migrate, open_conflicts
 
 from meshnode import Node
+from meshnode.app_files.adoption.state.bindings import create_store_table
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.adoption.state.bindings import create_store_table
-from meshnode.features.integrity.check import check_store
+from meshnode.recovery.integrity.check import check_store
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from support.records import site_key
 
 from meshnode import limits
 from meshnode.engine.apply import validation, watermark_tracker
-from meshnode.features.retention import eviction
+from meshnode.mesh.retention import eviction
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.store.log import changes, held, notices

@@ -24,9 +24,9 @@ from meshnode.engine.apply import materialize, rebuild
 from meshnode.engine.members import purge
 from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema import registry, schema_changes
-from meshnode.features.retention import eviction, sweep
-from meshnode.features.retention.erasure import forget, unforget
-from meshnode.features.retention.sweep import Sweep
+from meshnode.mesh.retention import eviction, sweep
+from meshnode.mesh.retention.erasure import forget, unforget
+from meshnode.mesh.retention.sweep import Sweep
 from meshnode.model.hlc import Hlc
 from meshnode.store.sqlite.database import Tx
 

@@ -14,7 +14,7 @@ from support.records import site_key
 from meshnode.engine.delivery import outbox
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
-from meshnode.features.retention.erasure import forget
+from meshnode.mesh.retention.erasure import forget
 from meshnode.store.delivery import offers
 from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import BatchFrame

@@ -15,10 +15,10 @@ from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.engine.delivery import catch_up
 from meshnode.engine.delivery.relay_watermarks import save_peer_watermarks_untrusted
 from meshnode.engine.schema import registry
-from meshnode.features.bundles import ingest
-from meshnode.features.retention import eviction
+from meshnode.mesh.retention import eviction
 from meshnode.model.policy import TableClass
 from meshnode.model.scope import Scope
+from meshnode.offline.bundles import ingest
 from meshnode.store.log import event_log
 from meshnode.sync.send_window import SendWindow
 

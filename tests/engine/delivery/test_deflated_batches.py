@@ -10,7 +10,7 @@ from support.records import site_key
 
 from meshnode.engine.delivery import outbox
 from meshnode.engine.delivery.peer_filter import PeerFilter
-from meshnode.features.retention.erasure import forget
+from meshnode.mesh.retention.erasure import forget
 from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import BatchFrame, digest
 from meshnode.wire.stream_state import PATH, OutboundStream, Settlement, StagedFrame

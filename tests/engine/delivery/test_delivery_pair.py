@@ -13,9 +13,6 @@ from meshnode.api.views.replication import SyncStateView
 from meshnode.engine.delivery import outbox
 from meshnode.engine.delivery.session_setup import open_link
 from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
-from meshnode.features.replication.peer_status import MeshSnapshot
-from meshnode.features.replication.stream_report import sync_state
-from meshnode.features.retention import eviction
 from meshnode.limits import (
     BATCH_BYTES,
     BATCH_EVENTS,
@@ -26,6 +23,9 @@ from meshnode.limits import (
     SKEW_MS,
     WINDOW_FRAMES,
 )
+from meshnode.mesh.replication.peer_status import MeshSnapshot
+from meshnode.mesh.replication.stream_report import sync_state
+from meshnode.mesh.retention import eviction
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass
 from meshnode.model.record import Retirement

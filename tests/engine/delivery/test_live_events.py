@@ -17,9 +17,6 @@ from meshnode.engine.delivery import inbox, outbox, staging
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.schema.publishing import publish
 from meshnode.errors import CloseCode, ProtocolError
-from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, peer_views
-from meshnode.features.replication.stream_report import sync_states
-from meshnode.features.retention.erasure import streams_in_flight
 from meshnode.limits import (
     BATCH_EVENTS,
     CYCLE_MS,
@@ -30,6 +27,9 @@ from meshnode.limits import (
     SKEW_MS,
     WINDOW_FRAMES,
 )
+from meshnode.mesh.replication.peer_status import MeshSnapshot, PeerState, peer_views
+from meshnode.mesh.replication.stream_report import sync_states
+from meshnode.mesh.retention.erasure import streams_in_flight
 from meshnode.model.event import Event, author_event
 from meshnode.model.hlc import Hlc, tick
 from meshnode.model.schema_records import VersionChange

@@ -15,9 +15,9 @@ from meshnode.engine.delivery import inbox, outbox, session_setup
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.session_setup import open_link
 from meshnode.errors import CorruptStateError
-from meshnode.features.retention.erasure import forget, unforget
-from meshnode.features.retention.eviction import compaction, evict
 from meshnode.limits import OFFER_EVENTS, SKEW_MS
+from meshnode.mesh.retention.erasure import forget, unforget
+from meshnode.mesh.retention.eviction import compaction, evict
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass

@@ -17,8 +17,8 @@ from meshnode.engine.delivery.backfill import Coverages
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.session_setup import open_link
 from meshnode.errors import NotFoundError
-from meshnode.features.retention.erasure import forget
 from meshnode.limits import SKEW_MS
+from meshnode.mesh.retention.erasure import forget
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc, tick
 from meshnode.model.policy import DAY_MS, TableClass

@@ -13,8 +13,8 @@ from meshnode.engine.core.missed_events import request_tables_again
 from meshnode.engine.delivery import catch_up, staging
 from meshnode.engine.delivery.catch_up import PositionSet
 from meshnode.errors import ProtocolError
-from meshnode.features.retention import eviction
 from meshnode.limits import SKEW_MS
+from meshnode.mesh.retention import eviction
 from meshnode.model.conflict import Status
 from meshnode.model.hlc import Hlc, clock_bytes
 from meshnode.model.scope import Scope

@@ -17,12 +17,12 @@ from test_purge import judge_anew, retired
 from meshnode.api.views.common import ChangeView
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.retention import eviction
-from meshnode.features.tables.change_feed import begin
+from meshnode.mesh.retention import eviction
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.store.log import changes
 from meshnode.store.log.changes import RowEffect
+from meshnode.tables.typed.change_feed import begin
 
 ROW = {"id": "x"}
 KEYS = [site_key(number).public_key for number in (1, 2, 3)]

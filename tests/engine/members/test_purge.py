@@ -17,11 +17,11 @@ from support.records import site_key
 from meshnode.engine.apply import rebuild
 from meshnode.engine.members import purge
 from meshnode.engine.members.transitions import apply_membership_change
-from meshnode.features.integrity.check import check_store
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
+from meshnode.recovery.integrity.check import check_store
 from meshnode.store.log import event_log, removed_ranges, watermarks
 from meshnode.store.sqlite.database import no_fault
 

@@ -20,15 +20,15 @@ from meshnode.engine.members import purge
 from meshnode.engine.members.purge import TAKING_BACK
 from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.integrity.check import check_store
-from meshnode.features.retention import eviction
-from meshnode.features.retention.erasure import forget
-from meshnode.features.retention.sweep import Sweep
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
+from meshnode.mesh.retention import eviction
+from meshnode.mesh.retention.erasure import forget
+from meshnode.mesh.retention.sweep import Sweep
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
+from meshnode.recovery.integrity.check import check_store
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import shapes
 

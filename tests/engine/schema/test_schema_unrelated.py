@@ -11,8 +11,8 @@ from support.engines import Bench
 from support.schema_changes import DISTURBING, FTS, TWIN, UNRELATED, T
 
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.features.retention.erasure import forget
 from meshnode.merge.rows import RowState
+from meshnode.mesh.retention.erasure import forget
 
 ROWS = 40
 SPEC = TableSpec("main", "t")

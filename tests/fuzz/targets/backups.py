@@ -15,7 +15,7 @@ from meshnode.codec import pkcs8
 from meshnode.codec.digest import blake3_256
 from meshnode.codec.encrypted_stream import seal
 from meshnode.errors import CodecError
-from meshnode.features.backup import archive
+from meshnode.recovery.backup import archive
 from meshnode.runtime.bootstrap import create_mesh
 
 pkcs8._COST = 2  # the real scrypt cost allows three inputs per second

@@ -15,8 +15,8 @@ from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
 from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import BundleError, CodecError, MembershipError, ProtocolError
-from meshnode.features.bundles import bundle_format
 from meshnode.model import event, record
+from meshnode.offline.bundles import bundle_format
 
 SCRATCH = tempfile.TemporaryDirectory()
 FILE = Path(SCRATCH.name) / "input.bundle"

@@ -5,7 +5,7 @@ import base64
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import InviteError
-from meshnode.features.pairing.invite_format import PREFIX, parse_invite_untrusted
+from meshnode.mesh.pairing.invite_format import PREFIX, parse_invite_untrusted
 
 
 def seeds():

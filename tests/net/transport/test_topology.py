@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from support.laws import law
 
 from meshnode.errors import CloseCode
-from meshnode.features.discovery.dial_plan import DialPlan
+from meshnode.mesh.discovery.dial_plan import DialPlan
 from meshnode.net.host.addresses import Address
 from meshnode.net.transport.topology import excess_links, link_to_evict, ring_neighbours
 

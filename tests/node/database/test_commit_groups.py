@@ -12,10 +12,10 @@ import pytest
 from support.own_database import held_back, signed, sql, until
 
 from meshnode import BlockingNode, StoreError
-from meshnode.features.adoption.authoring import signing
-from meshnode.features.adoption.rounds import actions, commit_groups
-from meshnode.features.adoption.rounds.follower import LoopHost
-from meshnode.features.app_files import app_file, commits
+from meshnode.app_files.adoption.authoring import signing
+from meshnode.app_files.adoption.rounds import actions, commit_groups
+from meshnode.app_files.adoption.rounds.follower import LoopHost
+from meshnode.app_files.sqlite import app_file, commits
 
 pytestmark = pytest.mark.slow
 
@@ -199,7 +199,7 @@ KILLED = f"""
 import os, sys
 from contextlib import closing
 from meshnode import BlockingNode
-from meshnode.features.adoption.rounds import commit_groups, follower
+from meshnode.app_files.adoption.rounds import commit_groups, follower
 
 commit_groups.GROUP_COMMITS = 2
 node = BlockingNode.open(sys.argv[1], enabled=False).__enter__()

@@ -9,8 +9,8 @@ import pytest
 from support.own_database import ENTRIES, held_back, insert, memos, sql
 
 from meshnode import NotFoundError, UsageError
-from meshnode.features.adoption.rounds import actions
-from meshnode.features.app_files import commits
+from meshnode.app_files.adoption.rounds import actions
+from meshnode.app_files.sqlite import commits
 
 pytestmark = pytest.mark.slow
 

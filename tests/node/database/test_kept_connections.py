@@ -9,9 +9,9 @@ from contextlib import closing
 import pytest
 from support.own_database import insert, ledger, memos, signed, sql, until
 
-from meshnode.features.adoption.rounds import follower
-from meshnode.features.adoption.rounds.working_copy import WorkingCopy
-from meshnode.features.app_files import app_file, checkout_schema
+from meshnode.app_files.adoption.rounds import follower
+from meshnode.app_files.adoption.rounds.working_copy import WorkingCopy
+from meshnode.app_files.sqlite import app_file, checkout_schema
 
 pytestmark = pytest.mark.slow
 

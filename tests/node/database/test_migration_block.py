@@ -9,8 +9,8 @@ import pytest
 from support.own_database import ENTRIES, LEGS, insert, memos, sql, until
 
 from meshnode import BusyError, SyncWarning, UsageError
-from meshnode.features.adoption.migrations import blocks
-from meshnode.features.app_files import app_file
+from meshnode.app_files.adoption.migrations import blocks
+from meshnode.app_files.sqlite import app_file
 from meshnode.store.tables.adopted_files import FileOptions
 from meshnode.testing import LocalMesh
 

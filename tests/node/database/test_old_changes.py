@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from support.own_database import held_back, signed, sql, sync_status, until
 
 from meshnode import UsageError
+from meshnode.app_files.adoption.migrations import announce, blocks
+from meshnode.app_files.sqlite import app_file
 from meshnode.engine.delivery import catch_up
-from meshnode.features.adoption.migrations import announce, blocks
-from meshnode.features.app_files import app_file
 from meshnode.store.log import schema_records
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,7 @@ from support.nodes import PATIENCE_S
 from support.own_database import ENTRIES, insert, ledger, memos, sql, until
 
 from meshnode import BusyError, NotFoundError, RowError, UsageError
-from meshnode.features.app_files import app_file
+from meshnode.app_files.sqlite import app_file
 from meshnode.testing import LocalMesh
 
 pytestmark = pytest.mark.slow

@@ -6,10 +6,10 @@ from contextlib import closing, nullcontext
 import pytest
 from support.own_database import signed, until
 
+from meshnode.app_files.adoption.rounds.follower import LoopHost
+from meshnode.app_files.adoption.row_identity import starter_lists
+from meshnode.app_files.adoption.row_identity.originals import Original, digest
 from meshnode.errors import MembershipError
-from meshnode.features.adoption.rounds.follower import LoopHost
-from meshnode.features.adoption.row_identity import starter_lists
-from meshnode.features.adoption.row_identity.originals import Original, digest
 
 pytestmark = pytest.mark.slow
 
@@ -268,7 +268,7 @@ def test_a_row_that_is_seeded_if_missing_returns_as_in_a_plain_file(devices):
 
 def test_rows_that_no_device_lists_are_found_in_the_log(devices, monkeypatch):
     with monkeypatch.context() as patch:  # such rows are signed as by release 0.3.0
-        patch.setattr("meshnode.features.adoption.starters.capturing.LISTED_CELLS", 0)
+        patch.setattr("meshnode.app_files.adoption.starters.capturing.LISTED_CELLS", 0)
         desk = devices.desk.migrate(folders(), declared=False)
         signed(desk.db)
     desk.run("UPDATE folder SET name = 'Office' WHERE name = 'Work'", "DELETE FROM folder WHERE name = 'Samples'")

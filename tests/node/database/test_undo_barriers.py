@@ -7,8 +7,8 @@ from contextlib import closing
 import pytest
 from support.own_database import held_back, signed, sql
 
+from meshnode.app_files.sqlite import commits
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.app_files import commits
 
 pytestmark = pytest.mark.slow
 

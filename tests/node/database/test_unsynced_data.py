@@ -6,7 +6,7 @@ import pytest
 from support.own_database import held_back, signed, sql, sync_status, until, warned
 
 from meshnode import BlockingNode, NotFoundError, SyncWarning
-from meshnode.features.app_files import limits
+from meshnode.app_files.sqlite import limits
 
 pytestmark = pytest.mark.slow
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 from meshnode.engine.members import reissue, transitions
-from meshnode.features.clock import recovery
+from meshnode.mesh.clock import recovery
 from meshnode.model.hlc import ZERO, Hlc, future_limit
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of

@@ -8,10 +8,10 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from meshnode.engine.core.environment import Environment
-from meshnode.features.integrity.page_reader import Pages
-from meshnode.features.integrity.salvage import Rebuilder
-from meshnode.features.integrity.salvage_log import LogSalvage
-from meshnode.features.integrity.salvage_reader import Salvage
+from meshnode.recovery.integrity.page_reader import Pages
+from meshnode.recovery.integrity.salvage import Rebuilder
+from meshnode.recovery.integrity.salvage_log import LogSalvage
+from meshnode.recovery.integrity.salvage_reader import Salvage
 from meshnode.store.sqlite.database import Database
 from meshnode.store.sqlite.stored_events import unpack
 from meshnode.store.tables.manifest import read_manifest
@@ -73,7 +73,7 @@ def log_not_salvaged():
 
 
 def peers_own_events_not_offered():
-    return patch("meshnode.features.integrity.salvage.relay_positions")
+    return patch("meshnode.recovery.integrity.salvage.relay_positions")
 
 
 ACCIDENT = Accident(

@@ -4,10 +4,10 @@ from dataclasses import replace
 from itertools import pairwise, permutations
 from unittest.mock import patch
 
-from meshnode.features.progress import report_jobs
-from meshnode.features.progress.holdings import read_holdings
-from meshnode.features.progress.report_lag import ReportReader
-from meshnode.features.replication.peer_status import MeshSnapshot, peer_views
+from meshnode.mesh.progress import report_jobs
+from meshnode.mesh.progress.holdings import read_holdings
+from meshnode.mesh.progress.report_lag import ReportReader
+from meshnode.mesh.replication.peer_status import MeshSnapshot, peer_views
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of, names_a_row
 from sim.plan import HOSTILE

@@ -13,10 +13,10 @@ from unittest.mock import patch
 from support.mesh_context import START_MS
 
 from meshnode.engine.core.environment import Environment
-from meshnode.features.backup.restored_database import resume_from_backup
-from meshnode.features.backup.snapshots import check_snapshot, take_snapshot
 from meshnode.home.database_file import DatabaseFile
 from meshnode.model.hlc import Stride, tick
+from meshnode.recovery.backup.restored_database import resume_from_backup
+from meshnode.recovery.backup.snapshots import check_snapshot, take_snapshot
 from meshnode.store.sqlite.reader import Reader
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of

@@ -7,8 +7,8 @@ from contextlib import suppress
 from operator import length_hint
 from unittest.mock import patch
 
+from meshnode.app_files.adoption.adopting import lifecycle
 from meshnode.errors import BusyError, MembershipError, NoRoomError, NotFoundError, UsageError
-from meshnode.features.adoption.adopting import lifecycle
 from meshnode.home.directory import Home
 from meshnode.limits import MIB
 from sim.apps import commands, typed

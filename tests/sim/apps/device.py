@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 import meshnode
 from meshnode import Node
-from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
+from meshnode.recovery.integrity.repair_service import repair_home
 from sim.apps.migration_windows import MigrationWindows
 from sim.apps.sandbox import Sandbox
 from sim.apps.udp import HOST

@@ -9,30 +9,30 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
+from meshnode.admin.status import evidence
+from meshnode.app_files.adoption import resolution
+from meshnode.app_files.adoption.authoring import signing
+from meshnode.app_files.adoption.capturing.capture import Capture
+from meshnode.app_files.adoption.migrations import blocks
+from meshnode.app_files.adoption.rounds.working_copy import WorkingCopy
+from meshnode.app_files.adoption.row_identity.originals import UsersData
+from meshnode.app_files.adoption.service import AdoptionService
+from meshnode.app_files.adoption.showing import checkout, unconverted
+from meshnode.app_files.adoption.state import base_rows, file_conflicts, references
+from meshnode.app_files.adoption.state.base_rows import Action, Unsigned
+from meshnode.app_files.adoption.state.views import FileView
+from meshnode.app_files.sqlite import checkout_schema, writer
+from meshnode.app_files.sqlite.row_checks import RowChecks
+from meshnode.app_files.sqlite.tables import Rule
 from meshnode.engine.apply import changesets
 from meshnode.engine.conflicts import conflict_store
-from meshnode.features.adoption import resolution
-from meshnode.features.adoption.authoring import signing
-from meshnode.features.adoption.capturing.capture import Capture
-from meshnode.features.adoption.migrations import blocks
-from meshnode.features.adoption.rounds.working_copy import WorkingCopy
-from meshnode.features.adoption.row_identity.originals import UsersData
-from meshnode.features.adoption.service import AdoptionService
-from meshnode.features.adoption.showing import checkout, unconverted
-from meshnode.features.adoption.state import base_rows, file_conflicts, references
-from meshnode.features.adoption.state.base_rows import Action, Unsigned
-from meshnode.features.adoption.state.views import FileView
-from meshnode.features.app_files import checkout_schema, writer
-from meshnode.features.app_files.row_checks import RowChecks
-from meshnode.features.app_files.tables import Rule
-from meshnode.features.conflicts import resolution as cell_resolution
-from meshnode.features.replication import peer_status
-from meshnode.features.status import evidence
 from meshnode.merge import rules
 from meshnode.merge.heads import RowHeads
+from meshnode.mesh.replication import peer_status
 from meshnode.model import event
 from meshnode.model.conflict import SITE_OF_RANK, Status
 from meshnode.model.hlc import Hlc
+from meshnode.review.conflicts import resolution as cell_resolution
 from meshnode.store.delivery import peers
 from meshnode.store.delivery.backlog import Backlog
 from meshnode.store.tables.pending_rows import RowId

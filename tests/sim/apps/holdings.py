@@ -11,8 +11,8 @@ from unittest.mock import patch
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import inbox
-from meshnode.features.progress import report_store
 from meshnode.home.directory import Home
+from meshnode.mesh.progress import report_store
 from meshnode.model.event import Event, parse_event_untrusted, split_event_untrusted
 from meshnode.model.hlc import Hlc
 from meshnode.store.delivery.outbound_stream import Stream

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from support.mesh_context import START_MS
 from support.schema_template import create_from_template, migrate_from_template
 
+from meshnode.app_files.sqlite.access import Timing
 from meshnode.engine.core.environment import Environment
-from meshnode.features.app_files.access import Timing
 from meshnode.home.database_file import DatabaseFile
 from meshnode.limits import CAPTURE_RETRY_S, KIB, LIVE_EVENTS, LIVE_WAITING
 from meshnode.net.host.adapters import Selection
@@ -96,13 +96,13 @@ class Sandbox:
             "aioquic.quic.stream.QuicStream.__hash__": lambda stream: stream.stream_id or 0,  # a set orders their sends
             "asyncio.run_coroutine_threadsafe": loops.run_coroutine_threadsafe,
             # These come first: a module that is imported later would keep this run's clock for all further runs.
-            "meshnode.features.backup.restore.environment": self._environment,
-            "meshnode.features.identity.renewal.environment": self._environment,
-            "meshnode.features.integrity.database_rebuild.environment": self._environment,
-            "meshnode.features.joining.reinstalled.environment": self._environment,
-            "meshnode.features.joining.switch.environment": self._environment,
+            "meshnode.recovery.backup.restore.environment": self._environment,
+            "meshnode.recovery.identity.renewal.environment": self._environment,
+            "meshnode.recovery.integrity.database_rebuild.environment": self._environment,
+            "meshnode.recovery.joining.reinstalled.environment": self._environment,
+            "meshnode.recovery.joining.switch.environment": self._environment,
             "meshnode.runtime.storage.environment": self._environment,
-            "meshnode.features.tables.live_query.ThreadPoolExecutor": executor,
+            "meshnode.tables.typed.live_query.ThreadPoolExecutor": executor,
             "meshnode.runtime.storage.ThreadPoolExecutor": executor,
             "meshnode.runtime.verifier_pool.ThreadPoolExecutor": executor,
             "meshnode.store.sqlite.writer.ThreadPoolExecutor": executor,
@@ -110,12 +110,12 @@ class Sandbox:
             "meshnode.net.udp.datagram_socket.open_socket": self.network.bind,
             "meshnode.net.quic.endpoint.DatagramSocket": partial(udp.Socket, self.network),
             "meshnode.runtime.bootstrap.choose_port": lambda home: home.config.port,
-            "meshnode.features.discovery.peer_discovery.select_interfaces": lambda _config: Selection(()),
-            "meshnode.features.discovery.peer_discovery.NetlinkMonitor": lambda _on_change: SimpleNamespace(
+            "meshnode.mesh.discovery.peer_discovery.select_interfaces": lambda _config: Selection(()),
+            "meshnode.mesh.discovery.peer_discovery.NetlinkMonitor": lambda _on_change: SimpleNamespace(
                 listening=True, close=lambda: None
             ),
-            "meshnode.features.adoption.rounds.follower.DatabaseWatch": partial(_Watch, self.watches),
-            "meshnode.features.adoption.rounds.follower.LoopHost.timing": Timing(
+            "meshnode.app_files.adoption.rounds.follower.DatabaseWatch": partial(_Watch, self.watches),
+            "meshnode.app_files.adoption.rounds.follower.LoopHost.timing": Timing(
                 lease_s=0
             ),  # a lease waits in real time
             "meshnode.store.sqlite.migrations.migrate": migrate_from_template,
@@ -131,8 +131,8 @@ class Sandbox:
         """Return lower values for the limits that a short run would never reach."""
         return {
             "meshnode.model.event._PAYLOAD_BYTES": PAYLOAD_BYTES,
-            "meshnode.features.app_files.limits._ROOM": PAYLOAD_BYTES - KIB,
-            "meshnode.features.tables.base_edits.INLINE_MERGE_CHARACTERS": PAYLOAD_BYTES,
+            "meshnode.app_files.sqlite.limits._ROOM": PAYLOAD_BYTES - KIB,
+            "meshnode.tables.typed.base_edits.INLINE_MERGE_CHARACTERS": PAYLOAD_BYTES,
             "meshnode.sync.send_window.SendWindow.events": self._plan.batch_events,
             "meshnode.engine.delivery.catch_up.CATCH_UP_BACKLOG": self._plan.catch_up_backlog,
             "meshnode.engine.delivery.staging.LIVE_BACKLOG": self._plan.live_backlog,

@@ -7,8 +7,8 @@ from unittest.mock import patch
 
 import pytest
 
-from meshnode.features.bundles import exporter
-from meshnode.features.conflicts.moved_edits import MovedRow
+from meshnode.offline.bundles import exporter
+from meshnode.review.conflicts.moved_edits import MovedRow
 from sim.apps.actions import send_bundle
 from sim.apps.cells import Identities, Row
 from sim.apps.commands import choose

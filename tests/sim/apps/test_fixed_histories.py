@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from meshnode.features.blobs.exchange import LONGEST_RETRY_S
+from meshnode.mesh.blobs.exchange import LONGEST_RETRY_S
 from sim.apps.actions import send_bundle
 from sim.apps.sandbox import PAYLOAD_BYTES
 from sim.apps.scenarios import TEXT_KEYS, act, play

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from meshnode.app_files.adoption.row_identity import key_changes
 from meshnode.errors import UsageError
-from meshnode.features.adoption.row_identity import key_changes
 from sim.apps.actions import send_bundle
 from sim.apps.commands import choose
 from sim.apps.profiles import Profile, Rule

@@ -5,8 +5,8 @@ from unittest.mock import patch
 
 import pytest
 
-from meshnode.features.adoption.migrations import migration_input
-from meshnode.features.adoption.showing.incoming import Incoming
+from meshnode.app_files.adoption.migrations import migration_input
+from meshnode.app_files.adoption.showing.incoming import Incoming
 from sim.apps import faults
 from sim.apps.actions import send_bundle
 from sim.apps.scenarios import THREE_MIGRATIONS, act, play

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from meshnode.app_files.adoption.rounds import working_copy
 from meshnode.engine.delivery import inbox
-from meshnode.features.adoption.rounds import working_copy
 from sim.apps.commands import choose
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import act, play

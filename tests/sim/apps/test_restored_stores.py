@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 
 import meshnode
-from meshnode.features.integrity.repair_service import repair_home
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
+from meshnode.recovery.integrity.repair_service import repair_home
 from sim.apps.actions import heal
 from sim.apps.commands import choose
 from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play

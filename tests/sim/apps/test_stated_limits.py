@@ -5,12 +5,12 @@ from unittest.mock import patch
 
 import pytest
 
+from meshnode.app_files.adoption.authoring.comparison import Comparison
+from meshnode.app_files.adoption.migrations import late_versions, migration
+from meshnode.app_files.adoption.state.provenance import Provenance
 from meshnode.engine.apply import changesets
-from meshnode.features.adoption.authoring.comparison import Comparison
-from meshnode.features.adoption.migrations import late_versions, migration
-from meshnode.features.adoption.state.provenance import Provenance
-from meshnode.features.replication.network import Network
 from meshnode.merge.heads import RowHeads
+from meshnode.mesh.replication.network import Network
 from meshnode.store.tables import skipped_versions
 from sim.apps import faults
 from sim.apps.actions import send_bundle, shift_clock

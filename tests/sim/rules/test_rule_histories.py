@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from meshnode.errors import UsageError
-from meshnode.features.conflicts import write_backs
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
+from meshnode.review.conflicts import write_backs
 from sim.apps.actions import send_bundle
 from sim.apps.notes import RULES, TABLE
 from sim.rules.histories import FIRST, edit, expect, history, sync_and_part

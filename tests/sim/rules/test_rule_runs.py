@@ -7,13 +7,13 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
+from meshnode.admin.status import overview
+from meshnode.admin.status.wait import WaitService
 from meshnode.engine.conflicts import conflict_store
-from meshnode.features.conflicts import write_backs
-from meshnode.features.status import overview
-from meshnode.features.status.wait import WaitService
 from meshnode.merge import rules
 from meshnode.merge.heads import RowHeads
 from meshnode.model.schema_records import MergeRule
+from meshnode.review.conflicts import write_backs
 from meshnode.store.tables import merge_queue
 from sim.apps.actions import send_bundle
 from sim.apps.faults import increments_dropped

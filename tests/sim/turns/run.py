@@ -18,7 +18,7 @@ from unittest.mock import patch
 
 from support.whole_files import BALLAST, SCHEMA, Unit, contents, eventually, notes, query, sharing_unit
 
-from meshnode.features.whole_files import follower, handles, replacement, snapshots, state, version_table
+from meshnode.app_files.whole_files import follower, handles, replacement, snapshots, state, version_table
 from meshnode.testing import LocalMesh
 from meshnode.util import file_use
 from sim.turns.good_states import check_good_states

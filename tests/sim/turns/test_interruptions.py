@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshnode.features.whole_files import replacement, snapshots, state, status
+from meshnode.app_files.whole_files import replacement, snapshots, state, status
 from meshnode.model.notice_kinds import NEWER_VERSION
 from sim.turns.run import Scenario, run
 

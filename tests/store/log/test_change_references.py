@@ -7,12 +7,12 @@ from support.engines import PLAIN, Bench
 from support.mesh_context import START_MS
 from support.mirror import Mirror, as_rows, told
 
-from meshnode.features.retention import eviction
-from meshnode.features.retention.erasure import forget
-from meshnode.features.tables.change_feed import is_retained
+from meshnode.mesh.retention import eviction
+from meshnode.mesh.retention.erasure import forget
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.store.log import changes, event_log
+from meshnode.tables.typed.change_feed import is_retained
 
 REFERRING = "SELECT count(*) FROM meshnode_changes WHERE position NOT NULL"
 

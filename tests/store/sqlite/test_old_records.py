@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 from msgspec.msgpack import decode, encode
 
-from meshnode.features.adoption.state.base_rows import Hidden
-from meshnode.features.app_files.schema import NO_KEY
-from meshnode.features.whole_files import state as whole_file_state
+from meshnode.app_files.adoption.state.base_rows import Hidden
+from meshnode.app_files.sqlite.schema import NO_KEY
+from meshnode.app_files.whole_files import state as whole_file_state
 from meshnode.model.conflict import Detail, Version
 from meshnode.model.declarations import Declarations
 from meshnode.model.profiles import Ids, Profile, TableProfile

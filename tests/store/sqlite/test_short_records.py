@@ -12,11 +12,11 @@ from support.damage import execute
 from support.older_formats import BACK_TO_FORMAT_14, lengthen
 from support.working_copies import Killed, adopted, agreed, migrate, open_conflicts
 
+from meshnode.app_files.adoption.state import base_rows
+from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.codec import cbor
 from meshnode.errors import CorruptStateError
-from meshnode.features.adoption.state import base_rows
-from meshnode.features.adoption.state.base_rows import Action, BaseRow, Hidden, Unsigned
-from meshnode.features.integrity.check_state import state_faults
+from meshnode.recovery.integrity.check_state import state_faults
 from meshnode.store.sqlite import layouts, migrations, shortening, stored_bases, stored_keys
 from meshnode.store.sqlite.database import Database, Tx, UnreadableText, no_fault
 from meshnode.store.tables import row_states

@@ -7,8 +7,8 @@ import pytest
 from support.nodes import add_notes, loopback
 
 from meshnode import Node, open_database
+from meshnode.app_files.sqlite import app_file
 from meshnode.errors import StoreError
-from meshnode.features.app_files import app_file
 from meshnode.limits import MIB
 from meshnode.store.sqlite.connection import CHECKPOINT_PAGES
 from meshnode.store.sqlite.database import Database

@@ -6,7 +6,7 @@ from collections import Counter
 from contextlib import closing
 from fnmatch import fnmatch
 
-from meshnode.features.app_files.setup import AUTOINCREMENT
+from meshnode.app_files.sqlite.setup import AUTOINCREMENT
 
 _DEPTH = 2  # of the references to follow, which may form circles
 _OBJECTS = "SELECT type, name, sql FROM sqlite_master WHERE name NOT GLOB 'meshnode_*' AND name NOT GLOB 'sqlite_*'"

@@ -14,6 +14,11 @@ from starlette.responses import Response
 from meshnode.api import states
 from meshnode.api.views.adoption import AdoptedView
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, TableView, table_text
+from meshnode.app_files.adoption.profiles.applications import (
+    application_of,
+    title_of,
+)
+from meshnode.app_files.whole_files.usual_options import is_same_application
 from meshnode.control.web import suggestions
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.display.texts import shown, typed_path
@@ -22,11 +27,6 @@ from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Form, Fragment, Page, Query, Web, changed_response
 from meshnode.control.web.path_completion import complete
 from meshnode.errors import MeshError, UsageError
-from meshnode.features.adoption.profiles.applications import (
-    application_of,
-    title_of,
-)
-from meshnode.features.whole_files.usual_options import is_same_application
 from meshnode.model.formatting import first_names, pluralize
 
 PATH: Final = "/databases"

@@ -8,6 +8,8 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshnode.admin.status.node_problems import download_text
+from meshnode.admin.status.summary import problems, progress_lines, table_states
 from meshnode.api.states import NEEDS_UPGRADE, STALLED, TABLES_DIFFER
 from meshnode.api.views.common import Status, table_text
 from meshnode.control.web.display.badges import State, badge_of
@@ -25,8 +27,6 @@ from meshnode.control.web.page_context import (
     changed_response,
 )
 from meshnode.control.web.pages.databases import databases
-from meshnode.features.status.node_problems import download_text
-from meshnode.features.status.summary import problems, progress_lines, table_states
 from meshnode.model.problems import Remedy
 
 LINES: Final = 12  # most warnings, and most tables, that are shown

@@ -28,8 +28,8 @@ from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Fragment, Page, Query, Web
 from meshnode.control.web.pages.rows import hidden_rows
 from meshnode.errors import NotFoundError
-from meshnode.features.conflicts.versions import content_id_of
 from meshnode.model.tokens import is_internal, without_internal
+from meshnode.review.conflicts.versions import content_id_of
 
 PREVIEW: Final = 120  # characters of a collapsed value
 INSIDE: Final = 200_000  # characters of all expanded values together; each links to its full content

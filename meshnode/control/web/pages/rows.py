@@ -23,8 +23,8 @@ from meshnode.control.web.display.values import (
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.conflicts.versions import content_id_of
-from meshnode.features.table_files.formats import EXPORT_FORMATS
+from meshnode.review.conflicts.versions import content_id_of
+from meshnode.review.table_files.formats import EXPORT_FORMATS
 from meshnode.store.tables.definition import quote
 
 PARAMETERS: Final = ("column", "test", "text", "sort", "descending", "at")

@@ -13,6 +13,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
+from meshnode.admin.settings.receipt_text import path_warning
 from meshnode.api.views.settings import SettingView
 from meshnode.control.web.display.texts import sentence, typed_path
 from meshnode.control.web.live import RefreshTrigger
@@ -28,7 +29,6 @@ from meshnode.control.web.page_context import (
     is_htmx_request,
 )
 from meshnode.errors import UsageError
-from meshnode.features.settings.receipt_text import path_warning
 from meshnode.home.config_toml import parsed_value
 
 CHECKBOX, LINES, TEXT = "checkbox", "lines", "text"

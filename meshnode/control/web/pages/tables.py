@@ -20,9 +20,9 @@ from meshnode.control.web.page_context import ADVANCED, Context, Form, Fragment,
 from meshnode.control.web.pages import mesh, revert, row, rows
 from meshnode.control.web.pages.rows import selection_of, table_named
 from meshnode.errors import UsageError
-from meshnode.features.table_files.formats import MEDIA_TYPES
 from meshnode.model.blobs import Attachment
 from meshnode.model.formatting import pluralize
+from meshnode.review.table_files.formats import MEDIA_TYPES
 
 LINES: Final = 500  # most tables shown; `meshnode table list` lists all
 

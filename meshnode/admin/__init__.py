@@ -1,0 +1,1 @@
+"""Operating a node: its status, health checks, settings and attached applications."""

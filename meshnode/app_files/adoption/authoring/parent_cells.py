@@ -1,0 +1,168 @@
+"""Make a captured foreign key mean the same parent on every device, although their files may have other ids."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, TypeAlias
+
+from msgspec.structs import replace
+
+from meshnode.app_files.adoption.authoring.captured_change import CapturedChange
+from meshnode.app_files.adoption.state import base_rows, references
+from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, MeantParent, Unsigned
+from meshnode.app_files.adoption.state.shown_parents import FindParent, referable
+from meshnode.app_files.adoption.state.store_rows import StoreRow, written_ms
+from meshnode.app_files.adoption.state.workspace import Workspace
+from meshnode.app_files.sqlite.tables import Reference, Values, differing
+from meshnode.store.tables.pending_rows import RowId
+
+Parents: TypeAlias = dict[Reference, BaseRow | None]  # the row that each foreign key refers to in the file
+
+
+def meant(change: CapturedChange, unsigned: Unsigned, find_parent: FindParent) -> Parents:
+    """Return the parents that the application meant. Their ids may have passed to others while the change waited."""
+    file_row, parents = change.base.file_row, Parents()
+    for reference in change.table.app.references:
+        known = unsigned.parents.get(reference.cell)
+        if known is not None and known.claim == reference.claim(file_row):
+            parents[reference] = BaseRow(known.values, mapped=known.mapped, disturbed=True)  # so it is checked out
+        else:
+            parents[reference] = find_parent(reference, file_row)
+    return parents
+
+
+def remember(workspace: Workspace, row: RowId, base: BaseRow, unsigned: Unsigned) -> None:
+    """Save the parents of a row whose change is deferred, if a checkout could give their ids to other rows."""
+    parents = {}
+    for reference in workspace.tables[row.table_no].app.references:
+        claim, known = reference.claim(base.file_row), unsigned.parents.get(reference.cell)
+        if known is not None and known.claim == claim:
+            parents[reference.cell] = known
+            continue
+        parent = None if base.hidden else workspace.shown_parent(reference, base.file_row)
+        # No checkout moves a row that is unsigned itself, and only a token tells two rows with one key apart.
+        if claim and parent and parent.unsigned is None and workspace.token_of(reference, parent) is not None:
+            values = referable(workspace.parent_table(reference), parent)
+            parents[reference.cell] = MeantParent(claim, values, parent.mapped)
+    if parents != unsigned.parents:
+        base_rows.replace(workspace.tx, row, base, replace(base, unsigned=replace(unsigned, parents=parents)))
+
+
+def in_mesh_form(change: CapturedChange, parents: Parents, columns: Collection[str]) -> Values:
+    """Return the file's row, with the foreign keys among `columns` changed to their parents' keys in the mesh."""
+    own = dict(change.base.mesh_row)
+    for reference, parent in parents.items():
+        translated = change.workspace.translate(reference, parent)
+        own.update({name: value for name, value in translated.items() if name in columns})
+    return own
+
+
+def add_to_insert(change: CapturedChange, parents: Parents, values: Values, payload: Values) -> None:
+    """Add all reference cells to the `payload` of a row that is written whole. `values` has its other cells."""
+    for reference, parent in parents.items():
+        payload.update(_parent_cells(change, reference, parent, {**values, **payload}, known=None))
+
+
+def add_to_edit(
+    change: CapturedChange, unsigned: Unsigned, stored: StoreRow, parents: Parents, values: Values, payload: Values
+) -> None:
+    """Add the changed reference cells to the `payload` of an edit. `values` has the row's other cells."""
+    for reference, parent in parents.items():
+        if any(name in change.decision.postponed for name in reference.columns):
+            continue  # `parent` belongs to a value that is not signed yet
+        row = {**values, **payload}
+        if not payload.keys().isdisjoint(reference.columns):
+            payload.update(_parent_cells(change, reference, parent, row, known=stored.values))
+            # Sign the reference cell even if it is unchanged, so that it wins or loses together with the columns.
+            if references.decode(reference, {**row, reference.cell: stored.values.get(reference.cell)}) is not None:
+                payload.setdefault(reference.cell, stored.values[reference.cell])
+            if not differing(stored.values, row, reference.columns):
+                _contest_parent(change, unsigned, stored, reference, payload.get(reference.cell))
+        # An unchanged id may now mean another row, for example if the parent was deleted and its id used again.
+        elif _may_change_parent(change, unsigned, stored, reference, parent, row):
+            known = change.base.values if unsigned.action is Action.UPDATE else stored.values
+            payload.update(_parent_cells(change, reference, parent, row, known))
+            payload.update(_contest_parent(change, unsigned, stored, reference, payload.get(reference.cell)))
+    if unsigned.action is Action.INSERT and change.table.app.key_references:
+        _contest_key(change, stored, parents, values, payload)
+
+
+def _contest_key(change: CapturedChange, stored: StoreRow, parents: Parents, values: Values, payload: Values) -> None:
+    """Record a conflict if an insert has the key of another parent's child (`shared_keys`). No event can say that."""
+    table, whole = change.table, {**values, **payload}
+    add_to_insert(change, parents, values, whole)
+    for reference in table.app.key_references:
+        name, ours, theirs = reference.columns[0], whole.get(reference.cell), stored.values.get(reference.cell)
+        if name not in table.key_names or None in (ours, theirs) or ours == theirs:
+            continue
+        change.comparison.record(name, stored.values[name], stored.newest([reference.cell]))
+        if reference.cell in payload:  # to separate the rows, the log must also have the values that they share
+            omitted = {*differing(whole, stored.values, table.cells), *change.workspace.merge_rules(table)}
+            payload.update({each: whole[each] for each in table.cells if each in whole and each not in omitted})
+
+
+def _may_change_parent(
+    change: CapturedChange,
+    unsigned: Unsigned,
+    stored: StoreRow,
+    reference: Reference,
+    parent: BaseRow | None,
+    row: Values,
+) -> bool:
+    """Return whether the file may say which row a foreign key means, although its columns are not being signed.
+
+    `folder_id` stays 7 when the application deletes folder 7 and inserts another with that id. Only the internal
+    `reference.cell` tells them apart, and it must not be overwritten from a file that is behind the store.
+    """
+    if differing(stored.values, row, reference.columns):
+        return False  # the store's row refers to another id by now
+    if unsigned.action is Action.FOUND and (parent or reference.cell in stored.values):
+        return False  # a found row may be outdated, so it may only add that its reference is dangling
+    rank = stored.state.columns.get(reference.cell)
+    if unsigned.action is Action.INSERT and rank and written_ms(rank) > change.at_ms:
+        return False  # a later insert of the key wins, and so does the parent that it meant
+    # If the row has waited to be signed, a checkout rather than the application may have removed its parent,
+    # or given that id to another row.
+    return not (unsigned.postponed or unsigned.was_postponed)
+
+
+def _contest_parent(
+    change: CapturedChange, unsigned: Unsigned, stored: StoreRow, reference: Reference, cell: Any
+) -> Values:
+    """Return the foreign key to sign, as a conflict, if an unseen write chose another parent with the same id."""
+    theirs = stored.values.get(reference.cell)
+    if None in (cell, theirs) or cell == theirs or unsigned.action is Action.FOUND:
+        return {}
+    captured = [name for name in reference.columns if name in unsigned.written or name in unsigned.unproven]
+    edited = change.comparison.unseen(name for name in captured if name in stored.state.columns)
+    for name in edited:
+        change.comparison.record(name, stored.values[name])
+    return {name: stored.values[name] for name in edited}
+
+
+def _parent_cells(
+    change: CapturedChange, reference: Reference, parent: BaseRow | None, row: Values, known: Values | None
+) -> Values:
+    """Return the cells to sign so that a foreign key of `row` means `parent` on every device.
+
+    `known` has the cells that the mesh has already, and is None if the row is written whole.
+    """
+    base = change.base
+    cells: Values = {}
+    # A checkout has redirected the foreign key: to null, or from a hidden duplicate to the row shown instead.
+    if not base.mapped.keys().isdisjoint(reference.columns):
+        is_nulled = None in reference.parent_values(base.file_row)
+        # It may instead have followed its own parent, whose key is different in the file and in the mesh.
+        in_mesh = change.workspace.translate(reference, parent)
+        follows_own_parent = bool(in_mesh) and not differing(in_mesh, row, in_mesh)
+        has_substitute = parent is not None and not follows_own_parent
+        if is_nulled or has_substitute:  # not the application's choice, so the original parent stays
+            must_repeat = known is None and reference.cell in base.values
+            return {reference.cell: base.values[reference.cell]} if must_repeat else {}
+        if parent is None:  # the substitute is gone, so sign the dangling value that the file has
+            cells = {name: base.file_row[name] for name in reference.columns if name in change.table.app.columns}
+    token = references.DANGLING if parent is None else change.workspace.token_of(reference, parent)
+    cell = references.encode(reference, {**row, **cells}, token)
+    if cell != (known or {}).get(reference.cell):
+        cells[reference.cell] = cell
+    return cells

@@ -1,0 +1,557 @@
+"""Compare rows read from the file with their base, and queue the differences for signing.
+
+Reading a row twice changes nothing, so capture can be repeated after a crash.
+
+A note names only a key, so the change is inferred from what the file and the base have there:
+
+| In the file | In the base | Captured as                                                                        |
+|-------------|-------------|------------------------------------------------------------------------------------|
+| A row       | Nothing     | An insert                                                                          |
+| Nothing     | A row       | A delete                                                                           |
+| A row       | That row    | An update of the cells that differ, even if the row was deleted and inserted again |
+| A row       | Another row | A delete and an insert; `likeness` tells this case from the last                   |
+
+The new values go into `BaseRow.kept`. The rest of the base stays as the file last showed it, so that signing can tell
+which of the store's writes the application has never seen.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from itertools import chain, groupby
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from meshnode.app_files.adoption.row_identity import id_clashes, unwatched_rows
+from meshnode.app_files.adoption.row_identity.likeness import Likeness
+from meshnode.app_files.adoption.row_identity.new_rows import insert_token, keys_without_base, mesh_key, new_base
+from meshnode.app_files.adoption.starters.capturing import NewRows
+from meshnode.app_files.adoption.state import base_rows, exemptions, store_rows
+from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Hidden, Role, Unsigned
+from meshnode.app_files.adoption.state.bindings import BoundTable, Scan
+from meshnode.app_files.adoption.state.shown_parents import ShownParents, holders
+from meshnode.app_files.adoption.state.workspace import Workspace
+from meshnode.app_files.sqlite import limits
+from meshnode.app_files.sqlite.app_file import FileRow, Key, Note
+from meshnode.app_files.sqlite.tables import Values, differing, same_value
+from meshnode.codec.digest import blake3_256
+from meshnode.codec.encoders import msgpack_encoder
+from meshnode.engine.apply.local_writes import is_writer
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.store.tables import migration_marks, pending_rows, skipped_versions, whole_rows
+from meshnode.store.tables.adopted_files import Queue
+from meshnode.store.tables.pending_rows import RowId
+from meshnode.tables.definitions.versions import Order
+
+_encode = msgpack_encoder(enc_hook=lambda value: bytes(value) if isinstance(value, bytes) else repr(value))
+
+
+class VersionChanged(NamedTuple):
+    """The migration in a snapshot."""
+
+    version_id: bytes
+    watched: bool  # the node was running
+    seeds: Seeds  # the rows that other devices' migrations have inserted
+    converts: bool = True  # otherwise only the inserts are its own
+    edits: dict[RowId, int] | None = None  # if it is declared, this collects the other changes, with their times
+    computed: Collection[tuple[int, str]] = ()  # by table number, new columns that it has updated without notes
+
+    @property
+    def is_declared(self) -> bool:
+        return self.edits is not None
+
+    def explains(self, note: Note, *, is_insert: bool = False) -> bool:
+        """Return whether a write is the migration's. Any may be, unless the migration is declared."""
+        return not self.is_declared or (not note.is_edit and (is_insert or self.converts))
+
+
+class Capture:
+    """Captures rows of one table.
+
+    `migration` is given if the snapshot has one, which may explain any change. `at_ms` dates a released file's writes.
+    With `starters`, the inserted rows are starter rows. `is_own` says that the file is from `node.database`.
+    """
+
+    def __init__(
+        self,
+        workspace: Workspace,
+        table: BoundTable,
+        migration: VersionChanged | None = None,
+        at_ms: int | None = None,
+        starters: NewRows | None = None,
+        is_own: bool = False,
+    ) -> None:
+        self._is_own = is_own
+        self._is_released = at_ms is not None
+        self._in_doubt: set[Key] = set()  # the keys that pass for edits, but may be other rows
+        self._starters = starters
+        self._unnoted = Note(at_ms or workspace.now_ms)
+        self._workspace = workspace
+        self._tx = workspace.tx
+        self._table = table
+        self._binding = workspace.bindings[table.no]
+        self._snapshot_migration = migration
+        self._migration: VersionChanged | None = None  # the same, if it explains the write that is being captured
+        shared = (table.app.columns[name] for name in self._binding.shared)
+        self._arrival_values = {column.name: table.checks.arrival_value(column) for column in shared}
+
+    def read(self, rows: Sequence[FileRow], moved: Collection[Key] = ()) -> list[FileRow]:
+        """Capture rows, and return the keys of others that must be read too.
+
+        Those had a unique value that one of these rows has now. REPLACE deletes such rows without firing a trigger.
+        `moved` has the keys that a row has left or taken in an UPDATE.
+        """
+        rows = [row for row in rows if limits.is_valid_key(row.key)]
+        if self._try_insert_all(rows):
+            return []
+        displaced = self._displaced(rows)
+        if self._starters is not None:
+            self._starters.survey(self._workspace, rows)
+        replaced = self._reused_keys(rows, moved, displaced)
+        if (unwatched := self._unwatched(rows)) and is_writer(self._workspace.context):
+            self._in_doubt |= unwatched_rows.keys_in_doubt(self._workspace, self._table, unwatched)
+        for is_new, group in groupby(rows, _is_noted_as_new):
+            run = list(group)
+            if not (is_new and len(run) < len(rows) and self._try_insert_all(run)):
+                for row in run:
+                    self._capture_key(row.key, row.values, row.note or self._unnoted, is_replaced=row.key in replaced)
+        for row in rows:
+            displaced.pop(row.key, None)
+        return [*displaced.values()]
+
+    def _displaced(self, rows: Sequence[FileRow]) -> dict[Key, FileRow]:
+        """Return the other rows that had one of the unique values which these have now."""
+        table, takers, displaced = self._table, list[tuple[bytes, FileRow]](), dict[Key, FileRow]()
+        for row in rows if table.app.indexes else ():
+            claims = table.checks.claims(row.values) if row.values else []
+            takers += [(claim, row) for index in table.app.indexes if (claim := index.claim_in(claims))]
+        keys = defaultdict[bytes, list[Key]](list)
+        for claim, holder in holders(self._tx, table.no, [claim for claim, _ in takers]):
+            keys[claim].append(table.app.key_of(holder.file_row))
+        for claim, row in takers:
+            note = Note((row.note or self._unnoted).written_ms)
+            displaced.update((key, FileRow(key, None, note)) for key in keys.get(claim, ()) if key != row.key)
+        return displaced
+
+    def _try_insert_all(self, rows: Sequence[FileRow]) -> bool:
+        """Capture new rows together. Return False, having written nothing, if they may concern any other row.
+
+        This is a shortcut with the same result as `_capture_key`.
+        """
+        workspace, table, tx = self._workspace, self._table, self._tx
+        is_own_parent = any(each.parent == table.app.name for each in table.app.key_references)
+        is_special = self._snapshot_migration or self._starters or table.app.undeclared or is_own_parent
+        if is_special or not all(map(_is_noted_as_new, rows)):
+            return False
+        new = [(values, note) for _, values, note in rows if values and note]
+        of_keys = (workspace.parent_claims(table, values) for values, _ in new if table.app.key_references)
+        parents = ShownParents(workspace, chain.from_iterable(of_keys), workspace.shown_parent)
+        bases, unsigned = dict[RowId, BaseRow](), Unsigned(Action.INSERT, list(table.app.columns))
+        for values, note in new:
+            key = self._with_token(mesh_key(workspace, table, values, parents.find), note)
+            bases[RowId(table.no, table.encode_key(key))] = new_base(workspace, table, key, values, unsigned)
+        claims = [claim for base in bases.values() for claim in base.claims]
+        if (
+            len(bases) < len(rows)
+            or len(set(claims)) < len(claims)
+            or any(base_rows.linked_to_any(tx, table.no, claims, Role.ALIAS, Role.CHILD))
+            or any(base_rows.stream(tx, table.no, [key for _, key in bases]))
+        ):
+            return False
+        notes = dict(zip(bases, (note for _, note in new), strict=True))
+        for row, note in notes.items():
+            self._record_write_span(row, note)
+        base_rows.replace_all(tx, ((row, None, base) for row, base in bases.items()))
+        workspace.enqueue_all((row, Queue.WRITTEN, note.written_ms) for row, note in notes.items())
+        return True
+
+    def _with_token(self, key: Values, note: Note) -> Values:
+        """Give a new row's key a birth token, if it needs one and has none."""
+        if (token := self._table.token) is not None and token not in key:
+            key[token] = insert_token(self._workspace, key, note.inserted_ms or note.written_ms)
+        return key
+
+    def read_reused_ids(self, last_rows: Sequence[FileRow]) -> bool:
+        """Capture the rows of a released file that have taken a deleted row's id. Return whether more may follow.
+
+        SQLite reuses only the highest ids, so the search ends at the first row that may still be the same one. It
+        passes over a row that is just as safe to capture as an edit.
+        """
+        table, columns = self._table, self._table.app.columns
+        references = (each for other in self._workspace.tables.values() for each in other.app.references)
+        has_children = any(each.parent == table.app.name for each in references)
+        for key, values, _ in last_rows:
+            if values and (found := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))):
+                # Without children or an unchanged cell, no other device's write can land on the wrong row.
+                is_harmless = not has_children and len(differing(found[1].file_row, values, columns)) == len(columns)
+                if is_harmless:
+                    continue
+                if self._may_be_same_row(found, values):
+                    return False
+                self._capture_key(key, values, self._unnoted, is_replaced=True)
+        return True
+
+    def _may_be_same_row(self, found: tuple[bytes, BaseRow], values: Values) -> bool:
+        """Judge a row of a released file by its own values, or else by whether its parents are the same rows."""
+        old, likeness = found[1].file_row, Likeness(self._tx, self._table, [found])
+        unchanged = [each for each in self._table.app.references if not differing(old, values, each.columns)]
+        # An equal foreign key proves nothing, because the new row may be a sibling, or the parent's id reused too.
+        blank = dict.fromkeys(name for each in unchanged for name in each.columns if name not in self._table.key_names)
+        if likeness.is_identified(old | blank):
+            return likeness.is_same_row(old | blank, values | blank)
+        parents = (self._workspace.shown_parent(each, values) for each in unchanged)
+        return not any(each and each.unsigned and each.unsigned.action is Action.INSERT for each in parents)
+
+    def forget(self, keys: Iterable[bytes]) -> None:
+        """Drop the base of rows that left the file without a note, so that the next checkout puts them back."""
+        for row in (RowId(self._table.no, key) for key in keys):
+            base_rows.replace(self._tx, row, base_rows.get(self._tx, row), None)
+            self._tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", row)
+
+    def _reused_keys(self, rows: Sequence[FileRow], moved: Collection[Key], displaced: Collection[Key]) -> set[Key]:
+        """Return the keys that were deleted and now belong to a different row, rather than to the same one again."""
+        table = self._table
+        deleted = [  # a key that lost a unique value and was then inserted has been deleted by REPLACE
+            row
+            for row in rows
+            if row.note and (row.note.deleted_ms is not None or (row.note.inserted_ms and row.key in displaced))
+        ]
+        deleted = [row for row in deleted if row.note and not self._may_be_copied(row.note)]
+        if not any(row.values for row in deleted):
+            return set()
+        former_rows = []
+        changed = []  # the key, old values and new values of each row that came back different
+        for row in deleted:
+            if holder := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(row.key)):
+                former_rows.append(holder)
+                _, base = holder
+                if row.values and differing(row.values, base.file_row, table.app.columns):
+                    changed.append((row.key, base.file_row, row.values))
+        reused = {row.key for row in deleted if row.key in moved}  # an UPDATE of the key leaves no doubt
+        if changed:
+            likeness = Likeness(self._tx, table, former_rows)
+            reused.update(key for key, old, new in changed if not likeness.is_same_row(old, new))
+            self._in_doubt = {key for key, old, new in changed if self._is_own and likeness.is_in_doubt(old, new)}
+        return reused
+
+    def _may_be_copied(self, note: Note) -> bool:
+        """Return whether a migration may have deleted a row only to insert it again.
+
+        If only the delete is noted, the row was gone before an undeclared migration rebuilt the table.
+        """
+        migration = self._migration_of(note)
+        return migration is not None and (migration.is_declared or note.inserted_ms is not None)
+
+    def _unwatched(self, rows: Sequence[FileRow]) -> Sequence[FileRow]:
+        """Return the rows whose keys a user may have reused, although no note proves it."""
+        migration = self._snapshot_migration
+        if migration is None:  # `read_reused_ids` has examined a released file
+            return rows if self._binding.scan is Scan.REBUILT and not self._is_released else ()
+        if migration.is_declared:
+            return ()
+        return [row for row in rows if self._binding.scan is Scan.REBUILT or (row.note and row.note.deleted_ms)]
+
+    def _capture_key(self, key: Sequence[Any], values: Values | None, note: Note, *, is_replaced: bool) -> None:
+        """Capture one key as an update, or as a delete, an insert or both. `values` is None if the row is gone."""
+        table = self._table
+        found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
+        self._migration = self._migration_of(note, is_insert=found is None)
+        if found is not None:
+            stored_key, base = found
+            row = RowId(table.no, stored_key)
+            self._record_write_span(row, note)
+            # `seq` is 0 if no trigger noted the write, as in a scan.
+            if note.seq and table.is_numbered and id_clashes.has_just_taken_id(self._workspace, table, base):
+                base = self._as_unseen(stored_key, base)
+            if note.stale:
+                base = _as_read_by_editor(base, note.stale)
+            same_key = table.app.key_of(base.file_row) == tuple(key)  # not so if NOCASE equates two keys
+            if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
+                note = Note(note.written_ms, seq=note.seq)  # so forget the delete and the insert
+            # Another row under a reused id needs a new birth token, so it is a delete and an insert.
+            if values is not None and same_key and not (is_replaced and table.is_numbered):
+                self._update(stored_key, base, values, note, is_replaced=is_replaced)
+                return
+            if values is not None or same_key:  # a missing key 'A' must not delete the row 'a'
+                self._delete(row, base, note.deleted_ms or note.written_ms)
+        if values is not None:
+            self._insert(values, note)
+
+    def _delete(self, row: RowId, base: BaseRow, at_ms: int) -> None:
+        gone = replace(base, hidden=Hidden.DELETED, claims=[], parents=[], unsigned=Unsigned(Action.DELETE))
+        self._save(row, base, gone, at_ms)
+
+    def _free_key(self, row: RowId, at_ms: int) -> BaseRow | None:
+        """Make room for an insert under a replicated key, and return the base that it replaces.
+
+        Suppose that tag 1 was merged into tag 9, so that the file shows the link `(1, 4)` as `(9, 4)`. If the
+        application creates another tag 1 and links it, the first link must become `(9, 4)` in the mesh too.
+        """
+        base = base_rows.get(self._tx, row)
+        if base is None or base.hidden or base.mapped.keys().isdisjoint(self._table.app.key_names):
+            return base
+        self._capture_as_shown(row, base, self._table.app.key_names, at_ms)
+        return base_rows.get(self._tx, row)
+
+    def _capture_as_shown(self, row: RowId, base: BaseRow, columns: Collection[str], at_ms: int) -> None:
+        """Capture the form that a checkout gave to some columns as if the application had written it."""
+        table = self._table
+        values = dict.fromkeys(table.app.columns) | base.file_row
+        if set(columns).isdisjoint(table.app.key_names):
+            unmapped = replace(base, mapped={name: each for name, each in base.mapped.items() if name not in columns})
+            self._update(row.key, unmapped, values, Note(at_ms), is_replaced=False)
+            return
+        children = set(base_rows.linked_to_any(self._tx, table.no, base.claims, Role.CHILD, Role.CHILD))
+        self._delete(row, base, at_ms)
+        self._insert(values, Note(at_ms))
+        for child in sorted(each for each in children if each.table_no in self._workspace.tables):
+            Capture(self._workspace, self._workspace.tables[child.table_no])._follow_parent(child, table, at_ms)
+
+    def _follow_parent(self, row: RowId, parent: BoundTable, at_ms: int) -> None:
+        """Capture a row's references to a parent whose mapped key has just become its replicated key."""
+        base = base_rows.get(self._tx, row)
+        if base is not None and not base.hidden:
+            references = (each for each in self._table.app.references if each.parent == parent.app.name)
+            if mapped := [name for each in references for name in each.columns if name in base.mapped]:
+                self._capture_as_shown(row, base, mapped, at_ms)
+
+    def _migration_of(self, note: Note, *, is_insert: bool = False) -> VersionChanged | None:
+        migration = self._snapshot_migration
+        return migration if migration and migration.explains(note, is_insert=is_insert) else None
+
+    def _as_unseen(self, key: bytes, base: BaseRow) -> BaseRow:
+        """Return a base in which other devices' values count as unseen, so that overwriting them is a conflict.
+
+        This is for an id that sync has just given to another row: the application may still have meant the former one.
+        """
+        stored = store_rows.load(self._tx, self._table, key)
+        site = self._workspace.context.site
+        ranks = stored.state.columns if stored else {}
+        theirs = {name for name in self._table.app.columns if name in ranks and ranks[name][SITE_OF_RANK] != site}
+        values = {name: value for name, value in base.values.items() if name not in theirs}
+        unseen = replace(base, values=values, kept={**{name: base.mesh_row.get(name) for name in theirs}, **base.kept})
+        unseen.set_clocks({name: clock for name, clock in base.clocks.items() if name not in theirs})
+        return unseen
+
+    def _insert(self, values: Values, note: Note) -> None:
+        workspace, table, starters = self._workspace, self._table, self._starters
+        if starters and (twin := starters.take_twin(workspace, values)):
+            self._save(twin[0], None, twin[1], note.written_ms)
+            return
+        is_listed = starters and starters.inserted_ms(values)
+        key = mesh_key(workspace, table, values)
+        # Each device's migration inserts the same rows. Take the key of another device's, so as not to add a copy.
+        if self._migration is not None and table.is_numbered and not is_listed:
+            key = self._migration.seeds.take(workspace, table, values) or key
+        key = self._with_token(key, note)
+        row = RowId(table.no, table.encode_key(key))
+        self._record_write_span(row, note)
+        if starters:
+            starters.add(workspace, values, row)
+        names = list(table.app.columns)
+        unsigned = Unsigned(Action.INSERT, unproven=names) if self._migration else Unsigned(Action.INSERT, names)
+        before, after = self._free_key(row, note.written_ms), new_base(workspace, table, key, values, unsigned)
+        if before is not None and before.hidden is Hidden.DELETED:
+            unsigned.action = Action.RECREATE
+            after.set_clocks(before.clocks)  # the application saw those writes, so replacing them is no conflict
+        self._save(row, before, after, note.written_ms)
+
+    def _update(self, key: bytes, before: BaseRow, values: Values, note: Note, *, is_replaced: bool) -> None:
+        table, binding = self._table, self._binding
+        changed = differing(values, before.file_row, table.app.columns)
+        # An editor has changed its stale cells, even if it has arrived at the number that the file had by then.
+        changed += [name for name in note.stale or () if name in table.app.columns and name not in changed]
+        if note.may_cancel_out:  # signing an unchanged total makes another device's concurrent change of it a conflict
+            totals = {name: values[name] for name in sorted(table.app.totals - table.app.claimed - {*changed})}
+            changed += self._workspace.counts_among(table, totals)
+        after = replace(
+            before,
+            kept={**before.kept, **{name: values[name] for name in changed}},
+            mapped={name: value for name, value in before.mapped.items() if name not in changed},
+            claims=table.checks.claims(values | exemptions.still_valid(table.app.undeclared, before, changed)),
+        )
+        # A checkout may have redirected a foreign key, so index the parents in the file and those in the mesh.
+        parent_claims = self._workspace.parent_claims
+        after.parents = sorted({*parent_claims(table, values), *parent_claims(table, after.mesh_row)})
+        written, unproven = self._classify(values, before, changed, note)
+        if binding.shared:  # columns that have just stopped being local count as written, if they were ever set
+            unset = self._never_set(key, values)
+            written = [name for name in (*written, *binding.shared) if name not in unset]
+        if is_in_doubt := not is_replaced and table.app.key_of(values) in self._in_doubt:
+            # Signing a new column's default, or a value that a migration has missed, would pass it off as a user's.
+            left_out = {*unproven, *binding.added, *before.unconverted, *before.outdated}
+            written = [name for name in table.app.columns if name in written or name not in left_out]
+        earlier = before.unsigned or Unsigned(Action.UPDATE)
+        recreated = is_replaced and earlier.action is Action.UPDATE
+        has_new_rule = any(each.claim_in(after.claims) != each.claim_in(before.claims) for each in table.app.undeclared)
+        # Even without a changed value, signing may have to exempt the row from a unique rule, or name another parent.
+        if written or unproven or recreated or has_new_rule or set(after.parents) != set(before.parents):
+            after.unsigned = self._combine(earlier, changed, written, unproven)
+            nulled = (name for name in unproven if values[name] is None and self._had_value(before, name))
+            after.unsigned.cleared = list(dict.fromkeys([*earlier.cleared, *nulled]))
+            after.unsigned.may_be_other_row = is_in_doubt or earlier.may_be_other_row
+            if recreated:
+                after.unsigned.action = Action.RECREATE
+        if changed or after != before:
+            self._save(RowId(table.no, key), before, after, note.written_ms)
+
+    def _had_value(self, before: BaseRow, name: str) -> bool:
+        """Return whether a null has replaced a value, although `before.values` has none in that column.
+
+        That happens after renumbering, and if a renamed column counts as new because most of its values have changed.
+        The null must then be signed, unlike that of a column that is really new.
+        """
+        former = None if name in self._binding.renamed else self._binding.traced.get(name)
+        return before.kept.get(name) is not None or (former is not None and before.mesh_row.get(former) is not None)
+
+    def _combine(self, earlier: Unsigned, changed: list[str], written: list[str], unproven: list[str]) -> Unsigned:
+        """Add an update to a change that is not signed yet. A user wrote `written`, and perhaps `unproven`."""
+        return Unsigned(
+            earlier.action,
+            written=list(dict.fromkeys([*earlier.written, *written])),
+            unproven=[name for name in dict.fromkeys([*earlier.unproven, *unproven]) if name not in written],
+            watched=self._migration.watched if self._migration else earlier.watched,
+            # These two mark cells whose earlier value awaits a decision, which a new value makes unnecessary.
+            postponed=[name for name in earlier.postponed if name not in changed],
+            nulls=[name for name in earlier.nulls if name not in changed],
+            was_postponed=earlier.was_postponed or bool(earlier.postponed),
+            parents=earlier.parents,
+        )
+
+    def _never_set(self, key: bytes, values: Values) -> list[str]:
+        """Return the formerly local columns that this device has not set, which yield to another device's value.
+
+        Such a cell still has the value from when its column last synced, or the placeholder that a checkout inserted.
+        """
+        table, stored = self._table, store_rows.load(self._tx, self._table, key)
+        has_mesh_value = {*self._workspace.implied_defaults(table), *(stored.values if stored else ())}
+        writes = [event.columns or {} for event in whole_rows.history(self._tx, table.no, key)]
+        unset = []
+        for name in self._binding.shared:
+            value, logged = values[name], [each[name] for each in writes if name in each]
+            is_superseded = len(logged) >= 2 and same_value(value, logged[-2])  # the latest write has replaced it
+            is_placeholder = same_value(value, self._arrival_values[name])
+            # If the mesh has no value, other files need even a placeholder, unless it is null.
+            if is_superseded or (is_placeholder and (name in has_mesh_value or value is None)):
+                unset.append(name)
+        return unset
+
+    def _record_write_span(self, row: RowId, note: Note) -> None:
+        """Record the span of a row's noted writes, so that history can say that versions in it were never signed."""
+        has_skipped = skipped_versions.record(self._tx, row, note.first_ms or note.written_ms, note.written_ms)
+        if (migration := self._snapshot_migration) and (has_skipped or self._may_clear_renamed(migration, note)):
+            mark = migration_marks.Mark(self._workspace.context.next_position, migration.version_id)
+            migration_marks.mark_row(self._tx, row, mark)
+
+    def _may_clear_renamed(self, migration: VersionChanged, note: Note) -> bool:
+        """Return whether a user's write may have cleared a column that RENAME COLUMN had filled without a note.
+
+        If too few rows still have their values, the column counts as new, and its null is not signed.
+        """
+        may_be_users = note.is_edit if migration.is_declared else bool(note.seq)
+        return may_be_users and bool(self._binding.traced.keys() - self._binding.renamed.keys())
+
+    def _classify(self, values: Values, before: BaseRow, changed: list[str], note: Note) -> tuple[list[str], list[str]]:
+        """Split a row's changed columns into those that a user wrote, and those that a migration may have."""
+        added, renamed = self._binding.added, self._binding.renamed
+        defaults = self._table.checks.defaults
+        implied = self._workspace.implied_defaults(self._table)
+        old = [name for name in changed if name not in added]
+        # A new column needs an event only if other files would not show the same value without one.
+        new = [
+            name
+            for name in added
+            if name in self._binding.once_dropped  # the store has the values of an earlier column with this name
+            or self._binding.dropped  # even a default may be computed from a dropped column
+            or (name in renamed and renamed[name] in before.mesh_row)  # its value is still under the former name
+            or (values[name] is None and name in defaults)  # they would show the default
+            or (name in changed and not same_value(values[name], implied.get(name)))
+            or (values[name] is not None and self._may_have_computed(name, note))  # such as position 0
+        ]
+        # Any new column may have been filled by a migration. If the snapshot has one, it may explain the others too.
+        return (old, new) if self._migration is None else ([], [*old, *new])
+
+    def _may_have_computed(self, name: str, note: Note) -> bool:
+        """Return whether a declared migration has updated the row, so that even a new column's default is a result."""
+        migration = self._migration
+        if migration is None or not migration.is_declared:
+            return False
+        return bool(note.seq) or (self._table.no, name) in migration.computed
+
+    def _save(self, row: RowId, before: BaseRow | None, after: BaseRow, at_ms: int) -> None:
+        """Store a captured row's base, and queue the rows that depend on a unique value that it gains or loses."""
+        base_rows.replace(self._tx, row, before, after)
+        if after.unsigned is not None:
+            self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
+            edits = self._snapshot_migration.edits if self._snapshot_migration else None
+            if edits is not None and self._migration is None:
+                edits[row] = at_ms
+        old_claims = set() if before is None or before.hidden else set(before.claims)
+        for claim in sorted(old_claims.symmetric_difference(after.claims)):
+            for role, other in base_rows.dependents(self._tx, row.table_no, claim):
+                if other != row and role is Role.CHILD:
+                    self._queue_child(other, claim, at_ms)
+                elif other != row:
+                    pending_rows.add(self._tx, [other])  # it wants or had that value, so decide again if it is shown
+        if before is not None and before.aliases:
+            rivals = base_rows.linked_to_any(self._tx, row.table_no, before.aliases, Role.ALIAS, Role.RIVAL)
+            pending_rows.add(self._tx, rivals)
+
+    def _queue_child(self, row: RowId, claim: bytes, at_ms: int) -> None:
+        """Queue a child whose parent has appeared or gone: for checkout if it is hidden, or else for signing."""
+        base = base_rows.get(self._tx, row)
+        if base is None or row.table_no not in self._workspace.tables:
+            return
+        if base.hidden:
+            pending_rows.add(self._tx, [row])
+        elif base.unsigned is None:  # a child now refers to another row, or to none
+            base_rows.replace(self._tx, row, base, replace(base, unsigned=Unsigned(Action.UPDATE)))
+            self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
+        elif base.unsigned.parents:  # so does one whose change is deferred
+            others = {cell: each for cell, each in base.unsigned.parents.items() if each.claim != claim}
+            base_rows.replace(self._tx, row, base, replace(base, unsigned=replace(base.unsigned, parents=others)))
+
+
+def _is_noted_as_new(row: FileRow) -> bool:
+    return bool(row.values and row.note and row.note.inserted_ms and row.note.deleted_ms is None)
+
+
+def _as_read_by_editor(base: BaseRow, stale: Values) -> BaseRow:
+    """Return a base in which some cells have the values that an editor had read, so that later writes are unseen."""
+    kept = {name: base.mesh_row.get(name) for name in stale}
+    as_read = replace(base, values=base.values | stale, kept=base.kept | kept)
+    as_read.set_clocks({name: clock for name, clock in base.clocks.items() if name not in stale})
+    return as_read
+
+
+class Seeds:
+    """The rows that other devices' migrations have inserted and this file lacks, indexed by their inserted values.
+
+    Such a row, like a default category, gets another id on each device, and would otherwise appear once per device.
+    """
+
+    def __init__(self) -> None:
+        self._keys: dict[int, dict[bytes, list[Values]]] = {}
+
+    def take(self, workspace: Workspace, table: BoundTable, values: Values) -> Values | None:
+        """Return the key of a row that equals this one apart from its id, or None. Each is returned once."""
+        if table.no not in self._keys:
+            self._keys[table.no] = _find(workspace, table)
+        keys = self._keys[table.no].get(_digest(table, workspace.in_mesh(table, values)))
+        return keys.pop(0) if keys else None
+
+
+def _find(workspace: Workspace, table: BoundTable) -> dict[bytes, list[Values]]:
+    provenance, keys = workspace.provenance(table), dict[bytes, list[Values]]()
+    for _, events in whole_rows.histories(workspace.tx, table.no, keys_without_base(workspace, table)):
+        insert = events[0] if events and provenance.came_with_migration(events[0].rank) else None
+        # A row from an older version than the file's came with an earlier migration than the one that just ran.
+        if insert and insert.columns is not None and provenance.order(insert.rank) is not Order.OLDER:
+            keys.setdefault(_digest(table, dict(insert.columns)), []).append(dict(insert.key or {}))
+    return keys
+
+
+def _digest(table: BoundTable, values: Values) -> bytes:
+    return blake3_256(_encode([values.get(name) for name in table.app.columns]))

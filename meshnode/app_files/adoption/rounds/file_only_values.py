@@ -1,0 +1,84 @@
+"""Keep what only the file has before a checkout overwrites or deletes it.
+
+| Only the file has                          | It is                                                             |
+|--------------------------------------------|-------------------------------------------------------------------|
+| A write that left no note                  | Captured, and the checkout is planned again                       |
+| A value that no event can carry            | Kept as a conflict                                                |
+| The local columns of a row that is hidden  | Kept in its base, for when it is shown again                      |
+| Those of a row that may have another key   | Kept as a conflict                                                |
+| Those of a row whose key is inserted again | Left to the new row, like its local children (`edits.py`)         |
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from meshnode.app_files.adoption.state import base_rows, file_conflicts, store_rows
+from meshnode.app_files.adoption.state.file_conflicts import Version
+from meshnode.app_files.adoption.state.session import Session
+from meshnode.app_files.adoption.state.workspace import Workspace
+from meshnode.app_files.sqlite import app_file, limits, writer
+from meshnode.app_files.sqlite.app_file import FileRow
+from meshnode.app_files.sqlite.tables import Values, differing
+from meshnode.app_files.sqlite.writer import Edit
+from meshnode.store.tables.queries import presentable
+
+
+def unnoted_writes(db: sqlite3.Connection, edits: Sequence[Edit]) -> Iterator[tuple[int, FileRow]]:
+    """Yield the table number and content of each row that the edits would write, and that is not as they expect.
+
+    Incremental blob I/O fires no trigger, and a connection can turn triggers off. A missing row has nothing to lose.
+    """
+    expected: dict[tuple[int, tuple[object, ...]], tuple[Edit, Values | None]] = {}
+    tables = {edit.row.table_no: edit.table for edit in edits}
+    with_rows = {table_no for table_no, table in tables.items() if app_file.has_rows(db, table)}
+    for edit in (each for each in edits if each.row.table_no in with_rows):
+        if edit.after:
+            expected.setdefault((edit.row.table_no, edit.table.key_of(edit.after)), (edit, None))
+        if edit.before:
+            expected[edit.row.table_no, edit.table.key_of(edit.before)] = edit, edit.before
+    for (table_no, key), (edit, before) in expected.items():
+        table = edit.table
+        if (found := app_file.read_row(db, table, key)) is None:
+            continue
+        # The base may have a path in its absolute form, which reading converts.
+        if before is None or differing(found, table.paths.as_read(before), table.columns):
+            yield table_no, FileRow(table.key_of(found), found)
+
+
+def keep(session: Session, db: sqlite3.Connection, edits: Sequence[Edit]) -> None:
+    """Save in the store the values that these edits take out of the file, and that the mesh does not have."""
+    found = []
+    for edit in (each for each in edits if each.before):
+        table, before = edit.table, edit.before or {}
+        replaced = differing(before, edit.after, table.columns) if edit.after else table.columns
+        unsyncable = [name for name in replaced if limits.value_problem(before.get(name), name, len(edit.row.key))]
+        may_return = table.local and not (edit.after or edit.deleted)
+        local = writer.read_local(db, edit.in_file(), table.local) if may_return else {}
+        if unsyncable or local:
+            found.append((edit, unsyncable, local))
+    if found:
+        session.run(partial(_save, found))
+
+
+def _save(found: list[tuple[Edit, list[str], Values]], workspace: Workspace) -> None:
+    tx, now_ms = workspace.tx, workspace.now_ms
+    for edit, unsyncable, local in found:
+        row, before = edit.row, {name: presentable(each) for name, each in {**(edit.before or {}), **local}.items()}
+        if local and (base := base_rows.get(tx, row)):
+            base_rows.replace(tx, row, base, replace(base, local=local))
+        stored = store_rows.load(tx, workspace.tables[row.table_no], row.key)
+        if stored is None:  # a forgotten row must leave no trace
+            continue
+        ours = partial(Version.local, workspace.context.site, now_ms)
+        if stored.state.exists:
+            for name in unsyncable:
+                theirs = Version(stored.newest([name]), stored.values.get(name))
+                file_conflicts.keep_value(tx, row, name, ours(before[name]), theirs, now_ms)
+        elif unsyncable or (edit.may_have_moved and differing(local, edit.table.blanks, local)):
+            delete = Version(stored.state.tombstone or stored.latest, None)
+            file_conflicts.keep_value(tx, row, None, ours(before), delete, now_ms)

@@ -1,0 +1,46 @@
+"""Find the changed rows that may have taken a deleted row's id, where notes cannot tell.
+
+A rebuilt table has no notes, and a migration may delete rows only to insert them again. If row 4 was "Mixer" and is
+"Radio" now, it may be new, edited or converted. It keeps its identity, so that no migration doubles its rows. But all
+its cells are signed, so that another device's edit of the mixer is a conflict.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from meshnode.app_files.adoption.row_identity.likeness import Likeness, may_identify
+from meshnode.app_files.adoption.state import base_rows
+from meshnode.app_files.adoption.state.base_rows import BaseRow
+from meshnode.app_files.adoption.state.bindings import BoundTable
+from meshnode.app_files.adoption.state.workspace import Workspace
+from meshnode.app_files.sqlite.app_file import FileRow, Key
+from meshnode.app_files.sqlite.tables import Values, differing
+from meshnode.store.tables import whole_rows
+
+
+def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Iterable[FileRow]) -> set[Key]:
+    """Return the keys of the rows that have lost a distinctive value, and have kept none that identifies them."""
+    binding, bases, current = workspace.bindings[table.no], dict[bytes, BaseRow](), dict[bytes, Values]()
+    renamed = {name: former for name, former in binding.renamed.items() if name in binding.added}
+    for key, values, _ in rows:
+        if values and (found := base_rows.holder(workspace.tx, table.no, table.app.uniques[0].claim(key))):
+            stored_key, base = found
+            carried = {name: base.file_row.get(former) for name, former in renamed.items()}
+            bases[stored_key], current[stored_key] = replace(base, kept=carried | base.kept), values
+    likeness, in_doubt = Likeness(workspace.tx, table, bases.items()), set[Key]()
+    for stored_key, new in current.items():
+        old = bases[stored_key].file_row
+        is_unlike = not likeness.shared(old, new) and likeness.is_in_doubt(old, new)
+        if is_unlike and not _is_known_result(workspace, table, stored_key, old, new):
+            in_doubt.add(table.app.key_of(new))
+    return in_doubt
+
+
+def _is_known_result(workspace: Workspace, table: BoundTable, key: bytes, old: Values, new: Values) -> bool:
+    """Return whether another device's migration has replaced the row's distinctive values in the same way."""
+    history, provenance = whole_rows.history(workspace.tx, table.no, key), workspace.provenance(table)
+    replaced = (name for name in differing(old, new, table.app.columns) if may_identify(table, name, old.get(name)))
+    return all(provenance.is_peers_result(history, name, new[name], workspace.context.site) for name in replaced)

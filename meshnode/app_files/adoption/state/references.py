@@ -1,0 +1,45 @@
+"""The cell beside each foreign key, which says which row it refers to (protocol §5.10).
+
+Two devices may give one id to different rows, so an id alone may not identify the parent. Its token does.
+
+The cell repeats the foreign key's values, followed by the parent's token, or by null if the application itself left the
+reference dangling. A cell with other values is ignored: the foreign key was written concurrently (see `store_rows`), or
+by a node that does not know the cell.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from meshnode.app_files.sqlite.limits import value_problem
+from meshnode.app_files.sqlite.tables import Reference
+from meshnode.codec import cbor
+from meshnode.errors import CodecError
+
+DANGLING: Final = "dangling"
+
+
+def encode(reference: Reference, row: Mapping[str, Any], parent: int | str | None) -> bytes | None:
+    """Return the cell for a parent's token or for DANGLING. A parent without a token needs none."""
+    wanted = reference.parent_values(row)
+    if type(parent) is int and len(wanted) == 1 and type(wanted[0]) is int:  # the usual case, an id and a token
+        return cbor.array((cbor.integer(wanted[0]), cbor.integer(parent)))
+    if parent is None or any(value is None or value_problem(value) for value in wanted):
+        return None
+    return cbor.encode([*wanted, None if parent == DANGLING else parent])
+
+
+def decode(reference: Reference, row: Mapping[str, Any]) -> int | str | None:
+    """Return the parent's token, DANGLING, or None if any row with the right values is the parent."""
+    cell = row.get(reference.cell)
+    if type(cell) is bytes:
+        with suppress(CodecError):
+            items = cbor.decode_untrusted(cell)
+            if isinstance(items, list) and items and items[:-1] == reference.parent_values(row):
+                token = items[-1]
+                if token is None:
+                    return DANGLING
+                return token if type(token) is int else None
+    return None

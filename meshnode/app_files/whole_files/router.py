@@ -1,0 +1,154 @@
+"""Choose between rows and the whole file, and pass each operation on adopted files to that service."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from meshnode.api.states import SYNCING
+from meshnode.api.views.adoption import AdoptedView, ReleasedView
+from meshnode.api.views.common import AdoptedFileView, Status
+from meshnode.app_files.adoption.profiles.applications import recognize
+from meshnode.app_files.adoption.service import AdoptionService
+from meshnode.app_files.whole_files import usual_options, version_table
+from meshnode.app_files.whole_files.service import RELEASE_FIRST, WholeFileService
+from meshnode.app_files.whole_files.usual_options import UsualOptions
+from meshnode.errors import RegistrationError, UsageError
+from meshnode.model.formatting import quoted
+from meshnode.model.problems import Problem
+from meshnode.runtime.runtime import Runtime
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files, whole_files
+from meshnode.util.paths import path_of, paths_of
+
+
+class FileRouter:
+    def __init__(
+        self,
+        runtime: Runtime,
+        by_rows: AdoptionService,
+        whole: WholeFileService,
+        status: Callable[[], Awaitable[Status]],
+    ) -> None:
+        self._runtime = runtime
+        self._status = status
+        self._by_rows = by_rows
+        self._whole = whole
+        self._changing = asyncio.Lock()  # so that a file or a name cannot be taken in both modes at once
+
+    async def adopt_file(
+        self,
+        file: str | Path,
+        *,
+        whole: bool | None = None,
+        companions: Sequence[str | Path] | None = None,
+        tables: Sequence[str] = (),
+        local: Sequence[str] = (),
+        schema: str | None = None,
+        own_numbers: bool = False,
+        table_class: str | None = None,
+        existing: str | None = None,
+        references: Mapping[str, str] | None = None,
+        renames: Mapping[str, str] | None = None,
+        id_block: int | None = None,
+        missing: str | None = None,
+        check_versions: bool | None = None,
+        profile: str | Path | None = None,
+        roots: Mapping[str, str] | None = None,
+        dry_run: bool = False,
+    ) -> AdoptedView:
+        self._runtime.check_open()
+        path = path_of(file, "file").absolute()
+        others = paths_of(companions or (), "companions")
+        for_rows: dict[str, Any] = {
+            "tables": tables,
+            "local": local,
+            "own_numbers": own_numbers,
+            "table_class": table_class,
+            "references": references,
+            "renames": renames,
+            "id_block": id_block,
+            "missing": missing,
+            "check_versions": check_versions,
+            "profile": profile,
+            "roots": roots,
+        }
+        given = [name for name, value in for_rows.items() if value or (name, value) == ("check_versions", False)]
+        async with self._changing:
+            usual = await self._usual_options(path, schema)
+            schema = schema or usual.mesh_name
+            if whole is None and usual.risk:
+                raise UsageError(f"{usual.risk}. To sync it all the same, add `--whole` (whole=True)")
+            if whole is None and usual.whole and not given:
+                whole = True
+            if whole and given:
+                raise UsageError(f"`{given[0]}` applies only to a file that syncs by rows, and not to a whole one")
+            if whole:
+                others = usual.with_companions(others)
+                view = await self._whole.adopt(path, others, schema or usual.own_name, existing, dry_run=dry_run)
+            elif companions:
+                raise UsageError("other files can sync only with a whole file: add --whole")
+            else:
+                await self.check_by_rows(path, schema or "main")
+                view = await self._by_rows.adopt_file(
+                    file, schema=schema, existing=existing, dry_run=dry_run, is_chosen=whole is False, **for_rows
+                )
+        return replace(view, warnings=[usual.risk, *view.warnings]) if usual.risk else view
+
+    async def _usual_options(self, path: Path, schema: str | None) -> UsualOptions:
+        """Return how a file syncs unless the caller says otherwise. An adopted one stays as it is."""
+        home = self._runtime.home.path
+        if await self._runtime.storage.read(lambda tx: adopted_files.find(tx, home, path)):
+            return UsualOptions()
+        if await self._whole.find(path) is not None:
+            return UsualOptions(whole=True)
+        status = await self._status()
+        known = await asyncio.to_thread(recognize, path, schema or "")
+        if known is None:
+            return usual_options.of_unknown_file(path, schema or "main", status)
+        return usual_options.of_application(known, schema or "", status)
+
+    async def release_file(self, file: str | Path | None = None) -> ReleasedView:
+        self._runtime.check_open()
+        storage = self._runtime.storage
+        async with self._changing:
+            if file is not None:
+                found = await self._whole.find(path_of(file, "file").absolute())
+            else:
+                files, others = await storage.read(lambda tx: (whole_files.read_all(tx), adopted_files.read_all(tx)))
+                if files and len(files) + len(others) > 1:
+                    raise UsageError("several databases are adopted; give the path of the database to release")
+                found = files[0] if files else None
+            released = await (self._by_rows.release_file(file) if found is None else self._whole.release(found))
+        await self._runtime.publish_states()  # a node that starts without files does not
+        return released
+
+    async def adopted_files(self) -> list[AdoptedFileView]:
+        """Return the files as the status has them, with the progress of any that is being adopted or copied."""
+        files = {each.database: each for each in (await self._status()).files}
+        for busy in (*self._by_rows.adoptions(), *await self._whole.views()):
+            if busy.phase or busy.database not in files:
+                file = files.get(busy.database, busy)
+                files[busy.database] = replace(file, state=SYNCING, phase=busy.phase, done=busy.done, total=busy.total)
+        return list(files.values())
+
+    async def check_by_rows(self, path: Path, schema: str) -> None:
+        """Raise UsageError if a file cannot sync by rows, because it or another with that name syncs whole."""
+        if await self._whole.find(path) is not None:
+            raise UsageError(Problem("adopted", f"{path} syncs whole", RELEASE_FIRST))
+        await self._runtime.storage.read(lambda tx: self._check_free_for_rows(tx, path, schema))
+
+    def _check_free_for_rows(self, tx: Tx, path: Path, schema: str) -> None:
+        """Raise RegistrationError if a new file would sync by rows under the name of one that syncs whole."""
+        if adopted_files.find(tx, self._runtime.home.path, path):
+            return
+        is_own = any(each.schema == schema for each in whole_files.read_all(tx))
+        if is_own or version_table.read(tx, schema).active_devices(self._runtime.membership(tx)):
+            raise RegistrationError(
+                f"a database syncs whole under the name {quoted(schema)}: add --whole if this is the same one, and "
+                "otherwise choose another name with --schema; to switch to rows, first release it on every device"
+            )

@@ -1,0 +1,342 @@
+"""Adopt and release whole files, and run their followers."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import stat
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext, suppress
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.api import states
+from meshnode.api.views.adoption import AdoptedView, ReleasedView
+from meshnode.api.views.common import AdoptedFileView
+from meshnode.app_files.sqlite.nearby_files import sync_tool_warnings
+from meshnode.app_files.whole_files import handles, pages, snapshots, state, status, version_table, writing
+from meshnode.app_files.whole_files.follower import Follower
+from meshnode.app_files.whole_files.state import Defect, FileState, Reading
+from meshnode.app_files.whole_files.versions import MAX_FILES, PAGE_SIZES, PLAIN_BYTES, Content, Graph
+from meshnode.engine.apply.local_writes import may_write
+from meshnode.engine.core.context import Context
+from meshnode.engine.schema import registry
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.errors import BusyError, MeshError, NotFoundError, RegistrationError, StoreError, UsageError
+from meshnode.home.database_file import adopted_paths, is_encrypted
+from meshnode.home.directory import state_files
+from meshnode.home.output_file import database_files
+from meshnode.home.temp_folders import scratch_folder
+from meshnode.mesh.retention.maintenance import log_deferred
+from meshnode.model.formatting import quoted
+from meshnode.model.problems import Problem, Remedy
+from meshnode.runtime.runtime import Runtime
+from meshnode.store.delivery import policies
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files, whole_files
+from meshnode.store.tables.whole_files import TABLE, WholeFile
+from meshnode.util.file_guard import SUFFIXES
+from meshnode.util.paths import file_size
+from meshnode.util.supervisor import report_success
+from meshnode.util.tasks import cancel_and_wait
+
+FREE_S = 2.0  # the least time between two looks for content to free
+_FREE_AGAIN_S: Final = 600.0  # content stays for as long as a member is downloading it
+_LEAST_WAIT_S: Final = 1.0  # what a round gets even from a caller without time to wait
+_NEARBY_FILES: Final = 2000  # of a folder, among which other databases are looked for
+RELEASE_FIRST: Final = Remedy("release", after="first")
+_GIVING_WAY: Final = ("replace", "copy")
+
+
+class WholeFileService:
+    """Owns the followers. `caught_up` says whether the store has all that one peer has."""
+
+    def __init__(self, runtime: Runtime, caught_up: Callable[[], Awaitable[bool]]) -> None:
+        self._runtime = runtime
+        self._caught_up = caught_up
+        self._followers: dict[WholeFile, Follower] = {}
+        self._tasks: dict[WholeFile, asyncio.Task[None]] | None = None  # None while nothing runs in the background
+        self._rounds: dict[WholeFile, asyncio.Task[None]] = {}  # those that callers have asked for
+        runtime.sync_whole_files = self.sync
+
+    async def find(self, path: Path) -> WholeFile | None:
+        home = self._runtime.home.path
+        return await self._runtime.storage.read(lambda tx: whole_files.find(tx, home, path))
+
+    async def adopt(
+        self, path: Path, companions: Sequence[Path], schema: str | None, existing: str | None, *, dry_run: bool
+    ) -> AdoptedView:
+        """Sync a file whole from now on. One that does already gains the companions, and `existing` ends its pause."""
+        runtime, known = self._runtime, await self.find(path)
+        if existing not in (None, "edited", *_GIVING_WAY):
+            raise UsageError(f"a whole file cannot be merged: `existing` must be replace or edited, not {existing!r}")
+        if known is not None and schema not in (None, known.schema):
+            raise UsageError(f"{path} syncs as {quoted(known.schema)}: release it before giving it another name")
+        spec = TableSpec(known.schema if known else schema or "main", TABLE, version_table.KEY, version_table.COLUMNS)
+        if known is None:
+            await runtime.storage.read(partial(self._check_name, spec=spec, path=path))
+        earlier = known.paths(runtime.home.path) if known else []
+        added = await asyncio.to_thread(self._new_paths, earlier, [path, *companions])
+        paths = [*earlier, *added]
+        reading = await asyncio.to_thread(_read, runtime.home.path, paths) if existing or added else None
+        if reading is Defect.DAMAGED and existing not in _GIVING_WAY:
+            subject = "one of its files" if len(paths) > 1 else "it"
+            raise StoreError(f"{path} cannot be adopted: {subject} is damaged (see `PRAGMA integrity_check`)")
+        if known and existing == "edited" and isinstance(reading, Defect):
+            raise StoreError(f"{path} cannot be sent, because {status.defect_problem(reading)}")
+        graph = (await runtime.storage.read(partial(version_table.read, schema=spec.schema))).graph
+        if known is None and existing != "edited":
+            _check_related(path, reading, graph, spec.schema)
+        if added:
+            await asyncio.to_thread(_check_unit, paths, reading, graph, existing)
+        view = await asyncio.to_thread(_preview, paths, reading, graph)
+        nearby = await asyncio.to_thread(self._nearby_databases, paths) if added else []
+        view = replace(view, schema=spec.schema, nearby=nearby)
+        if dry_run:
+            is_undecided = graph.heads and not (known or existing) and snapshots.stamp_of(path).database
+            return replace(view, dry_run=True, question="existing" if is_undecided else "")
+        for each in added:
+            await asyncio.to_thread(each.parent.mkdir, parents=True, exist_ok=True)
+        if known is None:
+            await runtime.write(lambda engine: engine.register_table(spec, linked=runtime.peers.linked))
+        async with (await self._follower(known)).lock if known else nullcontext():
+            file = await runtime.storage.transact(lambda _context, tx: _record(tx, known, spec.schema, paths, existing))
+        await (await self._follower(file)).sync()
+        now = next(each for each in await self.views() if each.schema == file.schema)
+        waiting = now.problem if now.own_state != states.UP_TO_DATE else ""
+        return replace(
+            view, waiting=waiting, question=now.question, backup=now.backup if existing in _GIVING_WAY else ""
+        )
+
+    async def release(self, file: WholeFile) -> ReleasedView:
+        """Take a last version if possible, and stop. The file is left as it is, and the mesh keeps its versions."""
+
+        def forget(context: Context, tx: Tx) -> None:
+            whole_files.remove(tx, file)
+            if may_write(context):
+                writing.remove_device(context, tx, file.schema)
+
+        follower = await self._follower(file)
+        await follower.sync()
+        async with follower.lock:
+            await self._runtime.transact(forget, rows_of=())
+        await self._refresh()
+        return ReleasedView(database=str(follower.path), tables=[])
+
+    async def views(self) -> list[AdoptedFileView]:
+        """Describe the files, with the progress of any round that is copying one."""
+        runtime = self._runtime
+        views = await runtime.storage.read(lambda tx: status.file_views(tx, runtime.home.path, runtime.membership(tx)))
+        busy = {str(each.path): each.unit for each in self._followers.values() if each.unit.phase}
+        return [
+            replace(view, phase=each.phase, done=each.done, total=each.total)
+            if (each := busy.get(view.database))
+            else view
+            for view in views
+        ]
+
+    async def sync(self, seconds: float) -> dict[str, str]:
+        """Run a round for each file, even if it is not quiet, and wait that long. Return why a file is not current."""
+        await self._refresh()
+        published = {each: each.published for each in self._followers.values()}
+        for file, follower in self._followers.items():
+            if file not in self._rounds or self._rounds[file].done():  # one that outlasts a caller serves the next
+                self._rounds[file] = asyncio.create_task(follower.sync(), name="meshnode-whole-round")
+        if self._rounds:
+            await asyncio.wait(
+                self._rounds.values(), timeout=None if seconds == math.inf else max(seconds, _LEAST_WAIT_S)
+            )
+        if not self._runtime.running:
+            try:
+                await self._free({})
+            except MeshError as error:
+                log_deferred("freeing old versions", error)
+        reasons = {
+            str(each.path): "its new version is being sent" for each in published if each.published > published[each]
+        }
+        return reasons | {view.database: view.problem for view in await self.views() if view.problem}
+
+    async def follow(self) -> None:
+        """Keep the files current, and free the content of deleted versions, until cancelled."""
+        self._tasks = tasks = dict[WholeFile, asyncio.Task[None]]()
+        freeing = self._runtime.supervisor.start("freeing old versions", self._keep_freeing)
+        try:
+            await self._refresh()
+            report_success()
+            await asyncio.Event().wait()
+        finally:
+            self._tasks = None
+            await cancel_and_wait(freeing, *tasks.values(), *self._rounds.values())
+
+    async def _keep_freeing(self) -> None:
+        freed, clock = dict[str, int](), asyncio.get_running_loop().time
+        forget_at = clock() + _FREE_AGAIN_S
+        while True:
+            changed = self._runtime.storage.changed.listen()
+            if clock() > forget_at:
+                freed, forget_at = {}, clock() + _FREE_AGAIN_S
+            freed = await self._free(freed)
+            report_success()
+            await changed.wait()
+            await asyncio.sleep(FREE_S)
+
+    async def _free(self, left: dict[str, int]) -> dict[str, int]:
+        """Free the content of deleted versions, unless only what was `left` the last time remains. Return the rest."""
+        storage = self._runtime.storage
+        deleted = await storage.read(writing.count_deleted)
+        due = [schema for schema, count in deleted.items() if count != left.get(schema)]
+        for schema in due:
+            await writing.free_deleted(storage, schema)
+        return await storage.read(writing.count_deleted) if due else deleted
+
+    async def _refresh(self) -> None:
+        """Give each file a follower, and a task if the node runs in the background. End those of released files."""
+        files = await self._runtime.storage.read(whole_files.read_all)
+        self._followers = {
+            file: self._followers.get(file) or Follower(self._runtime, file, self._caught_up) for file in files
+        }
+        for file, follower in self._followers.items():
+            if self._tasks is not None and file not in self._tasks:
+                self._tasks[file] = follower.start()
+        running = (self._tasks or {}, self._rounds)
+        await cancel_and_wait(*(tasks.pop(file) for tasks in running for file in tasks.keys() - files))
+
+    async def _follower(self, file: WholeFile) -> Follower:
+        await self._refresh()
+        return self._followers[file]
+
+    def _check_name(self, tx: Tx, *, spec: TableSpec, path: Path) -> None:
+        """Raise unless a file can start to sync whole under a schema name."""
+        runtime, schema, membership = self._runtime, spec.schema, self._runtime.membership(tx)
+        registry.check_spec(spec)
+        if adopted_files.find(tx, runtime.home.path, path):
+            raise UsageError(Problem("adopted", f"{path} syncs by rows", RELEASE_FIRST))
+        taken = [each.path for each in whole_files.read_all(tx) if each.schema == schema]
+        taken += [each.path for each in adopted_files.read_all(tx) if each.options.schema == schema]
+        if taken:
+            is_there = (runtime.home.path / taken[0]).exists()
+            fix = (
+                ": choose another with --schema" if is_there else ", and is missing: if it has moved, release it first"
+            )
+            raise RegistrationError(f"{taken[0]} has the name {quoted(schema)} in the mesh{fix}")
+        if mixed := status.mixed_modes(tx, membership, schema):
+            raise RegistrationError(mixed)
+        if not policies.read(tx).scope.contains(schema, TABLE):
+            raise UsageError(f"the setting `scope` leaves out {schema}.{TABLE}, which holds the file's versions")
+        is_alone = len(list(membership.members())) == 1 and not version_table.read(tx, schema).graph.heads
+        if is_alone and not path.exists():
+            raise NotFoundError(f"there is no database {path}, and no other device to get it from")
+
+    def _new_paths(self, earlier: Sequence[Path], given: Sequence[Path]) -> list[Path]:
+        """Return the paths that a unit does not have yet. Raise if one cannot join it. This blocks."""
+        paths, taken = list(earlier), adopted_paths(self._runtime.home)
+        for path in given:
+            if path.resolve() not in map(Path.resolve, paths):
+                self._check_file(path, may_be_plain=bool(paths))
+                if path.resolve() in taken:
+                    raise UsageError(Problem("adopted", f"{path} is adopted already", RELEASE_FIRST))
+                paths.append(path)
+        if len(paths) > MAX_FILES:
+            raise UsageError(f"at most {MAX_FILES} files can sync together, not {len(paths):,}")
+        return paths[len(earlier) :]
+
+    def _nearby_databases(self, paths: Sequence[Path]) -> list[str]:
+        """Return the databases in a unit's folder that do not sync. This blocks."""
+        home, found = self._runtime.home, []
+        known = {*adopted_paths(home), *map(Path.resolve, (*paths, home.database_path))}
+        for path in islice(paths[0].parent.glob("[!.]*"), _NEARBY_FILES):
+            has_pages = file_size(path) and not file_size(path) % PAGE_SIZES[0]
+            if has_pages and not path.name.endswith(SUFFIXES[1:]) and path.resolve() not in known:
+                found += [str(path)] if _is_database(path) else []
+        return sorted(found)
+
+    def _check_file(self, path: Path, *, may_be_plain: bool) -> None:
+        """Raise if a path cannot sync whole. This blocks."""
+        home = self._runtime.home
+        if self._runtime.storage.file.key is not None:
+            raise UsageError("a node whose own database is encrypted cannot adopt a file, since it keeps plain copies")
+        own = [*state_files(home), *database_files(self._runtime.storage.file.path), home.lock_path]
+        if path.resolve() in map(Path.resolve, own):
+            raise UsageError(f"{path} is one of the node's own files, and cannot sync whole")
+        if may_be_plain and path.name.endswith(SUFFIXES[1:]):
+            raise UsageError(f"{path} is part of a database, and syncs with it anyway")
+        if not path.exists():
+            return
+        if not path.is_file():
+            raise UsageError(f"{path} is not a file: only single files can sync, and no folders")
+        if may_be_plain and file_size(path) > PLAIN_BYTES and not _is_database(path):
+            raise UsageError(f"{path} is not a database, and so can have at most {PLAIN_BYTES:,} bytes")
+        if not may_be_plain and not _is_database(path) and is_encrypted(path):
+            raise UsageError(f"{path} is encrypted or is not a database, and cannot be adopted")
+        if not os.access(path.resolve().parent, os.W_OK):
+            raise StoreError(f"{path} cannot be adopted: its folder is read-only")
+
+
+def _is_database(path: Path) -> bool:
+    with suppress(MeshError, OSError), handles.open_all([path]) as opened:
+        return any(pages.page_size_of(each.header()) for each in opened.values())
+    return False
+
+
+def _check_related(path: Path, reading: Reading | None, graph: Graph, schema: str) -> None:
+    """Raise if a new file would take the place of another application's, or be replaced by it."""
+    if isinstance(reading, Content) and graph.heads and reading.is_unrelated_to(graph.heads[0].record.content):
+        raise UsageError(
+            f"{path} has no table in common with {quoted(graph.file_name)}, which syncs under the name "
+            f"{quoted(schema)}: choose another name with --schema, or move the file away to get that one in its place"
+        )
+
+
+def _check_unit(paths: Sequence[Path], reading: Reading | None, graph: Graph, existing: str | None) -> None:
+    """Raise if a file of the mesh's version has not been named, or one has been named that nobody has."""
+    if len(paths) <= len(graph.companions) and existing != "edited":
+        text = f"{quoted(graph.file_name)} syncs together with {', '.join(map(quoted, graph.companions))}"
+        raise UsageError(Problem("other-files", text, Remedy("adopt", after="with `--with FILE` for each")))
+    may_arrive = existing in _GIVING_WAY or len(paths) == 1 + len(graph.companions)
+    if reading is Defect.INCOMPLETE and not may_arrive and (missing := [each for each in paths if not each.exists()]):
+        raise NotFoundError(f"there is no file {missing[0]}: to get another device's files, add `--existing replace`")
+
+
+def _read(home: Path, paths: Sequence[Path]) -> Reading | None:
+    """Return what a file holds, or None if it is locked. Then it is checked once the application lets go of it."""
+    with scratch_folder(home) as folder, suppress(BusyError):
+        return snapshots.take_unit(paths, folder, None, pages.no_progress).reading
+    return None
+
+
+def _preview(paths: Sequence[Path], reading: Reading | None, graph: Graph) -> AdoptedView:
+    path, *companions = paths
+    warnings = [text for head in graph.heads[:1] if (text := status.unrelated_warning(str(path), reading, head))]
+    warnings += sync_tool_warnings(path)
+    is_exposed = os.name == "posix" and path.exists() and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH))
+    return AdoptedView(
+        database=str(path),
+        tables=[],
+        signed=0,
+        whole=True,
+        companions=list(map(str, companions)),
+        warnings=warnings,
+        readable_by_others=is_exposed,
+        mesh_file_name=graph.file_name,
+    )
+
+
+def _record(tx: Tx, file: WholeFile | None, schema: str, paths: Sequence[Path], existing: str | None) -> WholeFile:
+    """Store what the user has said about a file."""
+    file = file or whole_files.add(tx, schema, str(paths[0]))
+    known, companions = state.load(tx, file), paths[1:]
+    if len(companions) > len(file.companions):
+        if known.installation and existing is None:
+            raise BusyError(f"{file.path} is in the middle of an update: see `meshnode status`")
+        file = replace(file, companions=tuple(map(str, companions)))
+        whole_files.update(tx, file)
+    if existing in _GIVING_WAY:
+        state.save(tx, file, FileState(gives_way=True))
+    elif existing == "edited":
+        state.save(tx, file, replace(known, gives_way=False, stamps=None, installation=None, is_confirmed=True))
+    return file

@@ -1,0 +1,1 @@
+"""Syncing without a connection, through bundles and a shared folder."""

@@ -1,0 +1,1 @@
+"""Finding and repairing damage, and moving or restoring a device's data and identity."""

@@ -1,0 +1,75 @@
+"""The card for all the conflicts of one batch, which can be thousands.
+
+Its choices keep what is shown, or add up equal counts. Each of its *parts* also has a card of its own, with the usual
+choices.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.api.views.conflicts import CardChoice, ConflictCard
+from meshnode.engine.conflicts import conflict_store
+from meshnode.model.formatting import pluralize
+from meshnode.review.conflicts.cards import COUNT, CURRENT, DISMISS
+from meshnode.review.conflicts.causes import Batch, Causes, Group
+
+KEEP_ALL: Final = "keep-all"
+COUNT_ALL: Final = "count-all"
+LABELS: Final = {KEEP_ALL: "Keep what is shown for all", COUNT_ALL: "Count both for all"}
+PART_CHOICES: Final = {KEEP_ALL: CURRENT, COUNT_ALL: COUNT}
+"""The choice that each of a batch's choices makes in its parts."""
+_MIGRATED: Final = "The application was upgraded at different times, so a value may come from its migration."
+_EQUAL_COUNTS: Final = "The same number may be one change made twice, or two changes that both count."
+
+
+def offers(batch: Batch | None, choice: str) -> bool:
+    return batch is not None and (choice == KEEP_ALL or bool(batch.column))
+
+
+def open_ids(causes: Causes, batch: Batch) -> list[bytes]:
+    """Return the IDs of a batch's open conflicts. Those of a migration need no decoding."""
+    if batch.column:
+        cells = conflict_store.select(causes.tx, "status = 'open' AND joined IS NULL AND column_name = ?", batch.column)
+        return [each.id for each in cells if causes.batch([each]) == batch]
+    found = conflict_store.open_ranks(causes.tx)
+    return [*dict.fromkeys(each for each, no, *ranks in found if causes.migration_at(no, ranks) == batch)]
+
+
+def parts(causes: Causes, batch: Batch) -> list[Group]:
+    return causes.groups([*filter(None, (conflict_store.get(causes.tx, each) for each in open_ids(causes, batch)))])
+
+
+def title(batch: Batch, count: int) -> str:
+    if batch.column:
+        return f"Equal counts in {batch.column} of {batch.table}: {pluralize(count, 'conflict')}"
+    version = f" to version {batch.version.label}" if batch.version else ""
+    return f"The application's migration{version}: {pluralize(count, 'conflict')}"
+
+
+def view(causes: Causes, batch: Batch, named: Sequence[Group], part: ConflictCard) -> ConflictCard:
+    """Return the batch's card if several parts are named. Otherwise add its choices to the `part`'s own card."""
+    ids = [*dict.fromkeys([*(x for each in named for x in each.ids), *map(bytes.hex, open_ids(causes, batch))])]
+    cause = _EQUAL_COUNTS if batch.column else _MIGRATED
+    choices = list(_choices(batch, part, len(ids))) if len(ids) > len(part.conflicts) else []
+    if len(named) == 1:
+        return replace(part, summary=f"{cause} Here, {part.summary}", choices=[*part.choices, *choices])
+    shown = "".join(f" Shown now: {each.heading}." for each in part.sides if each.shown)
+    summary = f"{cause} For example, in {causes.phrase(named[0].row)}: {part.summary}{shown}"
+    return replace(part, conflicts=ids, title=title(batch, len(ids)), summary=summary, sides=[], choices=choices)
+
+
+def _choices(batch: Batch, part: ConflictCard, count: int) -> Iterator[CardChoice]:
+    """Yield the choices for a whole batch, going by those that one of its parts has."""
+    offered = {each.name for each in part.choices}
+    if offered - {DISMISS}:
+        effect = (
+            f"Keeps what this device shows in all {count:,} such conflicts, on every device, and discards the rest."
+        )
+        yield CardChoice(name=KEEP_ALL, label=LABELS[KEEP_ALL], effect=effect)
+    if offers(batch, COUNT_ALL) and COUNT in offered:
+        effect = f"Adds up the devices' changes to {batch.column} in all {count:,} such conflicts, on every device."
+        yield CardChoice(name=COUNT_ALL, label=LABELS[COUNT_ALL], effect=effect)
