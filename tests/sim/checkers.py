@@ -43,7 +43,8 @@ if TYPE_CHECKING:
 _EVENTS: Final = (
     outbound_stream.EVENTS,
     outbound_stream.EVENTS_RESENT,
-    *outbound_stream.OVERTAKING,
+    outbound_stream.LIVE,
+    outbound_stream.AHEAD,
     outbound_stream.OFFERED,
 )
 

@@ -35,7 +35,6 @@ OFFERED: Final = 6  # offers of the events that follow the offer cursor (protoco
 AHEAD: Final = 7  # events of the current rows, sent ahead of the cursors (protocol §25)
 STATE_SENT: Final = 8  # an empty batch that follows the last of those
 CAUGHT_UP: Final = 9  # an empty batch that follows their history
-OVERTAKING: Final = (LIVE, AHEAD)
 
 _OUTBOUND: Final = "epoch, cursor, record_cursor, settled_no, settled_digest, rewound_ms, replaces, offer_cursor"
 _READ_OUTBOUND: Final = f"SELECT {_OUTBOUND} FROM meshnode_outbound WHERE site_no = ? AND path = ?"  # noqa: S608
