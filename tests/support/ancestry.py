@@ -1,5 +1,7 @@
 """An engine with one row, whose events are passed to others by hand."""
 
+from contextlib import ExitStack, closing, contextmanager
+
 from meshnode.engine.apply.forked_writes import keep_hidden_values
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.conflicts import conflict_store
@@ -8,7 +10,9 @@ from meshnode.mesh.retention import eviction
 from meshnode.model.conflict import Status
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.stored_events import unpack
-from support.engines import Bench
+from support.engines import Bench, members
+from support.mesh_context import TestTime
+from support.records import site_key
 
 KEY = {"id": 1}
 
@@ -63,3 +67,15 @@ class AncestryBench(Bench):
             else:
                 values.add(min(each.ours, each.theirs, key=lambda side: side.rank).value)
         return values - set(self.shown().values())
+
+
+@contextmanager
+def three_benches(folder, table):
+    """Yield the three members of a mesh, each with this table."""
+    time, membership = TestTime(), members(site_key(number).public_key for number in (1, 2, 3))
+    made = [AncestryBench(folder, own=no, name=f"{no}.db", time=time, membership=membership) for no in (1, 2, 3)]
+    with ExitStack() as stack:
+        for each in made:
+            stack.enter_context(closing(each.engine))
+            each.engine.register_table(table)
+        yield made

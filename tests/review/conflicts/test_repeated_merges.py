@@ -1,14 +1,10 @@
 """Three devices append lines to one text, and merge each other's merges in any order."""
 
 import random
-from contextlib import ExitStack, closing
 from itertools import permutations
 
 import pytest
-from support.ancestry import AncestryBench
-from support.engines import members
-from support.mesh_context import TestTime
-from support.records import site_key
+from support.ancestry import three_benches
 
 from meshnode.engine.core import ancestry_periods
 from meshnode.engine.schema.registry import TableSpec
@@ -22,12 +18,8 @@ NOTES = TableSpec("main", "t", {"id": "INTEGER"}, {"text": "TEXT"}, own_numbers=
 
 @pytest.fixture
 def devices(tmp_path):
-    time, membership = TestTime(), members(site_key(number).public_key for number in (1, 2, 3))
-    made = [AncestryBench(tmp_path, own=no, name=f"{no}.db", time=time, membership=membership) for no in (1, 2, 3)]
-    with ExitStack() as stack:
+    with three_benches(tmp_path, NOTES) as made:
         for each in made:
-            stack.enter_context(closing(each.engine))
-            each.engine.register_table(NOTES)
             each.run(ancestry_periods.announce)
         for one, other in permutations(made, 2):
             one.learn(other)

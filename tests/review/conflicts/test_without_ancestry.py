@@ -1,10 +1,8 @@
 """An event that is too old to have ancestry never wins or loses silently, and replaying such events lists nothing."""
 
-from contextlib import ExitStack, closing
-
 import pytest
-from support.ancestry import KEY, AncestryBench
-from support.engines import PLAIN, members
+from support.ancestry import KEY, three_benches
+from support.engines import PLAIN
 from support.mesh_context import TestTime
 from support.records import site_key
 
@@ -23,12 +21,7 @@ from meshnode.store.log import schema_records
 @pytest.fixture
 def devices(tmp_path):
     """Three devices that have announced no period yet."""
-    time, membership = TestTime(), members(site_key(number).public_key for number in (1, 2, 3))
-    made = [AncestryBench(tmp_path, own=no, name=f"{no}.db", time=time, membership=membership) for no in (1, 2, 3)]
-    with ExitStack() as stack:
-        for each in made:
-            stack.enter_context(closing(each.engine))
-            each.engine.register_table(PLAIN)
+    with three_benches(tmp_path, PLAIN) as made:
         yield made
 
 
