@@ -16,6 +16,7 @@ from starlette.types import ASGIApp, Message
 from support.api import Answer, Api, ResponseValidator
 from support.memory_node import MemoryNode
 
+from meshnode import __version__
 from meshnode.control import http_server, request_parser
 from meshnode.control.app import control_app, document_bytes
 from meshnode.control.http_server import LimitedConnection
@@ -285,7 +286,7 @@ async def test_loopback_requires_the_token() -> None:
     for given in ("", "secret", "Bearer wrong", "Bearer s\xe9cret"):
         answer = await _direct(app, given)
         assert (*said(answer), answer.headers["www-authenticate"]) == (401, "UsageError", "Bearer")
-    assert (await _direct(app, "Bearer secret")).json == {}
+    assert (await _direct(app, "Bearer secret")).json == {"version": __version__}
 
 
 async def _direct(app: ASGIApp, authorization: str = "") -> Answer:
