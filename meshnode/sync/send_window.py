@@ -150,6 +150,8 @@ class OfferDelay:
         if self._hurry and not more:  # a caller asked to skip the delay
             self._hurry = False
             self.due_to = scanned_to
+        if scanned_to <= self.due_to:  # all are due already, and an ack will make room for them
+            waiting = False
         if not waiting:
             self._pause_at = None
         elif self._pause_at is None or scanned_to > self._scanned_to:

@@ -7,7 +7,7 @@ from collections import deque
 import pytest
 
 from meshnode.limits import BATCH_EVENTS, COMMIT_EVENTS, WINDOW_FRAMES, WINDOW_MS
-from meshnode.sync.send_window import FIRST_EVENTS, LEAST_EVENTS, LEAST_FRAMES, SAMPLE_MS, SendWindow
+from meshnode.sync.send_window import FIRST_EVENTS, LEAST_EVENTS, LEAST_FRAMES, SAMPLE_MS, OfferDelay, SendWindow
 
 JOB_MS = 2  # fixed cost of a transaction
 
@@ -140,3 +140,14 @@ def test_frames_that_are_sent_again_or_discarded_are_counted_once() -> None:
     pace.forget_all()
     assert pace.room >= known
     assert pace.room <= WINDOW_FRAMES
+
+
+def test_offers_that_are_due_but_cannot_be_sent_start_no_further_delay():
+    delay = OfferDelay(first=True)
+    delay.log_scanned(5, 0, waiting=True, more=False)
+    due_ms = delay.next_timer
+    assert delay.end_if_due(due_ms)
+    delay.log_scanned(5, due_ms, waiting=True, more=False)  # the peer has yet to acknowledge a catch-up
+    assert delay.next_timer is None
+    delay.log_scanned(6, due_ms, waiting=True, more=False)
+    assert delay.next_timer is not None
