@@ -6,7 +6,7 @@ import zlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from support.foreign_bytes import SHAPES, Frame, Site, digest, encode, framed, strictly
+from support.foreign_bytes import SHAPES, Frame, Site, digest, encode, framed, short_ids, strictly
 from support.mesh_context import START_MS
 from support.records import MESH_ID, site_key
 
@@ -156,6 +156,8 @@ class Liar:
             "held": 0,
             "dropped": 0,
         }
+        if frame["t"] == "offer":
+            ack["wanted"] = self._chance.some(range(len(short_ids(frame))), 0.5)
         match self._manner:
             case "acks":
                 self._say(ack)
