@@ -61,7 +61,7 @@ class Holdings:
         def on_frame(link: session.SyncSession, cbor: bytes, now_ms: int) -> object:
             effects = handle(link, cbor, now_ms)
             if not link.closed:
-                self._reports[self._by_name[link._greeting.name]].update(_in(decode(cbor, link._features), link.peer))
+                self._reports[self._by_name[link._greeting.name]].update(_in(decode(cbor), link.peer))
             return effects
 
         def on_offer(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tuple[int, ...]:
