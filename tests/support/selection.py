@@ -21,6 +21,7 @@ MAX_WORKERS = 8  # every worker imports the whole suite
 LONGEST = (
     "tests/sim/test_sim.py",
     "tests/sim/apps/test_random_runs.py",
+    "tests/sim/identity/test_random_runs.py",
     "tests/sim/turns/",
     "tests/sim/test_accidents.py",
     "tests/sim/rules/test_rule_runs.py",

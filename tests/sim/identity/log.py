@@ -1,0 +1,183 @@
+"""Every write of a run, and the earlier writes that its user saw and replaced.
+
+A write is *required* if a user chose its value: it must survive until a user replaces it, and what it replaced must
+stay away. Any other is *optional*: its value may be shown or lost, and what it replaced may return.
+
+Most values are written once, so the value that a user overwrites names one write. A null, a reference or a cell of an
+equal row can have several. The user *may* then have replaced any of them, and has *certainly* replaced those that the
+device made itself or had synced.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+
+from sim.identity.cells import DELETED, Cell, File, Parent, Place
+
+
+@dataclass(eq=False)
+class Write:
+    device: str
+    step: int
+    syncs: int  # how often `wait` had succeeded on every device
+    cell: Cell
+    is_required: bool = False
+    place: Place | None = None  # which tells the copies of a doubled row apart
+    maybe_replaced_by: list[Write] = field(default_factory=list)
+    replaced_by: list[Write] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        return f"{self.cell} ({self.device}, step {self.step})"
+
+    def successors(self) -> set[Write]:
+        """Return the writes that have replaced this one, directly or not."""
+        found, new = set[Write](), {self}
+        while new := {later for each in new for later in each.maybe_replaced_by} - found:
+            found |= new
+        return found
+
+
+@dataclass
+class Intent:
+    """What a transaction meant, where the file does not tell."""
+
+    rewritten: set[int] = field(default_factory=set)  # the rows that it deleted and inserted again
+    unseen: set[int] = field(default_factory=set)  # the rows that it hit only because sync had moved another away
+    meant: list[Cell] = field(default_factory=list)  # the references that it made with such an id
+
+
+class Log:
+    def __init__(self) -> None:
+        self.step, self.syncs = -1, 0
+        self.writes: list[Write] = []
+        self.copies = Counter[int]()  # of each row, the most that a file has shown at once
+        self.inserts = Counter[int]()  # how often users have inserted each row
+        self._by_cell = defaultdict[tuple[int, str], list[Write]](list)
+        self._destroyed: set[str] = set()  # the devices that have lost a disk since the last sync
+        self._overwritten = defaultdict[str, set[Cell]](set)  # by each device since the last sync
+
+    def behind(self, cell: Cell, file: File) -> list[Write]:
+        """Return the writes that a file may show as this cell."""
+        return [each for each in self._by_cell[cell.tag, cell.column] if cell in self._readings(each, file)]
+
+    def is_shown(self, write: Write, file: File) -> bool:
+        return any(cell in file.cells for cell in self._readings(write, file))
+
+    def _readings(self, write: Write, file: File) -> list[Cell]:
+        """Return how a file may show a write. Deleting a parent clears a reference, even if a copy of it remains."""
+        readings = [file.reading(write.cell)]
+        if isinstance(parent := write.cell.value, Parent):
+            deletes = (each for each in self._by_cell[parent.tag, "tag"] if each.cell.value == DELETED)
+            if any(each.syncs >= write.syncs for each in deletes):
+                readings.append(write.cell._replace(value=None))
+        return readings
+
+    def has(self, cell: Cell) -> bool:
+        return any(each.cell == cell for each in self._by_cell[cell.tag, cell.column])
+
+    def is_replaced_in_every_copy(self, write: Write) -> bool:
+        places = {each.place for each in write.replaced_by if each.is_required}
+        return len(places) >= max(self.copies[write.cell.tag], 1)
+
+    def sets_back(self, device: str, before: File, after: File) -> bool:
+        """Return whether a transaction restores a value that its device has overwritten since the last sync."""
+        return not self._overwritten[device].isdisjoint(after.cells - before.cells)
+
+    def record_transaction(self, device: str, before: File, after: File, intent: Intent) -> None:
+        self.inserts += after.copies - before.copies
+        for write, seen in list(self._differences(device, before, after)):
+            # A write to the wrong row need not survive, and what it overwrites there must.
+            write.is_required = not intent.unseen and _is_chosen(write, seen, before, after)
+            self._add(write, None if write.cell.tag in intent.unseen else seen, before)
+        for cell in list(self._implied(before, after, intent)):
+            self._add(Write(device, self.step, self.syncs, cell))
+        for meant in intent.meant:
+            for write in self._by_cell[meant.tag, meant.column]:
+                write.is_required = False
+            self._add(Write(device, self.step, self.syncs, meant, is_required=True))
+
+    def record_command(
+        self, device: str, before: File, after: File, *, chosen: Collection[Cell], touched: Iterable[Cell]
+    ) -> None:
+        """Record a choice or an undo. `touched` has the cells that it may have written without changing the file.
+
+        A file does not tell whether a command wrote a value, or only uncovered or hid it. The two differ if another
+        device has written to the row meanwhile, so a `chosen` value is required only if none has.
+        """
+        busy = {each.cell.tag for each in self.writes if each.syncs == self.syncs and each.device != device}
+        for write, seen in list(self._differences(device, before, after)):
+            write.is_required = write.cell in chosen and write.cell.tag not in busy
+            self._add(write, seen, before)
+        for cell in touched:
+            self._add(Write(device, self.step, self.syncs, cell))
+
+    def reject(self, cells: Iterable[Cell]) -> None:
+        """Record that a user has seen these cells in a conflict, and decided against them."""
+        for cell in cells:
+            for write in self._by_cell[cell.tag, cell.column]:
+                write.is_required &= write.cell != cell
+
+    def record_lost_disk(self, device: str, surviving: Collection[File]) -> None:
+        self._destroyed.add(device)
+        for write in self.writes:
+            if write.device in self._destroyed and write.syncs == self.syncs:
+                write.is_required &= any(write.cell in file.cells for file in surviving)
+
+    def record_sync(self) -> None:
+        self.syncs += 1
+        self._destroyed.clear()
+        self._overwritten.clear()
+
+    def _differences(self, device: str, before: File, after: File) -> Iterator[tuple[Write, Cell | None]]:
+        """Yield a write for each cell that has changed, with the cell that its user saw there."""
+        old, new = _only_in(before, after), _only_in(after, before)
+        for address in old | new:
+            seen, place = old.get(address, (None, None))
+            cell, _ = new.get(address, (Cell(*address, DELETED), None))
+            yield Write(device, self.step, self.syncs, cell, place=place), seen
+
+    def _implied(self, before: File, after: File, intent: Intent) -> Iterator[Cell]:
+        """Yield the cells that a transaction has written or kept, although its difference lacks them."""
+        for cell in after.cells & before.cells:
+            has_parent_again = not self.behind(cell, after)  # it is null until the node shows that
+            if cell.tag in intent.rewritten or has_parent_again:
+                yield cell
+        for cell, target in after.dangling():
+            if parent := before.tag_at(target):  # the reference may be as new as the parent's delete
+                yield cell._replace(value=Parent(parent))
+
+    def _add(self, write: Write, seen: Cell | None = None, file: File | None = None) -> None:
+        candidates = self.behind(seen, file) if seen and file else []
+        for each in candidates:
+            each.maybe_replaced_by.append(write)
+            if len(candidates) == 1 or each.syncs < self.syncs or each.device == write.device:
+                each.replaced_by.append(write)
+        if seen:
+            self._overwritten[write.device].add(seen)
+        self.writes.append(write)
+        self._by_cell[write.cell.tag, write.cell.column].append(write)
+
+
+def _only_in(file: File, other: File) -> dict[tuple[int, str], tuple[Cell, Place]]:
+    """Return the cells that one file has more often than another, and their places, by tag and column."""
+    extra, found = file.cells - other.cells, {}
+    for place in file.by_place:
+        unchanged = other.cells_at(place) if place in other.by_place else ()
+        for cell in file.cells_at(place):
+            if cell in extra and cell not in unchanged:
+                found[cell.tag, cell.column] = (cell, place)
+    return found
+
+
+def _is_chosen(write: Write, seen: Cell | None, before: File, after: File) -> bool:
+    """Return whether the user chose a value, unlike an insert's null or a reference whose parent came or went."""
+    if seen is None:
+        return write.cell.value is not None
+    if write.cell.value == DELETED:
+        return True
+    has_lost_parent = isinstance(seen.value, Parent) and after.copies[seen.value.tag] < before.copies[seen.value.tag]
+    was, now = before.by_place[write.place], after.by_place.get(write.place)
+    is_untouched = now is not None and was.get(seen.column) == now.get(seen.column)
+    return not (has_lost_parent or is_untouched)

@@ -1,0 +1,235 @@
+"""The application on each device. Whatever its user does goes into the log, and the checks run on what it shows."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
+from contextlib import asynccontextmanager, closing, suppress
+from functools import partial
+from pathlib import Path
+
+from meshnode.api.views.conflicts import ConflictView, SideView
+from sim.apps.cluster import Cluster, Failed, Finding, describe
+from sim.apps.device import Device
+from sim.apps.plan import Plan
+from sim.apps.program import Program
+from sim.apps.sandbox import Sandbox
+from sim.apps.schema import columns_of, version_of
+from sim.identity import checks, rates
+from sim.identity.cells import DELETED, Cell, File, Places, Rows, place_of
+from sim.identity.log import Intent, Log
+from sim.identity.schema import NUMBERED
+from sim.identity.workload import Memory
+
+MAX_CONFLICTS = 1000  # that `conflicts` returns
+
+Work = Callable[[sqlite3.Connection], tuple[list[str], Intent]]  # runs statements, and returns their text
+
+
+class Mesh(Cluster):
+    def __init__(self, plan: Plan, sandbox: Sandbox, folder: Path, tell: Callable[[str], None] | None) -> None:
+        super().__init__(plan, sandbox, folder, tell)
+        self.schema = plan.schema
+        self.log, self.places, self.memory = Log(), Places(), Memory()
+        self.plain = Counter[Cell]()  # what one file would hold if it had had every transaction in turn
+        self.sole_listers: set[Device] = set()  # at the last sync, each listed a conflict that another did not
+        self._judged: set[str] = set()  # the conflicts that have been counted
+        sandbox.on_written = self._on_written
+
+    @property
+    def step(self) -> int:
+        return self.log.step
+
+    # --- The application
+
+    def create_file(self, device: Device) -> None:
+        with device.connect() as db:
+            if not columns_of(db, "lists"):
+                db.executescript(self.schema.sql)
+
+    async def _install(self, device: Device, release: int) -> None:
+        profile = None
+        if self.has("dense_ids"):
+            profile = self.folder / "profile.toml"
+            profile.write_text("\n".join(f'tables.{table}.ids = "dense"' for table in NUMBERED))
+        if self.has("database"):
+            device.program = Program(self, device, self.schema.sql, profile, release)
+            device.after_stop = self.close_windows
+            await device.program.start()
+        else:
+            self.create_file(device)
+            await device.adopt(profile)
+        device.mark_installed()
+
+    async def reopen(self, device: Device) -> None:
+        """Start a device that another process has installed and paired."""
+        await device.start()
+        if self.has("database"):
+            await self._install(device, self.version(device))
+        self._add_member(device)
+
+    def close_windows(self, device: Device) -> None:
+        self.memory.windows.pop(device.name, None)
+
+    def version(self, device: Device) -> int:
+        with device.connect() as db:
+            return version_of(db)
+
+    def run_migration(self, device: Device, db: sqlite3.Connection) -> None:
+        """Run the next migration. It changes no cell, so there is nothing to log."""
+        db.executescript(script := self.schema.migration(db))
+        self.did(device, "migrates", script.split("; ")[1][:50])
+
+    # --- Reading
+
+    def file(self, device: Device) -> File:
+        with device.connect() as db:
+            return self._see(device, File(db))
+
+    def rows(self, device: Device) -> Rows:
+        return self.file(device).rows
+
+    async def conflicts(self, device: Device) -> list[ConflictView]:
+        conflicts = await device.node.conflicts(limit=MAX_CONFLICTS)
+        self.places.see_conflicts(conflicts)
+        return conflicts
+
+    def _on_written(self, path: Path) -> None:
+        for device in (each for each in self.devices if each.file == path):
+            # The file may be locked, or have no tables yet.
+            with suppress(sqlite3.OperationalError), closing(sqlite3.connect(path, timeout=0)) as db:
+                db.execute("BEGIN")
+                self._see(device, File(db))
+
+    def _see(self, device: Device, file: File) -> File:
+        """Take note of what a file shows. This happens after every commit of a node."""
+        self.places.see_file(file)
+        self.log.copies |= file.copies
+        self.judge(device, checks.values_were_written, self.log, file)
+        return file
+
+    # --- Writing
+
+    async def write(self, device: Device, work: Work) -> None:
+        await device.transact(partial(self._transact, device, work), foreign_keys=not self.has("dangling"))
+
+    async def execute(self, device: Device, *statements: str, intent: Intent | None = None) -> None:
+        """Run the statements of a written history as one transaction."""
+
+        def work(db: sqlite3.Connection) -> tuple[list[str], Intent]:
+            for statement in statements:
+                db.execute(statement)
+            return list(statements), intent or Intent()
+
+        self.log.step += 1
+        await self.write(device, work)
+
+    def _transact(self, device: Device, work: Work, db: sqlite3.Connection) -> None:
+        db.execute("PRAGMA defer_foreign_keys = ON")
+        before = self._see(device, File(db))
+        statements, intent = work(db)
+        after = File(db)
+        is_invalid = not self.has("dangling") and db.execute("PRAGMA foreign_key_check").fetchone()
+        # A node may read A, B, A as no change, so the last A could not be required.
+        if is_invalid or not statements or self.log.sets_back(device.name, before, after):
+            db.execute("ROLLBACK")
+            return
+        db.execute("COMMIT")
+        self.log.record_transaction(device.name, before, after, intent)
+        self._record_in_plain_file(before, after)
+        self.did(device, "writes", "; ".join(statements))
+        self._see(device, after)
+
+    def _record_in_plain_file(self, before: File, after: File) -> None:
+        self.plain += after.cells - before.cells
+        self.plain -= before.cells - after.cells
+
+    async def choose(self, device: Device, conflict: ConflictView, side: SideView) -> None:
+        """Resolve a conflict in favor of one side. The device must be isolated."""
+        listed = await self.conflicts(device)
+        chosen = self.places.on_side(conflict, side)
+        # Choosing a cell's value decides against all the others that are listed for that cell.
+        subject = (conflict.table, conflict.key, conflict.column)
+        rivals = [each for each in listed if each.column and (each.table, each.key, each.column) == subject]
+        contested = self.places.offered([conflict, *rivals])
+        async with self.command(device, chosen, contested):
+            await device.node.resolve_conflict(conflict.id, prefer=side.site)
+            self.log.reject(contested - chosen)
+            self.did(device, "chooses", f"{side.name} in the {describe(conflict)}")
+        offered = self.places.offered(await self.conflicts(device))
+        self.judge(device, checks.choice_is_shown, self.log, chosen, self.file(device), offered)
+
+    @asynccontextmanager
+    async def command(
+        self, device: Device, chosen: Collection[Cell] = (), contested: Collection[Cell] = ()
+    ) -> AsyncIterator[None]:
+        """Log what the block does on an isolated device as its user's writes."""
+        before, listed = self.file(device), self.places.offered(await self.conflicts(device))
+        yield
+        await device.flush()
+        after, hidden = self.file(device), self.places.offered(await self.conflicts(device)) - listed
+        # A choice confirms what the file still shows, unless that is a row which it should have deleted.
+        deleted = {cell[:2] for cell in chosen if (cell.column, cell.value) == ("tag", DELETED)}
+        addresses = {cell[:2] for cell in contested} - deleted
+        kept = [cell for cell in after.cells & before.cells if cell[:2] in addresses]
+        restored = sorted((cell for cell in hidden if self.log.has(cell)), key=str)
+        self.log.record_command(device.name, before, after, chosen=chosen, touched=[*kept, *restored])
+        self._record_in_plain_file(before, after)
+
+    # --- Checking
+
+    def judge(self, device: Device, check: Callable[..., Iterator[str]], *arguments: object, **options: object) -> None:
+        for text in check(*arguments, **options):
+            if (finding := Finding(f"on {device.name}, {text}", check.__name__)) not in self.findings:
+                self.report(finding)
+
+    async def check(self) -> None:
+        """Wait until the devices have synced, and run the checks. Raises Failed at any finding."""
+        timeout, first = await self.wait(), self.members[0]
+        for device in self.members:
+            with device.connect() as db:
+                difference = self.difference([first, device])
+                self.judge(device, checks.files_agree, timeout, difference, db, foreign_keys=not self.has("dangling"))
+        listed = {device: await self.conflicts(device) for device in self.members}
+        conflicts = [each for device in listed for each in listed[device]]
+        self._trace_state(first, listed)
+        self.stop_if_failed()
+        file, offered = self.file(first), self.places.offered(conflicts)
+        self.judge(first, checks.nothing_is_lost, self.log, file, offered)
+        self.judge(first, checks.nothing_returns, self.log, file, offered)
+        if self.has("turns"):
+            self.judge(first, checks.turns_equal_a_plain_file, self.plain, file, list(map(describe, conflicts)))
+        self.stop_if_failed()
+        self._count(conflicts)
+        self.log.record_sync()
+        everywhere = set.intersection(*({each.id for each in listed[device]} for device in listed))
+        self.sole_listers = {device for device in listed if any(each.id not in everywhere for each in listed[device])}
+        self.synced_ms = self.now_ms
+
+    def stop_if_failed(self) -> None:
+        if self.findings:
+            raise Failed
+
+    def _count(self, conflicts: Iterable[ConflictView]) -> None:
+        for conflict in conflicts:
+            if conflict.id not in self._judged:
+                self._judged.add(conflict.id)
+                self.happened["conflicts"] += 1
+                if rates.is_needless(self.log, conflict, self.places.offered([conflict])):
+                    self.happened[rates.NEEDLESS] += 1
+                    self.note(f"needless: {describe(conflict)}")
+        self.happened[rates.DOUBLED] = rates.doubled_rows(self.log)
+
+    def _trace_state(self, device: Device, listed: dict[Device, list[ConflictView]]) -> None:
+        if not self.is_traced:
+            return
+        for table, rows in self.rows(device).items():
+            self.note(f"{table}: " + ", ".join(f"{list(place_of(table, row).key)} is {row['tag']}" for row in rows))
+        listers = defaultdict[str, list[str]](list)
+        descriptions = {each.id: describe(each) for conflicts in listed.values() for each in conflicts}
+        for lister, conflicts in listed.items():
+            for each in conflicts:
+                listers[each.id].append(lister.name)
+        for conflict, names in listers.items():
+            self.note(f"listed on {', '.join(names)}: {descriptions[conflict]}")
