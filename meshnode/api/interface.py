@@ -597,8 +597,8 @@ class Operations:
         For a conflict about one column, pass `value` instead of `prefer` to write your own, which may be null.
 
         `conflict_id` may also be a content ID. Between origins, this prefers that device's version to all current ones,
-        on this device only, and changes no row. Raises UsageError if that device has no value in the conflict, or if
-        the conflict is closed.
+        on this device only, and changes no row. Raises UsageError if that device has no value in the conflict, if
+        the conflict is closed, or if the choice would hide, merge or overwrite another row.
 
         Use `settle_conflicts` instead, except to choose between origins by a content ID.
         """

@@ -8,7 +8,8 @@ from __future__ import annotations
 from meshnode.app_files.adoption.authoring import cycles, merged_rows
 from meshnode.app_files.adoption.authoring.row_changes import create_row
 from meshnode.app_files.adoption.authoring.user_views import unseen_by_user
-from meshnode.app_files.adoption.repairing import moves, renumbering, repairs
+from meshnode.app_files.adoption.repairing import moves, repairs
+from meshnode.app_files.adoption.repairing.renumbering import next_free_number
 from meshnode.app_files.adoption.repairing.repairs import (
     MissingValuesError,
     last_valid_version,
@@ -22,6 +23,7 @@ from meshnode.app_files.adoption.row_identity.key_changes import trace as trace_
 from meshnode.app_files.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
 from meshnode.app_files.adoption.showing import unconverted, unique_choices
 from meshnode.app_files.adoption.showing.affected_rows import missing_parents
+from meshnode.app_files.adoption.showing.forecast import PlannedRow, forecast, is_independent, remember
 from meshnode.app_files.adoption.showing.unique_choices import free_values
 from meshnode.app_files.adoption.state import base_rows, file_conflicts, store_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden, Role
@@ -47,15 +49,20 @@ from meshnode.store.tables.queries import key_of
 
 __all__ = [
     "MissingValuesError",
+    "PlannedRow",
     "changes_for",
     "close",
     "dropped_values",
     "fails_checks",
+    "forecast",
     "free_values",
+    "is_independent",
     "keep_former_values",
     "last_valid_version",
     "mark_key_change",
+    "next_free_number",
     "outdated_copies",
+    "remember",
     "renumbered",
     "require_column",
     "require_migrated",
@@ -95,7 +102,7 @@ def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool)
 
 def _show_hidden_row(workspace: Workspace, table: BoundTable, conflict: Conflict, base: BaseRow) -> list[LocalChange]:
     row, kind = conflict.row, conflict.detail.kind
-    if new_number := renumbering.next_free_number(workspace, table, base):  # the profile has a rule for this clash
+    if new_number := next_free_number(workspace, table, base):  # the profile has a rule for this clash
         return _move(workspace, {row: new_number})
     if kind == Hidden.SAME_ID:
         return _renumber(workspace, table, row)
@@ -177,7 +184,7 @@ def share_choice(workspace: Workspace, conflict: Conflict, *, prefer_first: bool
 def renumbered(workspace: Workspace, row: RowId) -> Values:
     """Return the column and new number that a profile's `renumber` rule would give a hidden row, or else `{}`."""
     base = base_rows.get(workspace.tx, row)
-    return {} if base is None else renumbering.next_free_number(workspace, workspace.tables[row.table_no], base)
+    return {} if base is None else next_free_number(workspace, workspace.tables[row.table_no], base)
 
 
 def fails_checks(workspace: Workspace, row: RowId) -> bool:

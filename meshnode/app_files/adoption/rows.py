@@ -1,6 +1,6 @@
 """What other packages may read about the rows of adopted files. `state` defines the terms."""
 
-from meshnode.app_files.adoption.state.base_rows import BaseRow, Role, linked
+from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden, Role, linked
 from meshnode.app_files.adoption.state.base_rows import get as base_of
 from meshnode.app_files.adoption.state.base_rows import page as base_page
 from meshnode.app_files.adoption.state.base_rows import read as read_base
@@ -13,6 +13,7 @@ __all__ = [
     "BaseRow",
     "Binding",
     "BoundTable",
+    "Hidden",
     "Role",
     "StoreRow",
     "Workspace",

@@ -1,9 +1,10 @@
 """Listing and resolving conflicts. `engine.conflicts` detects them.
 
 `conflict_queries` lists conflicts, `causes` and `grouping` sort them into cards, `card_count` counts those, and
-`cards` explains one. `service` takes a decision, whose writes `plans` works out. `write_backs` merges the edits that a
-merge rule covers, and `ruled_cell` explains and decides those that it leaves. `counting` adds up the changes of a
-number. `adoption` defines the terms for adopted files.
+`cards` explains one. `service` takes a decision, whose writes `plans` works out. `side_effects` and `reused_keys`
+refuse one that would harm another row. `write_backs` merges the edits that a merge rule covers, and `ruled_cell`
+explains and decides those that it leaves. `counting` adds up the changes of a number. `adoption` defines the terms for
+adopted files.
 
 - An *entry* is a `Conflict` in `engine.conflicts.conflict_store`.
 - An *origin* is the device that wrote a row, in a table whose key includes that (protocol §5.11). Conflicts between

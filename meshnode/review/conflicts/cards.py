@@ -258,7 +258,7 @@ class Card:
         plan.check_constraints()
         if option.cascades:
             plan.delete_descendants()
-        plan.check_triggers()
+        plan.check_effects()
         needs_write = plan.changes or option.name == VALUE  # a preview does not have the user's value yet
         if needs_write and not may_write(self._scope.context):
             raise UsageError("this device may not write to the mesh now")
@@ -276,9 +276,15 @@ class Card:
 
     def _consequences(self, plan: Plan) -> Iterator[str]:
         """Say what a plan does to rows that the choice does not mention."""
+        if self._lead.kind in (Kind.CELL, Kind.DELETE, Kind.ORPHAN):
+            yield from self._further_writes(plan)
+        if plan.side_effects is not None and (workspace := self._scope.workspace):
+            # The choices between two rows with one unique value say what becomes of the shown one and its children.
+            rivals = [self._lead.rival] if self._lead.kind is Kind.UNIQUE else []
+            yield from plan.side_effects.sentences({*rivals, *shown_descendants(workspace, rivals)})
+
+    def _further_writes(self, plan: Plan) -> Iterator[str]:
         phrases, kind = self._causes.phrases, self._lead.kind
-        if kind not in (Kind.CELL, Kind.DELETE, Kind.ORPHAN):
-            return
         if plan.keeps_edits:
             yield "Also keeps the other edits that are later, or do not overlap this version. The rest are lost whole."
         # A choice about a cell does not say that it may restore the row. The others name all of the group's rows.
@@ -292,10 +298,6 @@ class Card:
             yield f"Cannot restore {phrases(plan.left_deleted)}."
         if deleted := [row for row in plan.deleted if row not in mentioned]:
             yield f"Also deletes what belongs to it: {phrases(deleted)}."
-        if kind is Kind.DELETE and (orphaned := plan.orphaned):
-            yield f"Your application cannot show {phrases(orphaned)} without it, which is a new conflict."
-        if rivals := plan.rivals(self._group.row):
-            yield f"It then has the same unique value as {phrases(rivals)}, which is a new conflict."
 
     # --- The choices of each kind
 

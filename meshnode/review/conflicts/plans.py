@@ -1,14 +1,15 @@
 """Work out the writes that a decision takes, without signing them, and then carry it out.
 
 The same plan previews a choice for the user and resolves the conflict, so a choice that is offered does what it says.
-Creating a `Plan` only reads, in three steps:
+Creating a `Plan` only reads, in four steps:
 
 1. Each pick becomes the writes that give its row the chosen side.
 2. A row that comes back from a delete brings its deleted parents, and the children that were deleted with it.
 3. A value of the user's own is checked against the file's constraints.
+4. A choice is refused if its key has gone to another row (`reused_keys`).
 
-`carry_out` then closes the conflicts and signs all writes as one changeset. Each event names the conflicts that it
-settles, so that other devices close them too.
+`check_effects` refuses what would hide or merge rows (`side_effects`). `carry_out` then closes the conflicts and signs
+all writes as one changeset. Each event names the conflicts that it settles, so that other devices close them too.
 
 Steps 2 and 3 need an adopted file, which has the foreign keys and constraints. Suppose that in such a file `desk`
 deletes a list with its tasks Milk and Tea, while `lap` renames Milk to Oat milk:
@@ -24,12 +25,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, cached_property
 from itertools import chain
 from typing import Any, NamedTuple
 
 from meshnode.api.views.common import Values
 from meshnode.app_files.adoption import resolution as file_resolution
+from meshnode.app_files.adoption.resolution import PlannedRow
 from meshnode.app_files.adoption.rows import (
     BaseRow,
     BoundTable,
@@ -55,8 +57,9 @@ from meshnode.model.conflict import Kind, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
 from meshnode.model.tokens import is_reference_of
-from meshnode.review.conflicts import moved_edits, resolution, ruled_cell, versions
+from meshnode.review.conflicts import moved_edits, resolution, reused_keys, ruled_cell, versions
 from meshnode.review.conflicts.causes import Causes
+from meshnode.review.conflicts.side_effects import SideEffects
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.counted_columns import CountedColumns
@@ -86,21 +89,24 @@ class Scope(NamedTuple):
     file_problem: str = ""  # why there is no workspace
 
 
-def needs_file(context: Context, tx: Tx, entry: Conflict, *, own_value: bool) -> bool:
-    """Return whether only an adopted file can tell how to carry out a decision, or check the user's own value."""
+def needs_file(context: Context, tx: Tx, pick: Pick) -> bool:
+    """Return whether only an adopted file can tell how to carry out a decision, or what else it would change."""
+    entry, choice = pick
     if not entry.between_events:  # a file has recorded it, unless it is between origins
         return entry.kind is not Kind.ORIGIN
     if entry.row.table_no not in context.adopted:
         return False
     state = row_states.get(tx, *entry.row)
     # The user's value must pass the file's constraints, and a row that comes back may need its relatives.
-    if own_value or entry.column is None or (state is not None and state.tombstone is not None):
+    if isinstance(choice, dict) or entry.column is None or (state is not None and state.tombstone is not None):
         return True
     # A later write than both sides may not be in the file yet. The decision must not then replace it unseen.
     if (winner := state and state.columns.get(entry.column)) and all(winner != each.rank for each in entry.sides):
         base = base_of(tx, entry.row)
         if base is None or base.hidden or base.clocks.get(entry.column) != winner[:CLOCK_BYTES]:
             return True
+    if winner != choice.rank and not file_resolution.is_independent(tx, entry.row, frozenset([entry.column])):
+        return True
     # If a migration has converted or renamed the column, what to write depends on the file's version.
     table = context.tables.numbered(tx, entry.row.table_no)
     is_converted = entry.column in mesh_schema(context, tx).table(table.schema, table.name).rewritten_by
@@ -137,7 +143,8 @@ class Plan:
         self._undoes = defaultdict[RowId, dict[str, Ranges]](dict)  # the rejected edits, by row and column with a rule
         self.changes: dict[RowId, list[LocalChange]] = {}  # by row
         self.left_deleted: list[RowId] = []  # children whose values or other parents are missing
-        copies = [each for pick in picks for each in _for_duplicates(scope.causes.tx, pick)]
+        pairs = [(pick, each) for pick in picks for each in _for_duplicates(scope.causes.tx, pick)]
+        copies, self._duplicates = [each for _, each in pairs], {each.entry.row for pair in pairs for each in pair}
         picks = [*picks, *copies]
         self._scope, self._tx, self._picks = scope, scope.causes.tx, picks
         self._ordered: list[LocalChange] = []  # as they are signed; peers recognize a key change by this order
@@ -159,6 +166,7 @@ class Plan:
                 self._add(self._changes_for(pick))
             self._check_version(pick)
             self._check_column(pick)
+            self._check_key(pick)
         if scope.workspace is not None:
             self._add_relatives(scope.workspace)
         # A preview skips expensive searches for relatives, so the real plan may restore more rows.
@@ -176,11 +184,13 @@ class Plan:
     def deleted(self) -> list[RowId]:
         return [row for row, changes in self.changes.items() if changes[-1].columns is None and row not in self._moved]
 
-    @property
-    def orphaned(self) -> list[RowId]:
-        """The rows that the plan does not delete, but that a file would hide because it deletes an ancestor."""
-        workspace = self._scope.workspace
-        return [] if workspace is None else shown_descendants(workspace, self.deleted)
+    @cached_property
+    def side_effects(self) -> SideEffects | None:
+        """What the complete plan would hide or merge, or None if no adopted file is involved."""
+        if (workspace := self._scope.workspace) is None:
+            return None
+        kept = {entry.row for entry, choice in self._picks if entry.kind is Kind.ORPHAN and choice is entry.write}
+        return SideEffects(workspace, self._scope.causes, self._planned_rows(workspace), kept)
 
     def check_constraints(self) -> None:
         """Raise UsageError if the file would refuse a row with the chosen value."""
@@ -192,11 +202,16 @@ class Plan:
             table = workspace.tables[entry.row.table_no]
             if problem := table.checks.problem(self._planned_values(workspace, self._present(entry.row))):
                 raise UsageError(f"table {table.text!r} refuses this value: {problem}")
-            # A value that is meant to end a clash on a unique index must not start another.
-            if entry.kind is Kind.UNIQUE and (rivals := self.rivals(entry.row)):
-                raise UsageError(f"{self._scope.causes.phrase(rivals[0])} has this value already: choose another")
 
-    def check_triggers(self) -> None:
+    def check_effects(self) -> None:
+        """Raise UsageError if the complete plan would hide or merge rows, or leave a total wrong."""
+        if self.side_effects is not None:
+            is_swap = any(entry.kind is Kind.UNIQUE and choice is entry.sides[0] for entry, choice in self._picks)
+            is_own_value = any(isinstance(each.choice, dict) for each in self._picks)
+            self.side_effects.check(self._duplicates, is_swap=is_swap, is_own_value=is_own_value)
+        self._check_triggers()
+
+    def _check_triggers(self) -> None:
         """Raise UsageError if the plan deletes or restores a row without the total that its triggers keep.
 
         If both sides have fired the triggers, the total is a conflict of its own, and the user chooses it there.
@@ -218,15 +233,6 @@ class Plan:
         firings = skipped_triggers.firings_of(self._tx, table.schema, table.name)
         return any(each.is_fired_by_update(edited) for each in firings)
 
-    def rivals(self, row: RowId) -> list[RowId]:
-        """Return the other shown rows that would clash with this row's planned values on a unique index."""
-        workspace, row = self._scope.workspace, self._present(row)
-        if workspace is None or row not in self.changes or self.changes[row][-1].columns is None:
-            return []
-        claims = workspace.tables[row.table_no].checks.claims(self._planned_values(workspace, row))
-        holders = (each for claim in claims for each in linked(self._tx, row.table_no, claim, Role.HOLDER))
-        return [each for each in dict.fromkeys(holders) if each != row]
-
     def delete_descendants(self) -> None:
         """Also delete the shown rows whose foreign keys forbid them to outlive the deleted ones."""
         if (workspace := self._scope.workspace) is not None:
@@ -236,13 +242,14 @@ class Plan:
     def carry_out(self) -> Event | None:
         """Close the conflicts and sign the changes. Return the last event, or None if no row changes."""
         context, workspace, tx = self._scope.context, self._scope.workspace, self._tx
-        self.check_triggers()
+        self.check_effects()
         settled_ids, confirmations = self._close_conflicts()
         changes = [self._signable(each, settled_ids) for each in (*self._ordered, *confirmations)]
         if workspace is None:  # no adopted file is involved
             events = write_changes(context, tx, changes, changeset=True, checks_triggers=False) if changes else []
             event = events[-1] if events else None
         else:
+            file_resolution.remember(workspace, self._planned_rows(workspace))
             event = file_resolution.sign_now(workspace, changes)
             # If the user leaves one of two rows with a unique value hidden, no event says so. Publish that choice.
             for entry, choice in self._picks:
@@ -357,7 +364,7 @@ class Plan:
         entry, choice = pick
         context, _, workspace, file_problem = self._scope
         resolution.require_undecided(entry)
-        if workspace is None and needs_file(context, self._tx, entry, own_value=isinstance(choice, dict)):
+        if workspace is None and needs_file(context, self._tx, pick):
             raise UsageError(file_problem or "the row has just changed: try again")
         if pick.is_delete and (cells := self._discarding_cells(entry.row)) is not None:
             return self._write_cells(entry, cells) if cells else []
@@ -465,6 +472,16 @@ class Plan:
             if not (state and isinstance(choice, Side) and choice.rank == state.columns.get(entry.column)):
                 file_resolution.require_column(workspace, entry.row, entry.column)
 
+    def _check_key(self, pick: Pick) -> None:
+        """Raise UsageError if a pick would write to a row that has only taken over the key of the conflict's row."""
+        (entry, choice), (context, causes, workspace, _) = pick, self._scope
+        if not self._writes(entry) or (pick.is_delete and self._discarding_cells(entry.row) is not None):
+            return  # discarding an edit takes its values out of the new row
+        former_names = workspace.former_names(workspace.tables[entry.row.table_no]) if workspace else {}
+        # The user's own value is meant for the row of the later side.
+        side = choice if isinstance(choice, Side) else max(entry.sides, key=lambda each: each.rank)
+        reused_keys.check(context, causes, entry, side, former_names)
+
     def _add(self, changes: Iterable[LocalChange]) -> None:
         """Add the changes to rows that have none yet. Several conflicts may ask for one parent."""
         new = [(row, change) for change in changes if (row := self._row_of(change)) not in self.changes]
@@ -523,6 +540,15 @@ class Plan:
             return None
         return state.tombstone if not state.exists or conflict_store.hides_remainder(self._tx, row) else None
 
+    def _planned_rows(self, workspace: Workspace) -> dict[RowId, PlannedRow]:
+        planned = {}
+        for row, changes in self.changes.items():
+            stored = stored_row(self._tx, workspace.tables[row.table_no], row.key)
+            values = None if changes[-1].columns is None else self._planned_values(workspace, row)
+            is_created = stored is None or not stored.whole or changes[0].columns is None
+            planned[row] = PlannedRow(values, frozenset(self._written_cells(row)), is_created)
+        return planned
+
     def _planned_values(self, workspace: Workspace, row: RowId) -> Values:
         """Return the values that a row will have once the plan is carried out."""
         table = workspace.tables[row.table_no]
@@ -530,7 +556,7 @@ class Plan:
         values = {
             **workspace.implied_defaults(table),
             **(base.mesh_row if base else {}),
-            **(stored.values if stored else {}),
+            **(stored.values if stored else queries.key_of(row.key)),
         }
         for change in self.changes[row]:
             values.update(change.columns or {})

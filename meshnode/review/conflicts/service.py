@@ -75,10 +75,9 @@ class ConflictService:
         def find(context: Context, tx: Tx) -> tuple[Conflict, bytes | Values, bool]:
             """Return the conflict, the chosen site or cells, and whether an adopted file must carry that out."""
             entry = _find_conflict(tx, named.id.hex())
-            in_file = needs_file(context, tx, entry, own_value=prefer is None)
-            if prefer is None:
-                return entry, own_cells(entry, value), in_file
-            return entry, find_site(prefer, _sites(tx, context.membership, entry)), in_file
+            sites = _sites(tx, context.membership, entry)
+            choice = own_cells(entry, value) if prefer is None else find_site(prefer, sites)
+            return entry, choice, needs_file(context, tx, _pick(Causes(tx, context.membership), entry, choice))
 
         entry, choice, in_file = await self._runtime.storage.transact(find)
         if in_file:
@@ -217,9 +216,10 @@ class ConflictService:
         """Run a job on each card, and return the results in their order."""
 
         def run(indexes: list[int], scope: Scope) -> dict[int, T]:
-            if writes:
+            done = {at: job(card_for(scope, _reloaded(scope.causes.tx, cards[at]))) for at in indexes}
+            if any(isinstance(each, SettleReceipt) and each.settled for each in done.values()):
                 _end_undo(scope.context, cards[indexes[0]][0].row)
-            return {at: job(card_for(scope, _reloaded(scope.causes.tx, cards[at]))) for at in indexes}
+            return done
 
         batches, results = defaultdict(list), dict[int, T]()
         for at, (group, *others) in enumerate(cards):
@@ -284,9 +284,13 @@ def _reloaded(tx: Tx, groups: Sequence[Group]) -> list[Group]:
 def _resolve(scope: Scope, conflict_id: bytes, choice: bytes | Values) -> Event | None:
     """Resolve one conflict with a site's side or the user's own cells, and return the last event that it signs."""
     entry = _find_conflict(scope.causes.tx, conflict_id.hex())
-    pick = Pick(entry, choice if isinstance(choice, dict) else _side_of(scope.causes, entry, choice))
+    event = Plan(scope, [_pick(scope.causes, entry, choice)]).carry_out()
     _end_undo(scope.context, entry.row)
-    return Plan(scope, [pick]).carry_out()
+    return event
+
+
+def _pick(causes: Causes, entry: Conflict, choice: bytes | Values) -> Pick:
+    return Pick(entry, choice if isinstance(choice, dict) else _side_of(causes, entry, choice))
 
 
 def _end_undo(context: Context, row: RowId) -> None:

@@ -285,8 +285,8 @@ async def test_hidden_rows_are_listed_and_resolved_like_other_conflicts(tmp_path
             await apart("UPDATE t SET v = 'edited'", "DELETE FROM t")
             assert await synced("SELECT v FROM t") == [("of a",)]
             (lost,) = await a.conflicts()
-            await a.resolve_conflict(lost.id, prefer="a")
             shell(apps[0], "UPDATE t SET name = 'y'")
+            await a.resolve_conflict(lost.id, prefer="a")
             assert await synced("SELECT name, v FROM t ORDER BY 1") == [("x", "edited"), ("y", "of a")]
 
 

@@ -195,6 +195,24 @@ def test_a_decision_in_a_conflict_is_not_skipped(mesh, desk, db, tmp_path, decis
     assert_refuses(db, "conflict was decided")
 
 
+def test_a_refused_choice_leaves_the_last_step_to_undo(mesh, desk, db, tmp_path):
+    there = open_notes(mesh.add("lap"), tmp_path / "b.db")
+    mesh.wait_synced()
+    mesh.partition()
+    sql(db, RENAME)
+    signed(db)
+    sql(there, "UPDATE notes SET title = 'From lap' WHERE id = 1")
+    mesh.heal()
+    mesh.wait_synced()
+    sql(db, "INSERT INTO notes VALUES (3, 'Renamed')")
+    (conflict,) = desk.conflicts()
+    with pytest.raises(UsageError, match="change or delete the note “Renamed”"):
+        desk.resolve_conflict(conflict.id, prefer="desk")
+    assert not desk.settle_conflicts([conflict.id], prefer="desk")[0].settled
+    db.undo()
+    assert sql(db, "SELECT title FROM notes ORDER BY id") == [("From lap",), ("Two",)]
+
+
 def test_a_refused_step_is_not_skipped_and_another_device_s_row_keeps_its_parent(mesh, desk, tmp_path):
     schema = "CREATE TABLE notes (id INTEGER PRIMARY KEY, parent REFERENCES notes ON DELETE CASCADE)"
     here, there = (open_notes(node, tmp_path / f"{n}.db", schema, []) for n, node in enumerate((desk, mesh.add("lap"))))

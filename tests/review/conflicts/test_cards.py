@@ -212,7 +212,7 @@ async def test_a_row_missing_from_a_released_file_is_not_called_edited(tmp_path)
         assert "edit" not in repr(card)
 
 
-async def test_deleting_a_parent_names_the_children_that_it_would_hide(tmp_path):
+async def test_a_parent_is_not_deleted_while_that_would_hide_its_children(tmp_path):
     schema = """
         CREATE TABLE lists (id INTEGER PRIMARY KEY, name TEXT);
         CREATE TABLE tasks (
@@ -226,11 +226,16 @@ async def test_deleting_a_parent_names_the_children_that_it_would_hide(tmp_path)
         await k.apart(("DELETE FROM lists WHERE id = 2", "UPDATE lists SET name = 'Job' WHERE id = 2"))
         execute(k.paths[1], "INSERT INTO tasks VALUES (1, 'Call', 2, 1, 1), (2, 'Pay', 1, 2, 1), (3, 'Read', 1, 1, 2)")
         await k.sync()
-        effect = await k.choose("Job", "Delete it")
-        assert [name for name in ("Call", "Pay", "Read") if name in effect] == ["Call", "Pay"]
-        await k.sync()
-        assert k.agreed("SELECT name FROM tasks") == ["Read"]
-        assert len(await k.ids()) == 2
+        for name in ("Call", "Pay"):
+            (refused,) = await k.lap.settle_conflicts(await k.ids(), choice="delete")
+            assert f"would leave the task “{name}”" in refused.text
+            execute(k.paths[1], f"UPDATE tasks SET with_default = 1, required = 1 WHERE name = '{name}'")
+            await k.sync()
+        assert "clears the reference to a deleted or hidden row in the task “Read”" in await k.choose(
+            "Job", "Delete it"
+        )
+        await k.assert_settled()
+        assert k.agreed("SELECT name FROM tasks") == ["Call", "Pay", "Read"]
 
 
 async def test_edit_of_a_deleted_row_is_marked_in_a_column_that_was_null(tmp_path):

@@ -36,7 +36,7 @@ def decide(device, *, keep):
         entry = conflicts[0]
         first = entry.sides[0]
         is_first_kept = first.value["id"] == "b" if entry.kind is Kind.UNIQUE else first.is_write
-        device.resolve(entry, first=is_first_kept is keep)
+        device.resolve(entry, first=is_first_kept is keep, cascades=True)
 
 
 @pytest.mark.parametrize("keeps_first", [True, False])

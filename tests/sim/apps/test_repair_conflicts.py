@@ -48,10 +48,10 @@ def test_the_deleter_decides_about_a_parent_that_a_new_child_brought_back(side, 
         (conflict,) = await a.node.conflicts()
         assert [each.id for each in await b.node.conflicts()] == [conflict.id]
         async with mesh.deciding(a):
-            await a.node.resolve_conflict(conflict.id, prefer=getattr(conflict, side).site)
+            await a.node.settle_conflicts([conflict.id], prefer=getattr(conflict, side).site)
         await act(mesh, a, "sync")
         assert {row["tag"] for row in mesh.rows(b)["t1"]} == children
-        assert [each.kind for each in await b.node.conflicts()] == ([] if children else ["orphan"])
+        assert await b.node.conflicts() == []
 
     assert play(script).findings == []
 

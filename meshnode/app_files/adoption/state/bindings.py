@@ -104,6 +104,7 @@ class Binding(msgspec.Struct, frozen=True):
     unchecked_renames: dict[str, str] = {}  # traced while no base could show whether the values were converted too
     former_key: FormerKey | None = None
     only_grew: bool = False  # the scan is due only to `added` columns, which have no past and no constraint
+    independent: list[str] = []  # the columns that are in no unique index, unique rule or foreign key
 
     def filled_every_row(self, column: str) -> bool:
         """Return whether the migration that added a column is known to have given all rows one value."""
@@ -463,6 +464,7 @@ def _only_grew(table: AppTable, new: Binding, old: Binding) -> bool:
 
 def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
     """Return a binding for a table's present definition, with what an earlier one knows about its columns' past."""
+    related = table.claimed.union(*(each.columns for each in table.references))
     binding = Binding(
         table.name,
         _definition(table, table.columns),
@@ -472,6 +474,7 @@ def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
         local=[*table.local],
         key_stand_ins=table.uniques[0].stand_ins,
         roots={**table.paths.roots},
+        independent=[name for name in table.columns if name not in related],
     )
     if earlier is None:
         return binding

@@ -120,9 +120,12 @@ def has_edited_dropped(tx: Tx, table: BoundTable, stored: StoreRow, site: bytes)
 
 def claim_order(table: BoundTable, row: StoreRow) -> bytes:
     """Return the clock at which a row got its unique values, or empty bytes if its table does not need it."""
+    return row.newest(table.app.claimed)[:CLOCK_BYTES] if needs_claim_order(table) else b""
+
+
+def needs_claim_order(table: BoundTable) -> bool:
     # A token gives a row's age, which is enough if all other clashes merge into the older row.
-    is_needed = not table.token or any(each not in table.app.merges for each in table.app.uniques[1:])
-    return row.newest(table.app.claimed)[:CLOCK_BYTES] if is_needed else b""
+    return not table.token or any(each not in table.app.merges for each in table.app.uniques[1:])
 
 
 def author(tx: Tx, row: RowId) -> bytes:
