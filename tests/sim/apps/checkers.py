@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
@@ -27,6 +28,7 @@ from sim.apps.schema import CONVERSION, columns_of
 from sim.chance import Chance
 from sim.watch import EXCUSE
 
+_HARMS_ANOTHER_ROW: Final = re.compile("this choice would (hide|merge|leave) |its key has since been used for ")
 RETENTION: Final = ("compaction", "eviction", "history_days")
 FEW_CONFLICTS: Final = 5  # of more, only a sample is resolved, because each side costs a restart
 CONTENT_WAIT_S: Final = 5
@@ -594,7 +596,7 @@ async def restart_signs_nothing(state: State) -> Findings:
 
 
 async def conflicts_resolve(state: State) -> Findings:
-    """Each side of an open conflict has its content, and choosing either side has its effect."""
+    """Each side of an open conflict has its content, and choosing it has its effect or is cleanly refused."""
     listed = [(device, conflict) for device in state.mesh.members for conflict in state.open_conflicts(device)]
     for device, conflict in listed:
         for side in (each for each in (conflict.ours, conflict.theirs) if not each.kept):
@@ -611,6 +613,7 @@ async def conflicts_resolve(state: State) -> Findings:
             async with device.undone():
                 await device.stop()  # a peer that was cut off while sending would keep new conflicts unlisted
                 await device.start()
+                before = state.mesh.rows(device)
                 try:
                     missing = await _choose(state, device, conflict, side)
                 except MeshError as error:
@@ -618,11 +621,21 @@ async def conflicts_resolve(state: State) -> Findings:
                         state.excuse("the parent's conflict comes first")
                     elif "knows no former parent" in str(error) and await _ends_by_moving(device, conflict, side):
                         state.excuse("the user must choose the parent")
+                    elif _HARMS_ANOTHER_ROW.search(str(error)) and await _is_unchanged(
+                        state.mesh, device, conflict, before
+                    ):
+                        state.mesh.happened["choices refused"] += 1
                     else:
                         yield Finding(f"{text}: {error}")
                 else:
                     for write in missing[:1]:
                         yield Finding(f"{text}: the file does not show {write}")
+
+
+async def _is_unchanged(mesh: Mesh, device: Device, conflict: ConflictView, before: Rows) -> bool:
+    """Return whether a refused choice has left the file as it was, and its conflict open."""
+    await device.flush()
+    return mesh.rows(device) == before and any(each.id == conflict.id for each in await mesh.conflicts(device))
 
 
 async def _ends_by_moving(device: Device, cycle: ConflictView, kept: SideView) -> bool:
