@@ -282,9 +282,8 @@ async def compact(mesh: Mesh, device: Device, _chance: Chance) -> None:
 
 
 async def evict(mesh: Mesh, device: Device, chance: Chance) -> None:
-    """Evict what every device had at the last `wait`. All of it goes only if no device can need it again."""
-    may_be_needed = any(map(mesh.has, ("backups", "repair", "late_join")))
-    table, everything = chance.pick(mesh.schema.synced), chance.hit(0.4) and not may_be_needed
+    """Evict what every device had at the last `wait`."""
+    table = chance.pick(mesh.schema.synced)
     await device.start()
     if mesh.synced_ms < mesh.horizon_ms:
         return  # a horizon cannot be lowered
@@ -292,9 +291,8 @@ async def evict(mesh: Mesh, device: Device, chance: Chance) -> None:
         return  # nor can it be in the device's future
     mesh.horizon_ms = mesh.synced_ms
     with suppress(NotFoundError):  # a restored node may not know the table yet
-        await device.node.evict(table, before_ms=mesh.synced_ms, everything=everything)
-        device.evicted.update([table] if everything else [])
-        mesh.did(device, "evicts all" if everything else "evicts", table)
+        await device.node.evict(table, before_ms=mesh.synced_ms)
+        mesh.did(device, "evicts", table)
 
 
 # --- Backups, repair and release

@@ -416,24 +416,15 @@ def _insert(db: sqlite3.Connection, table: str, row: dict[str, object]) -> bool:
 async def same_conflicts(state: State) -> Findings:
     """Every device lists the same conflicts."""
     listed = {device: {each.id: each for each in state.open_conflicts(device)} for device in state.mesh.members}
-    # These depend on what one file held earlier, which no remaining event records.
-    per_file = ("value", "cycle") if state.mesh.has("eviction") else ("value",)
     for one, other in permutations(listed, 2):
         for each in listed[one].values():
-            if each.kind in per_file or each.id in listed[other]:
+            # A `value` depends on what one file held earlier, which no event records.
+            if each.kind == "value" or each.id in listed[other]:
                 continue
             if _is_needless_by_dropped_history(state, each, other):
                 state.excuse("only the whole history shows that a migration's result was deleted knowingly")
-            elif _has_evicted_side(state, each, other):
-                state.excuse("a device that has evicted a write cannot find its conflicts")
             else:
                 yield Finding(f"{other.name} does not list {one.name}'s {describe(each)}")
-
-
-def _has_evicted_side(state: State, conflict: ConflictView, other: Device) -> bool:
-    """Return whether `evict --all` has taken one of a conflict's writes from a device (docs/reference/conflicts.md)."""
-    earliest_ms = min(side.hlc[0] for side in (conflict.ours, conflict.theirs))
-    return conflict.kind == "write" and conflict.table in other.evicted and earliest_ms < state.mesh.horizon_ms
 
 
 def _is_needless_by_dropped_history(state: State, conflict: ConflictView, other: Device) -> bool:

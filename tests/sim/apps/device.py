@@ -37,7 +37,6 @@ class Device:
         self.backup = folder / f"{self.name}.backup"
         self.file_copy = b""  # the application's own backup
         self.backup_step = -1
-        self.evicted: set[str] = set()  # the tables in which it has dropped even current events
         self.has_synced_events = False  # its store has all that the members had at the last `wait`
         self.is_running = self.is_released = self.is_isolated = self.is_full = self.is_reader = False
         self.node: Node

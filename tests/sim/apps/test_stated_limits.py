@@ -217,33 +217,6 @@ def test_a_restored_node_may_take_a_reused_id_with_alike_values_for_an_edit():
         assert "nothing_lost" in play(script, "backups").failed
 
 
-def edit_of_an_old_copy_around_a_full_eviction(*, records_eviction):
-    async def script(mesh):
-        a, b = mesh.members
-        await mesh.execute(a, "INSERT INTO t0 (id, a) VALUES ('k', 'v1')")
-        await act(mesh, b, "sync", "copy_file")
-        await mesh.execute(a, "INSERT INTO t1 (id) VALUES ('l')")
-        await act(mesh, b, "sync", "put_file_back")
-        await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
-        await asyncio.sleep(0.3)
-        mesh.horizon_ms = mesh.synced_ms
-        await b.node.evict("t0", before_ms=mesh.synced_ms, everything=True)
-        b.evicted.update(["t0"] if records_eviction else [])
-        await act(mesh, b, "sync")
-        await mesh.execute(b, "UPDATE t0 SET a = 'v4'")
-        await act(mesh, b, "sync")
-
-    schema = Schema([Table("text", ("t0", "t0"))] * 2, [], profile=Profile(when_closed=True))  # so signing waits
-    return play(script, "file_backups", "eviction", "profile", schema=schema)
-
-
-def test_only_a_device_that_has_evicted_a_write_may_miss_its_conflict():
-    outcome = edit_of_an_old_copy_around_a_full_eviction(records_eviction=True)
-    assert outcome.findings == []
-    assert excuses(outcome) == {"a device that has evicted a write cannot find its conflicts"}
-    assert edit_of_an_old_copy_around_a_full_eviction(records_eviction=False).failed == {"same_conflicts"}
-
-
 def edit_that_is_dated_before_a_horizon(*, has_slow_clock):
     async def script(mesh):
         a, b = mesh.members
