@@ -535,7 +535,8 @@ class Operations:
     async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
         """Set a table's horizon to `before_ms` (Unix time), and remove older events from its log (protocol §5.5).
 
-        Rows are unchanged. Each row's winning events are kept for new members, unless `everything` is set.
+        Rows are unchanged. Each row's winning events are kept for new members, unless `everything` is set. That raises
+        UsageError for a table of an adopted database.
         """
 
     @operation("retention", raises=(NotFoundError,))

@@ -47,7 +47,7 @@ def run_evict(options: argparse.Namespace) -> None:
 
     --all drops the winning changes too. The values then exist only in the table, and a row that a constraint keeps out
     for a while returns without them. A warning names the devices that have not confirmed the dropped changes: run
-    `wait --all` first.
+    `wait --all` first. A table of an adopted database refuses --all.
     """
     before_ms = parse_time(options.before)
     report = connect.write(

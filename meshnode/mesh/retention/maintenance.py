@@ -17,7 +17,7 @@ from meshnode.api.views.common import RetentionReport, parse_table, table_text
 from meshnode.engine.apply import old_versions
 from meshnode.engine.core.context import Context
 from meshnode.engine.members import purge
-from meshnode.errors import BusyError, MeshError, StoreError
+from meshnode.errors import BusyError, MeshError, StoreError, UsageError
 from meshnode.limits import ERASURE_RETRY_S, ERASURE_WAIT_MS, MIB, SCHEMA_POLL_S
 from meshnode.mesh.blobs import garbage
 from meshnode.mesh.replication.mesh import Mesh
@@ -29,10 +29,11 @@ from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.delivery.site_names import site_label
+from meshnode.store.log import schema_records
 from meshnode.store.log.history_gaps import NEVER
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
-from meshnode.store.tables import deleted_values
+from meshnode.store.tables import deleted_values, pending_rows
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.supervisor import report_success
 
@@ -126,11 +127,13 @@ async def follow_purges(storage: Storage, send_events: Callable[[], None]) -> No
 async def evict(storage: Storage, mesh: Mesh, table: str, before_ms: int, *, everything: bool) -> RetentionReport:
     """Set a table's horizon, remove the events below it, and shrink the file.
 
-    With `everything`, even the events that still decide a row are removed. A restored device that has yet to catch up
-    only compacts, and sets no horizon.
+    With `everything`, even the events that still decide a row are removed, which an adopted table refuses. A restored
+    device that has yet to catch up only compacts, and sets no horizon.
     """
     schema, name = parse_table(table)
     horizon = Hlc(checked_time("before_ms", before_ms), 0)
+    if everything:
+        await storage.read(lambda tx: _check_not_adopted(tx, schema, name))
     if members := await mesh.read(risks.members_to_fetch_from):
         report = await compact(storage, mesh, table, before_ms=before_ms)
         advice = (
@@ -157,6 +160,17 @@ async def evict(storage: Storage, mesh: Mesh, table: str, before_ms: int, *, eve
     report = await _shrink(storage, mesh, [(schema, name)], [sweep], size_before)
     warnings = [warning, *report.warnings] if warning else report.warnings
     return replace(report, horizon=(before_ms, 0), lacking=lacking, warnings=warnings)
+
+
+def _check_not_adopted(tx: Tx, schema: str, name: str) -> None:
+    """Raise UsageError if a file shows the table, here or on a member. Syncing one needs each row's winning events."""
+    entry = TableNumbers().named(tx, schema, name)
+    definitions = schema_records.definitions_of(tx, entry.schema, entry.name)
+    if entry.no in pending_rows.adopted_tables(tx) or any(each.file for each in definitions):
+        raise UsageError(
+            f"table {table_text(schema, name)!r} belongs to an adopted database, which needs each row's current "
+            "changes: evict it without `--all` (`everything` in Python)"
+        )
 
 
 async def finish_evictions(storage: Storage, mesh: Mesh) -> None:

@@ -23,13 +23,6 @@ async def mesh(tmp_path):
         yield mesh
 
 
-async def test_evicting_everything_names_the_member_that_lacks_a_delete(mesh):
-    a, b = mesh
-    await mesh.partition(b)
-    await later_than(await a.remove("t", {"id": 1}))
-    assert (await a.evict("t", before_ms=wall_ms(), everything=True)).lacking == ["b"]
-
-
 @pytest.mark.parametrize("how", ["compact", "evict"])
 async def test_a_deleted_row_keeps_its_values_until_the_members_have_confirmed_the_delete(mesh, tmp_path, how):
     a, b = mesh

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from support.evicted import evict_all_as_0_5_0
 
 import meshnode
 from sim.apps.actions import heal, send_bundle
@@ -183,8 +184,8 @@ def test_a_deleted_row_is_fetched_through_a_relay_that_has_dropped_it_too(waits)
         await act(mesh, a, "sync", "cut")
         await mesh.execute(b, "DELETE FROM t0")
         await act(mesh, b, "pause")
-        for device in (b, c):
-            await device.node.evict("t0", before_ms=mesh.now_ms, everything=device is b)
+        await evict_all_as_0_5_0(b.node, "t0", mesh.now_ms)
+        await c.node.evict("t0", before_ms=mesh.now_ms)
         await mesh.execute(a, "UPDATE t0 SET b = 'v2'")
         await mesh.connect(mesh.members)
         await (mesh.wait() if waits else asyncio.sleep(70))

@@ -5,6 +5,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
+from support.evicted import evict_all_as_0_5_0
 
 from sim.apps.commands import choose, put
 from sim.apps.scenarios import TEXT_KEYS, act, play
@@ -73,11 +74,11 @@ def test_a_member_with_every_column_of_a_deleted_row_completes_it_after_a_full_e
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t0 (id, w) VALUES ('p', 1)")
         await act(mesh, a, "sync")
-        await b.node.evict("t0", before_ms=mesh.now_ms, everything=True)
+        await evict_all_as_0_5_0(b.node, "t0", mesh.now_ms)
         columns = "id, tag, a, b, price, u, w, r0, r1"
         await mesh.execute(b, f"INSERT INTO t0 ({columns}) VALUES ('k', 'v1', 'v2', 'v3', 40, 'x', 1, 'p', 'p')")
         await act(mesh, a, "sync")
-        await a.node.evict("t0", before_ms=mesh.now_ms, everything=True)
+        await evict_all_as_0_5_0(a.node, "t0", mesh.now_ms)
         await act(mesh, a, "sync", "cut")
         await mesh.execute(b, "DELETE FROM t0 WHERE id = 'k'")
         await mesh.execute(a, "UPDATE t0 SET a = 'v5' WHERE id = 'k'")
@@ -134,7 +135,7 @@ def test_a_row_that_was_inserted_again_after_a_full_eviction_can_be_restored():
         await mesh.execute(a, "INSERT INTO t0 (id) VALUES ('k')")
         await act(mesh, a, "sync")
         for device in mesh.members:
-            await device.node.evict("t0", before_ms=mesh.now_ms, everything=True)
+            await evict_all_as_0_5_0(device.node, "t0", mesh.now_ms)
         await asyncio.sleep(1)
         await mesh.execute(a, DELETE)
         await a.flush()
