@@ -288,7 +288,7 @@ def test_a_migration_that_rewrites_all_of_a_restored_row_leaves_the_choice_to_th
         migrate(device, "UPDATE p SET price = price * 100")
         sync(a, b)
     (conflict,) = open_conflicts(a, b)
-    both[first].resolve(conflict, first=keep == (both[first] is b))  # its own side is the first
+    both[first].resolve(conflict, first=keep == (both[first] is b), cascades=True)  # its own side is the first
     assert agreed(both, "SELECT price FROM p WHERE id = 'k'") == [(100,)] * keep
 
 
