@@ -218,10 +218,12 @@ def test_only_the_typed_command_is_imported(tmp_path: Path) -> None:
 async def test_peer_chosen_name_is_inserted_as_one_word_and_never_run(shell: str, folder: Path, home: Path) -> None:
     (folder / "script").write_text((await meshnode("completion", shell, home=home)).out)
     typed = [f"meshnode --home {home} status --outp\tjsonl\r", f"meshnode --home {home} get a\tlast\r"]
+    typed.append("meshnode config set mdns_e\tfalse\r")
     called = as_typed(shell, folder, typed)
     assert called == [
         ["--home", str(home), "status", "--output", "jsonl"],
         ["--home", str(home), "get", HOSTILE, "last"],
+        ["config", "set", "mdns_enabled", "false"],
     ]
     assert not (folder / "PWNED").exists()
 

@@ -77,7 +77,7 @@ def _local_candidates(command: str, metavar: str, prefix: str) -> Iterable[str]:
         case "KEY" | "KEY VALUE":
             from meshnode.home.config import POLICY, SETTINGS
 
-            return POLICY if command.startswith("policy") else SETTINGS
+            return list(POLICY if command.startswith("policy") else SETTINGS)
         case "CLASS":
             from meshnode.model.policy import TableClass
 
