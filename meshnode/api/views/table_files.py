@@ -52,6 +52,7 @@ class ImportOptions(View, frozen=True, kw_only=True, forbid_unknown_fields=True)
     merged: str | None = None  # "fill" each row of merged cells with their value, or leave the others "empty"
     allow_duplicates: bool = False  # of rows with the same key, the later values win
     keep_apostrophes: bool = False  # keep those that `unescape` would remove
+    header: int | None = None  # the line that has the column names
 
 
 class ImportProblem(View, frozen=True, kw_only=True):

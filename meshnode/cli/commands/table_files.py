@@ -80,6 +80,7 @@ async def _to_stdout(operations: Operations, table: str, options: argparse.Names
 @argument("--delimiter", metavar="CHARACTER", help="field separator (default: comma, semicolon, tab or bar, detected)")
 @argument("--decimal", choices=tuple(_DECIMAL_MARKS), help="the decimal mark (default: as the numbers show)")
 @argument("--sheet", metavar="NAME", help="the worksheet to read")
+@argument("--header", type=int, metavar="LINE", help="the line that has the column names (default: below any titles)")
 @argument("--footer", choices=("skip", "keep"), help="what to do with a totals row or notes below the data")
 @argument("--merged", choices=("fill", "empty"), help="repeat the value of merged cells in each of their rows, or not")
 @flag("--allow-duplicates", "of rows with the same key, let the later values win")

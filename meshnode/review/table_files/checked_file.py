@@ -173,10 +173,11 @@ class CheckedFile:
 
     def _count_duplicate(self, line: int, key: Values, first_line: int) -> None:
         if not self._options.allow_duplicates:
+            advice = "leave out --key to keep both rows" if self.is_new else "remove one of the rows"
             raise UnreadableError(
                 line,
-                f"duplicate key {key_text(key)}, first on line {first_line}: remove one of the rows, or pass "
-                "--allow-duplicates to let the later values win",
+                f"duplicate key {key_text(key)}, first on line {first_line}: {advice}, or pass --allow-duplicates to "
+                "let the later values replace the earlier ones",
             )
         self._report.duplicates += 1
 

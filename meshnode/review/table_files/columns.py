@@ -41,7 +41,7 @@ class ColumnMatcher:
         self.generates_key = [(column.name, column.type) for column in table.key] == [(GENERATED_KEY.name, "TEXT")]
         self.key_names = [] if self.generates_key else [column.name for column in table.key]  # that a file must have
         self.by_name = {column.name: column for column in (*table.key, *table.columns)}
-        self._ignore_unknown = options.ignore_unknown
+        self._ignore_unknown, self._header_line = options.ignore_unknown, options.header
         self._renamed = {folded(old): new for old, new in (options.rename or {}).items()}
         self._by_folded: dict[str, ColumnView | None] = {}  # None if several columns fold to the name
         for name, column in self.by_name.items():
@@ -49,7 +49,7 @@ class ColumnMatcher:
 
     def find(self, name: str) -> ColumnView | None:
         """Return the column that a name in the file stands for, or None."""
-        name = self._rename(name)
+        name = self.renamed(name)
         return self.by_name.get(name) or self.by_name.get(name.removeprefix(MARK)) or self._by_folded.get(folded(name))
 
     def missing_key(self, names: Iterable[str]) -> str | None:
@@ -65,6 +65,8 @@ class ColumnMatcher:
     def header(self, records: Iterable[FileRecord | BadRow]) -> FileRecord:
         """Return the first of the best candidates for the header. It is blank if there is none."""
         candidates = (record for record in islice(records, HEADER_RECORDS) if isinstance(record, FileRecord))
+        if self._header_line is not None:
+            candidates = (record for record in candidates if record.line == self._header_line)
         return max(candidates, key=self.rank, default=FileRecord(1, []))
 
     def match(self, line: int, names: Sequence[str]) -> list[ColumnView | None]:
@@ -73,17 +75,19 @@ class ColumnMatcher:
         seen = set()
         for column in filter(None, found):
             if column.name in seen:
-                raise UnreadableError(line, f"the column {column.name!r} is named twice: rename or remove one")
+                raise UnreadableError(
+                    line, f"the column {column.name!r} is named twice: rename or remove one in the file"
+                )
             seen.add(column.name)
         return found
 
-    def _rename(self, name: str) -> str:
+    def renamed(self, name: str) -> str:
         return self._renamed.get(folded(name), name) if self._renamed else name
 
     def _unknown(self, line: int, name: str) -> ColumnView | None:
         """Handle a name that matches no column: add it to a new table, ignore it, or raise UnreadableError."""
-        if self.growing and name.strip():
-            return self._add(line, self._rename(name).strip())
+        if self.growing and self.renamed(name).strip():
+            return self._add(line, self.renamed(name).strip())
         if self._ignore_unknown:
             return None
         problem = f"{name[:40]!r} is not a column of {self.table.table}{suggestion(name[:200], self.by_name) or '.'}"

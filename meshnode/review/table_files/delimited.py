@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from types import ModuleType
@@ -31,11 +32,10 @@ _CSV: Final = _own_csv_module()
 
 
 def header_fit(first_lines: list[str], columns: ColumnMatcher, delimiter: str) -> tuple[int, ...]:
-    """Rate a delimiter by the header that it gives, and then by how many records are as wide as that header."""
+    """Rate a delimiter by the header that it gives, and then by how many records it splits into one width."""
     records = _first_records(first_lines, delimiter)
-    header = columns.header(records)
-    widths = [len(record.cells) for record in records[header.line :] if record.filled()]
-    return (*columns.rank(header), sum(1 if width == len(header.cells) else -1 for width in widths))
+    widths = Counter(len(record.cells) for record in records if len(record.cells) > 1)
+    return (*columns.rank(columns.header(records)), max(widths.values(), default=0))
 
 
 def is_padded(first_lines: list[str], columns: ColumnMatcher, delimiter: str) -> bool:
@@ -45,9 +45,13 @@ def is_padded(first_lines: list[str], columns: ColumnMatcher, delimiter: str) ->
 
 
 def _first_records(first_lines: list[str], delimiter: str) -> list[FileRecord]:
-    """Split lines into records that are numbered from 0, ignoring any stray quotes."""
-    rows = islice(_CSV.reader(first_lines, delimiter=delimiter), HEADER_RECORDS)
-    return [FileRecord(at, [cell.replace('"', "") for cell in cells]) for at, cells in enumerate(rows)]
+    """Split lines into records, ignoring any stray quotes."""
+    reader = _CSV.reader(first_lines, delimiter=delimiter)
+    records, line = [], 1
+    for cells in islice(reader, HEADER_RECORDS):
+        records.append(FileRecord(line, [cell.replace('"', "") for cell in cells]))
+        line = reader.line_num + 1
+    return records
 
 
 def read_records(lines: Iterable[str], delimiter: str, *, padded: bool) -> Iterator[FileRecord | BadRow]:

@@ -22,6 +22,7 @@ from meshnode.review.table_files.records import (
     is_blank,
 )
 
+HEADER_ADVICE: Final = "pass --header LINE with the line that has the column names"
 FOOTER_RECORDS: Final = 20  # a longer run of rows is data
 _TITLES_WITHOUT_KEY: Final = 4  # more lines may be the rows of a table with one column
 _NOTE_CHARACTERS: Final = 32_767  # Excel's limit for a cell; a possible footer is held in memory
@@ -40,12 +41,14 @@ class Grid:
         self, header: FileRecord, columns: ColumnMatcher, options: ImportOptions, warn: Warn, *, ragged: bool
     ) -> None:
         self._header, self._matcher, self._options, self._warn, self._ragged = header, columns, options, warn, ragged
+        # No known name confirms the header of a new table without a key.
+        self._is_guessed = columns.growing and columns.generates_key and options.header is None
         names = names_in(header)
-        _check_header(header.line, names, columns)
-        positions = [at for at, name in enumerate(names) if name.strip()]
+        _check_header(header.line, names, columns, is_guessed=self._is_guessed)
+        positions = [at for at, name in enumerate(names) if columns.renamed(name).strip()]
         found = columns.match(header.line, [names[at] for at in positions])
         self._named = [(at, column) for at, column in zip(positions, found, strict=True) if column]
-        self._unnamed = [at for at, name in enumerate(names) if not name.strip()]
+        self._unnamed = sorted(set(range(len(names))).difference(positions))
         self._last_named = positions[-1]
         self._text_at = [at for at, column in self._named if affinity(column.type) == "text"]
         self._numbers_at = [at for at, column in self._named if affinity(column.type) in ("integer", "real")]
@@ -53,7 +56,6 @@ class Grid:
         others = (at for at, column in self._named if column.name != GENERATED_KEY.name)
         self._key_at = next(chain(keys, others), 0)  # in a file without a key, the first column names the row
         self._quotes_text = bool(header.quoted and all(header.quoted))  # as `export` does
-        self._is_guessed = columns.growing and columns.generates_key  # no known name confirms the header
         self._titles = 0
         self._first_width = 0  # shows how many trailing delimiters this file's rows have
 
@@ -85,7 +87,7 @@ class Grid:
         if record.line < self._header.line:
             self._titles += 1
             if self._is_guessed and self._titles > _TITLES_WITHOUT_KEY:
-                raise UnreadableError(self._header.line, "the lines above may be titles or rows: pass --key COLUMN")
+                raise UnreadableError(self._header.line, f"the lines above may be titles or rows: {HEADER_ADVICE}")
             self._warn(self._header.line, "this line is the header; the text above it was skipped")
         if record.line <= self._header.line:
             return True
@@ -129,10 +131,11 @@ class Grid:
         if start is None or self._options.footer == "keep":
             return last
         if self._options.footer is None:
+            label = next(filter(str.strip, names_in(last[start])), "a formula")
             raise UnreadableError(
                 last[start].line,
-                f"the rows from {str(last[start].filled()[0])[:40]!r} on may be totals or notes: pass --footer skip to "
-                "leave them out, or --footer keep to import them",
+                f"the rows from {label[:40]!r} on may be totals or notes: pass --footer skip to leave them out, or "
+                "--footer keep to import them",
             )
         self._warn(last[start].line, "the rows from here on were skipped as totals or notes")
         return last[:start]
@@ -144,12 +147,13 @@ class Grid:
         if len(cells) != width and not self._ragged and not self._differs_in_empty_cells(cells):
             problem = f"{len(cells)} fields, but the header has {width}"
             if self._is_guessed:
-                raise UnreadableError(record.line, f"{problem}: if line {self._header.line} is a title, pass --key")
+                raise UnreadableError(
+                    record.line, f"{problem}. If line {self._header.line} is a title, {HEADER_ADVICE}"
+                )
             return BadRow(record.line, problem)
         for at in (*self._unnamed, *range(width, len(cells))):
-            if at < len(cells) and not is_blank(cells[at]) and not self._options.ignore_unknown:
-                problem = f"column {at + 1} has values but no name on line {self._header.line}"
-                raise UnreadableError(record.line, f"{problem}: name it, or pass --ignore-unknown")
+            if at < len(cells) and not is_blank(cells[at]):
+                self._leave_out_unnamed(at, record.line)
         if self._is_exported(record):
             quoted = record.quoted or [False] * width
             values = {column.name: self._exported(cells[at], column, quoted, at) for at, column in self._named}
@@ -160,6 +164,15 @@ class Grid:
             is_marked = isinstance(cell, str) and cell[:1] == MARK and self._is_marked(cell, column)
             values[column.name] = self._resaved(cell, record.line) if is_marked else cell
         return RawRow(record.line, values)
+
+    def _leave_out_unnamed(self, at: int, line: int) -> None:
+        """Report a value in a column without a name. Raises UnreadableError unless `--ignore-unknown` allows it."""
+        problem = f"column {at + 1} has values but no name on line {self._header.line}"
+        if self._options.ignore_unknown:
+            self._warn(line, f"{problem}, and was left out")
+            return
+        advice = f"If that line is a title, {HEADER_ADVICE}. Otherwise pass" if self._is_guessed else "Pass"
+        raise UnreadableError(line, f"{problem}. {advice} --rename =NAME, or --ignore-unknown to leave it out")
 
     def _differs_in_empty_cells(self, cells: list[Any]) -> bool:
         """Return whether a record of another width differs from the header only in trailing empty columns."""
@@ -208,7 +221,7 @@ class Grid:
         return MarkedText(cell[1:]) if self._options.unescape else cell
 
 
-def _check_header(line: int, names: list[str], columns: ColumnMatcher) -> None:
+def _check_header(line: int, names: list[str], columns: ColumnMatcher, *, is_guessed: bool) -> None:
     """Raise UnreadableError unless a record can be the table's header."""
     shown = ", ".join(repr(name[:40]) for name in names[:8])
     hint = " or --delimiter CHARACTER" if len(names) == 1 else ""
@@ -217,6 +230,6 @@ def _check_header(line: int, names: list[str], columns: ColumnMatcher) -> None:
     if key := columns.missing_key(names):
         problem = f"the header does not name the key column {key!r} of {columns.table.table} (found {shown})"
         raise UnreadableError(line, f"{problem}: add a header, or pass --rename NAME={key}{hint}")
-    if columns.growing and columns.generates_key and any(map(_NUMBER_AS_NAME.fullmatch, names)):
+    if is_guessed and any(map(_NUMBER_AS_NAME.fullmatch, names)):
         problem = f"the header has numbers (found {shown}), so it may be a row"
-        raise UnreadableError(line, f"{problem}: add a header, or pass --key COLUMN or --delimiter CHARACTER")
+        raise UnreadableError(line, f"{problem}: add a header, or {HEADER_ADVICE}")

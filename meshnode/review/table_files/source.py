@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 from meshnode.api.views.table_files import ImportOptions
 from meshnode.errors import UsageError
 from meshnode.review.table_files import delimited, json_rows, text_input
-from meshnode.review.table_files.columns import ColumnMatcher
+from meshnode.review.table_files.columns import HEADER_RECORDS, ColumnMatcher
 from meshnode.review.table_files.formats import IMPORT_FORMATS, format_of
-from meshnode.review.table_files.grid import Grid
+from meshnode.review.table_files.grid import HEADER_ADVICE, Grid
 from meshnode.review.table_files.records import BadRow, FileRecord, RawRow, UnreadableError, Warn
 
 if TYPE_CHECKING:
@@ -44,6 +44,8 @@ def check_options(options: ImportOptions) -> None:
             raise UsageError(f"{name} must be one of {', '.join(map(repr, allowed))}")
     if options.delimiter is not None and (len(options.delimiter) != 1 or options.delimiter in '"\r\n'):
         raise UsageError("--delimiter must be one character, other than a quote or a line break")
+    if options.header is not None and not 1 <= options.header <= HEADER_RECORDS:
+        raise UsageError(f"--header must be a line number from 1 to {HEADER_RECORDS}")
     if (options.key or options.text) and not options.create:
         raise UsageError("--key and --text need --create")
     if options.unescape and options.keep_apostrophes:
@@ -69,6 +71,7 @@ class Source:
         if self._format == "xlsx":
             return self._worksheet_rows(columns)
         if self.delimiter:
+            self._check_not_a_list(columns)
             return Grid(self._header, columns, self._options, self._warn, ragged=False).rows(self._records())
         first = next(filter(str.strip, self._first_lines), "").strip()
         if first.startswith("{") and first.endswith("}"):
@@ -109,6 +112,15 @@ class Source:
     @cached_property
     def _first_lines(self) -> list[str]:
         return list(islice(self._lines(_FIRST_LINE_CHARACTERS), _FIRST_LINES))
+
+    def _check_not_a_list(self, columns: ColumnMatcher) -> None:
+        """Raise if a title and a header with spaces may be the name of a single column, and its text with a comma."""
+        if not (columns.growing and columns.generates_key) or self._options.header or self._options.delimiter:
+            return
+        has_title = any(map(str.strip, self._first_lines[: self._header.line - 1]))
+        if has_title and delimited.is_padded(self._first_lines, self._known, self.delimiter or ","):
+            advice = f"{HEADER_ADVICE}, or --delimiter tab if the file has one column"
+            raise UnreadableError(self._header.line, f"this line may be the header or a row: {advice}")
 
     def _records(self) -> Iterator[FileRecord | BadRow]:
         assert self.delimiter

@@ -22,8 +22,10 @@ _COMMON_FRACTION: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,8})\.(?:[0-9]{1,2}|[0
 # As numbers, these would lose characters: 01234, the hex id 12e5, and more digits than a REAL has.
 _LOSES_CHARACTERS: Final = re.compile(r"[-+(]?0[0-9]|[0-9]+[eE][0-9]+$|-?[0-9]{16,}[.,]|.{25}")
 _LONG_WITH_PLUS_OR_SPACE: Final = re.compile(r"(?=.*[+ ])\+?([0-9] ?){7,}")  # which a number would lose
+_DIALING_CODE: Final = re.compile(r"\+[0-9]+|\([0-9]+\)")
 _CODE: Final = re.compile(r"(?=\S*[0-9])[^\W_]\S*")
 _CURRENCY: Final = re.compile(r"[A-Z]{0,2}[$¢-¥₠-₿]|USD|EUR|GBP|CHF|JPY|CAD|AUD|SEK|NOK|DKK|PLN|[Kk]r\.?|zł|Kč|Ft")
+_FRACTIONS_KEPT: Final = 10_000  # per column, to find two spellings of one number
 _WORDS_SEEN: Final = 100  # a column holds text once it has this many words, and fewer other values
 
 
@@ -34,6 +36,8 @@ class Survey:
         self._kinds = defaultdict[str, Counter[str]](Counter)  # by column
         self._marks = defaultdict[str, set[str]](set)  # by column, the decimal marks that its numbers prove
         self._strays: dict[str, tuple[int, str, str]] = {}  # by column, the line, kind and text of its first stray text
+        self._fractions = defaultdict[str, dict[str, int]](dict)  # by column, the first line of each spelling
+        self._with_amount: set[str] = set()  # the columns with a number that cannot be a dialing code
         self._typed = False
 
     def add(self, row: RawRow) -> None:
@@ -44,12 +48,20 @@ class Survey:
             kinds = self._kinds[name]
             kinds[kind] += 1
             if kind in _NUMBERS:
+                self._note_spelling(name, value, kind, row.line)
                 continue
             if kind in _STRAY_TEXT and name not in self._strays:
                 self._strays[name] = row.line, kind, (value.text if isinstance(value, MarkedText) else value)[:80]
             is_text = kind == "code" or kinds["words"] > max(_WORDS_SEEN, kinds.total() // 2)
             if is_text and self._columns.growing and not row.typed:  # in JSON, a later number makes it untyped
                 self._settled.add(name)
+
+    def _note_spelling(self, name: str, value: Any, kind: str, line: int) -> None:
+        text = value.strip() if isinstance(value, str) else ""
+        if not _DIALING_CODE.fullmatch(text):
+            self._with_amount.add(name)
+        if text and kind == "real" and len(self._fractions[name]) < _FRACTIONS_KEPT:
+            self._fractions[name].setdefault(text, line)
 
     def decimal_marks(self, delimiter: str | None) -> dict[str, str | None]:
         """Return each column's decimal mark, or None if neither its own numbers nor the other columns' agree on one."""
@@ -88,8 +100,9 @@ class Survey:
             return "BLOB"
         is_text = not kinds & {*_NUMBERS, "blob"} or column in map(self._columns.find, self._options.text)
         other = "" if self._typed and not is_text else "TEXT"  # an untyped column keeps each JSON value's own type
-        if not self._is_numeric(name):
+        if not self._is_numeric(name) or not (is_text or name in self._with_amount):
             return other
+        self._check_spellings(name)
         if name in self._strays and not self._options.mixed_types:
             line, kind, text = self._strays[name]
             problem = not_a_number(text, name)
@@ -101,6 +114,17 @@ class Survey:
         if kinds & {"real", "whole", *(mark or ".,")} and column not in self._columns.table.key:
             return other if "large" in kinds else "REAL"
         return "INTEGER"
+
+    def _check_spellings(self, name: str) -> None:
+        """Raise UnreadableError if two values would become one number, as the versions 3.1 and 3.10 would."""
+        fractions = {} if self._options.decimal else self._fractions[name]
+        for text, line in fractions.items():
+            if (shorter := text.rstrip("0")) != text and shorter in fractions:
+                raise UnreadableError(
+                    line,
+                    f"column {name!r} has both {shorter} and {text}: pass --text {name!r} to keep them apart, or "
+                    "--decimal point or comma if they are one number",
+                )
 
     def _kind(self, name: str, value: Any) -> str | None:
         """Classify a value, or return None if it says nothing."""

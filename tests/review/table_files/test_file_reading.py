@@ -520,11 +520,60 @@ def test_equal_rows_get_different_keys_without_a_key_column(data):
     ("data", "says"),
     [
         (b"Anna,5\nBob,6\n", "may be a row"),
-        (b"Made by,Anna\nname,n,x\nBob,6,7\n", "--key"),
-        (b"name\na\nb\nc\nd\nDoe, Jane\n", "--key"),
+        (b"Made by,Anna\nname,n,x\nBob,6,7\n", "--header"),
+        (b"name\na\nb\nc\nd\nDoe, Jane\n", "--header"),
         (b"name,n\na,1\nb,2\n,3\n", "--footer"),
     ],
 )
 def test_a_doubtful_header_or_last_row_is_refused_without_a_key_column(data, says):
     with pytest.raises(UnreadableError, match=says):
         new_rows(data)
+
+
+@pytest.mark.parametrize(
+    ("data", "header", "columns"),
+    [
+        (b"Account:;DE12\nDate;Text;Amount\n1.1.2024;a;1,50\n2.1.2024;b;2,50\n", 2, ["Date", "Text", "Amount"]),
+        (b'"Balance:";"1,5"\n""\n"Date";"Text";"Amount"\n"1.1.24";"a";"-12,5"\n', 3, ["Date", "Text", "Amount"]),
+        (b"Account,Current,\n,,\nDate,Text,Amount\n01/01/2024,a,1.50\n", 3, ["Date", "Text", "Amount"]),
+        (b"Stock\nitem, place\nMilk, fridge\n", 2, ["item", "place"]),
+    ],
+)
+def test_a_header_that_no_known_name_confirms_needs_its_line(data, header, columns):
+    with pytest.raises(UnreadableError, match="--header LINE"):
+        surveyed(data)
+    assert list(surveyed(data, header=header)) == columns
+
+
+def test_a_list_with_commas_keeps_its_first_rows():
+    data = b"name\nOne, A\nTwo, B\n"
+    with pytest.raises(UnreadableError, match="--delimiter tab"):
+        surveyed(data)
+    assert surveyed(data, delimiter="\t") == {"name": "TEXT"}
+
+
+def test_two_spellings_of_a_number_are_not_fused():
+    data = b"version,name\n3.1,a\n3.10,b\n"
+    with pytest.raises(UnreadableError, match=r"3\.1 and 3\.10"):
+        surveyed(data)
+    assert surveyed(data, text=["version"])["version"] == "TEXT"
+    assert surveyed(data, decimal=".")["version"] == "REAL"
+
+
+def test_dialing_codes_stay_text():
+    data = b"country,area,change\n+49,(617),+40\n+1,(212),-3\n"
+    assert surveyed(data) == {"country": "TEXT", "area": "TEXT", "change": "INTEGER"}
+
+
+def test_a_column_without_a_name_can_be_named_or_is_reported():
+    assert surveyed(b",n\nx,1\n,2\ny,3\n", rename={"": "index"}, header=1) == {"index": "TEXT", "n": "INTEGER"}
+    _, result = check(b",id\n0,a\n", "file.csv", ignore_unknown=True)
+    assert ["was left out" in each.message for each in result.warnings] == [True]
+
+
+def surveyed(data, **options):
+    """Return the types of the columns that `--create` gives a file without a key."""
+    report = TableImportBuilder("new")
+    file = CheckedFile(io.BytesIO(data), "file.csv", None, ImportOptions(create=True, **options), report)
+    list(file.check())
+    return {each.name: each.type for each in file.table.columns}
