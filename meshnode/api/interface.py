@@ -672,7 +672,10 @@ class Operations:
         devices, as suits a known application, or by rows if it has a profile. Any other raises UsageError. An
         adopted file keeps its mode until it is released.
 
-        A whole file syncs as a unit under the name `schema`, and nothing is added to it. A missing file is created.
+        Files with the same `schema` sync with each other. By default a file joins the database of its application,
+        which is recognized by its tables, or else gets a name of its own. In doubt this raises UsageError.
+
+        A whole file syncs as a unit, and nothing is added to it. A missing file is created.
         `existing="replace"` gives it the mesh's version, and "edited" syncs a file that paused as emptied or unrelated.
         `companions` adds other databases and small files, which share its versions and are installed with it. A known
         application's file gets its name and companions by itself. No other option applies.
@@ -681,15 +684,14 @@ class Operations:
         device. By default the file gets the other members' profile, or else a shipped one that recognizes it. `roots`
         has this device's folder for each root in the profile's `paths`.
 
-        `tables` selects tables and `local` leaves some out; those that cannot sync stay local. `schema` keeps the table
-        names of two files apart. `existing` says what the file's rows are: "replace" for a new file, which gets the
-        mesh's rows instead; "copy" for an older copy; "merge" for a database that was used separately; "edited" for a
-        copy with later changes. `references` maps `table.column` to its parent table where the schema does not, or to
-        "" if it has none. `id_block` is the number of ids that a device takes at a time. `own_numbers` and
-        `table_class` are as for `add_table`. `missing` is "delete" or "restore", and says what becomes of rows that a
-        table rebuild left out. `renames` maps a `table` or `table.column` to the name that a migration has given or
-        will give it, or to "" if the migration drops it. With `check_versions=False`, changes do not wait for
-        migrations. Call it again to add tables or change these answers.
+        `tables` selects tables and `local` leaves some out; those that cannot sync stay local. `existing` says what the
+        file's rows are: "replace" for a new file, which gets the mesh's rows instead; "copy" for an older copy; "merge"
+        for a database that was used separately; "edited" for a copy with later changes. `references` maps
+        `table.column` to its parent table where the schema does not, or to "" if it has none. `id_block` is the number
+        of ids that a device takes at a time. `own_numbers` and `table_class` are as for `add_table`. `missing` is
+        "delete" or "restore", and says what becomes of rows that a table rebuild left out. `renames` maps a `table` or
+        `table.column` to the name that a migration has given or will give it, or to "" if the migration drops it. With
+        `check_versions=False`, changes do not wait for migrations. Call it again to add tables or change these answers.
 
         Raises RegistrationError, and changes nothing, if a table in `tables` cannot sync, a table refers to one that
         cannot, or a name is taken.

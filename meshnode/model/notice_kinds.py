@@ -7,6 +7,8 @@ from typing import Final
 from meshnode.errors import CloseCode
 from meshnode.model import verdict
 
+RENAMED: Final = "renamed"  # an adopted file has taken another name in the mesh
+
 _EVENTS: Final = {
     verdict.SKEW,
     verdict.QUOTA,
@@ -36,6 +38,7 @@ _ROWS: Final = {
     "no-root",
     "partial",
     "possible-ledger",
+    RENAMED,
     "renumbered",
     "repeated-key",
     "replaced",

@@ -27,6 +27,7 @@ MAX_SETTINGS: Final = 16
 MAX_INPUTS: Final = 1024
 ORIGIN_BYTES: Final = 8
 MAX_ORIGINS: Final = 256
+MAX_PARTNERS: Final = 64
 MAX_SQL_BYTES: Final = 64 * 1024  # for one run-time table
 MAX_REVISION: Final = 2**63 - 1
 CHECKSUM_MASK: Final = 2**48 - 1
@@ -141,6 +142,20 @@ class Outline(msgspec.Struct, frozen=True, array_like=True):
     until_ms: int = 0  # up to this one were captured with the change; both are 0 if there has been none
 
 
+class FileId(NamedTuple):
+    """A member's adopted file."""
+
+    site: bytes
+    file: int  # as in `FileTable`
+
+
+class Application(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What shows which files belong together, apart from their tables."""
+
+    id: int = 0  # PRAGMA application_id
+    partners: tuple[FileId, ...] = ()  # the files that it has joined, by their schemas or by the user's choice
+
+
 class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     """How an adopted file has a table."""
 
@@ -160,6 +175,7 @@ class FileTable(msgspec.Struct, frozen=True, omit_defaults=True):
     starters: bytes = b""  # the rows that the signer's migrations have inserted (protocol §21.8)
     firing: Firing | None = None
     outline: Outline | None = None  # in one of the file's tables
+    application: Application | None = None  # likewise
 
 
 class TableDefinition(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -446,6 +462,8 @@ def _check_file(file: FileTable) -> None:
     if file.creation is not None:
         _check_creation(file.creation, file.name)
     _require(file.outline is None or len(file.outline.digest) <= DIGEST_BYTES, "a digest has at most 32 bytes")
+    if file.application is not None:
+        _require(len(file.application.partners) <= MAX_PARTNERS, f"a file lists at most {MAX_PARTNERS} partners")
     if file.firing is not None:
         _check_names((*file.firing.tables, *file.firing.on_update))
     for unique in file.uniques:

@@ -30,6 +30,7 @@ _CALLS: Final = {  # by the code of a problem, or of its cause
     "clock-problem": "node.repair_clock()",
     "stalled": "node.check(repair=True)",
     "conflict": "node.explain_conflicts(), then node.settle_conflicts(...)",
+    "question-name": "node.adopt_file(database, schema=...)",
     "question-existing": "node.adopt_file(database, existing=...)",
     "question-root": "node.adopt_file(database, existing='replace')",
     "question-references": "node.adopt_file(database, references=...)",

@@ -20,7 +20,7 @@ class AdoptedView(Struct, frozen=True, kw_only=True):
     waiting: str = ""  # why the file does not sync yet
     warnings: list[str] = []
     dry_run: bool = False
-    question: str = ""  # as in `AdoptedFileView`; a dry run gives "existing" if that is worth answering in advance
+    question: str = ""  # as in `AdoptedFileView`; a dry run gives "name", or "existing" if worth answering in advance
     suspects: list[SuspectView] = []
     profile: str = ""  # the name of the application profile in effect
     roots: dict[str, str] = {}  # this device's folder for each root in the profile's `paths`; empty if it has none
@@ -30,7 +30,8 @@ class AdoptedView(Struct, frozen=True, kw_only=True):
     whole: bool = False  # the file syncs as a unit, so no tables are listed
     companions: list[str] = []  # the files that sync with a whole file
     nearby: list[str] = []  # other databases in its folder, which may belong with it
-    schema: str = ""  # a whole file's name in the mesh
+    schema: str = ""  # its name in the mesh
+    similar: str = ""  # with a dry run's question "name": the database that it may belong to instead
     mesh_file_name: str = ""  # the name of the whole file that the mesh already has under this schema
     whole_recommended: bool = False  # it is new, has no profile and syncs nowhere else, so `whole` must be given
 

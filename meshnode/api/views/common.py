@@ -207,7 +207,7 @@ class AdoptedFileView(View, frozen=True, kw_only=True):
     done: int = 0
     total: int = 0
     versions: list[str] = []  # changes that wait because devices run different versions of the application
-    question: str = ""  # what `problem` asks: "existing", "root", "references", "missing", "table", "folder" or ""
+    question: str = ""  # what `problem` asks, if anything: name, existing, root, references, missing, table or folder
     suspects: list[SuspectView] = []  # the columns that "references" is about
     waits_for: str = ""  # what ends `problem`: "close", "lock", "peer", "members", "changeset", "content", "migration"
     profile: str = ""  # the name of the application profile in effect

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from meshnode.api.views.adoption import AdoptedView, ReleasedView
 from meshnode.api.views.common import AdoptedFileView, parse_class, parse_table, table_text
 from meshnode.app_files.adoption import status
-from meshnode.app_files.adoption.adopting import backups, lifecycle, moved_files, preview, store_move
+from meshnode.app_files.adoption.adopting import backups, joining, lifecycle, moved_files, preview, store_move
 from meshnode.app_files.adoption.adopting.lifecycle import Request
 from meshnode.app_files.adoption.profiles import catalog
 from meshnode.app_files.adoption.rounds.follower import Follower, LoopHost, SharedState
@@ -33,6 +33,7 @@ from meshnode.home import application_setup
 from meshnode.home.application_setup import Setup
 from meshnode.home.database_file import DatabaseFile, adopted_database, database_of
 from meshnode.model.declarations import Declarations
+from meshnode.model.fingerprint import Match
 from meshnode.model.formatting import quoted
 from meshnode.model.tokens import is_internal
 from meshnode.runtime.files import FLUSH_S
@@ -40,7 +41,9 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile, Existing, Missing
+from meshnode.store.tables.adopted_files import AdoptedFile, Existing, Missing, Question
+from meshnode.tables.definitions import naming
+from meshnode.tables.definitions.naming import Candidate, Choice
 from meshnode.util.paths import absolute_as_written, path_of
 from meshnode.util.supervisor import BackgroundTasks, report_success
 
@@ -98,6 +101,7 @@ class AdoptionService:
         dry_run: bool = False,
         declared: Declarations | None = None,
         is_chosen: bool = True,
+        joins_at: Match | None = None,
     ) -> AdoptedView:
         """Check the arguments, which `Operations.adopt_file` and `Request` describe, and adopt the file.
 
@@ -115,6 +119,7 @@ class AdoptionService:
             tables=[table_text(*parse_table(name)) for name in tables],
             local=local,
             schema=schema,
+            joins_at=joins_at,
             own_numbers=own_numbers,
             existing=_ANSWERS.get(existing or ""),
             references=references,
@@ -195,6 +200,21 @@ class AdoptionService:
         return [table_text(*parse_table(name)) for name in tables] or view.tables
 
     # --- For other services
+
+    async def describe(self, path: Path, tables: Sequence[str], local: Sequence[str]) -> Candidate:
+        """Describe a file for `choose_name`. Raises if it cannot be read."""
+        await asyncio.to_thread(lifecycle.check_openable, path)
+        host = self._host()
+        return await host.run(lambda: lifecycle.describe(host, path, tables, local))
+
+    async def choose_name(self, describe: Callable[[], Awaitable[Candidate]]) -> Choice:
+        """Choose a new file's name in the mesh. The file is described only if there is something to compare it with."""
+        storage = self._runtime.storage
+        files, in_use = await storage.transact(lambda at, tx: (joining.known_files(at, tx), joining.names_in_use(tx)))
+        if not (files or in_use):
+            return Choice(naming.DEFAULT)
+        ours = await describe()
+        return await storage.read(lambda tx: naming.choose(tx, ours, files, in_use=in_use))
 
     async def primary_file(self) -> DatabaseFile | None:
         """Return the adopted file that stands for the node's database, or None."""
@@ -372,6 +392,11 @@ class AdoptionService:
         known, in_store = await self._find(path), self._is_store(path)
         if in_store:
             await self._runtime.storage.read(store_move.check_movable)
+        if known and known.state.question is Question.NAME and request.schema not in (None, known.options.schema):
+            if dry_run:
+                request = replace(request, schema=None)
+            else:
+                known = await self._rename(known, path, request.schema or "")
         proposal = await host.run(lambda: lifecycle.propose(host, path, known, request, is_store=in_store))
         view = await host.run(lambda: preview.describe(host, path, proposal, dry_run=dry_run))
         if dry_run:
@@ -392,6 +417,7 @@ class AdoptionService:
         unchecked = [] if proposal.options.check_versions else [_UNCHECKED]
         return replace(
             view,
+            schema=session.options.schema,
             signed=follower.copy.signed - signed,
             backup=str(session.backup or view.backup),
             waiting=step.problem,
@@ -399,6 +425,15 @@ class AdoptionService:
             question=session.state.question.value,
             suspects=status.suspect_views(session.state),
         )
+
+    async def _rename(self, file: AdoptedFile, path: Path, name: str) -> AdoptedFile | None:
+        """Give a file the name with which the user has answered its question, and return its new record."""
+        await self._stop_following(file.no)
+        try:
+            await self._runtime.storage.transact(partial(lifecycle.rename, path=path, file_no=file.no, name=name))
+        finally:
+            await self._refresh()
+        return await self._find(path)
 
     async def _record(self, path: Path, request: Request) -> Follower:
         """Store the adoption. The file's rounds are stopped meanwhile, because they change the same record."""

@@ -23,6 +23,7 @@ from meshnode.app_files.whole_files.versions import Side, Stored, Version, commo
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import UsageError
 from meshnode.model.conflict import ID_BYTES, Status
+from meshnode.model.fingerprint import Match, compare
 from meshnode.model.formatting import first_names, pluralize, quoted, size_text
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text, site_text
@@ -188,8 +189,8 @@ class FileConflict:
         more = f" and {len(tables) - _LISTED:,} more" if len(tables) > _LISTED else ""
         kinds = "Tables and files" if self.sides[0][0].record.content.parts else "Tables"
         differ = f" {kinds} that differ: {', '.join(tables[:_LISTED])}{more}." if tables else ""
-        if self.sides[0][0].record.content.is_unrelated_to(self.sides[1][0].record.content):
-            differ = " They have no table in common: if they are different databases, give each its own --schema."
+        if compare(self.sides[0][0].fingerprint, self.sides[1][0].fingerprint) is not Match.SAME:
+            differ = " They may belong to different applications: if so, give each its own --schema."
         return f"The file was changed {' and '.join(changes)}. Each device keeps its own until you choose one.{differ}"
 
     def _origin(self, side: Side) -> str:

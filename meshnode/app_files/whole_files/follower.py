@@ -18,6 +18,7 @@ from meshnode.app_files.sqlite import access
 from meshnode.app_files.whole_files import (
     decisions,
     installer,
+    name_check,
     retention,
     snapshots,
     state,
@@ -29,6 +30,7 @@ from meshnode.app_files.whole_files.handles import ChangedError, is_open
 from meshnode.app_files.whole_files.snapshots import Copy
 from meshnode.app_files.whole_files.state import Defect, FileState, Stamp, Step
 from meshnode.app_files.whole_files.unit import Unit
+from meshnode.app_files.whole_files.version_table import VersionTable
 from meshnode.app_files.whole_files.versions import Graph, Record, Version, successor
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.core.context import Context
@@ -36,6 +38,7 @@ from meshnode.errors import BusyError, MeshError, StoreError, reason_of
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.mesh.retention.maintenance import collect_blobs
 from meshnode.model.blobs import Blob
+from meshnode.model.fingerprint import Fingerprint
 from meshnode.model.hlc import Hlc
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
@@ -65,10 +68,16 @@ _WORK: Final = "syncing a file"
 _PASSES: Final = 4  # a file is read again after reading has checkpointed its WAL, and after some installations
 
 
+class _RenamedError(Exception):
+    """The unit has taken another name in the mesh, under which it gets a new follower."""
+
+
 class Follower:
     """Syncs one unit. `caught_up` says whether the store has all that one peer has."""
 
-    def __init__(self, runtime: Runtime, file: WholeFile, caught_up: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(
+        self, runtime: Runtime, file: WholeFile, caught_up: Callable[[], Awaitable[bool]], renamed: asyncio.Event
+    ) -> None:
         self.unit = Unit(runtime, file)
         self.file = file
         self.path = runtime.home.path / file.path
@@ -76,6 +85,7 @@ class Follower:
         self.published = 0  # the number of versions added so far
         self._runtime = runtime
         self._caught_up = caught_up
+        self._renamed = renamed
         self._forget()
 
     def _forget(self) -> None:
@@ -131,12 +141,15 @@ class Follower:
         async with self.lock:
             error, wait = "", Wait.NONE
             try:
-                if self.file not in await self._runtime.storage.read(whole_files.read_all):  # it has been released
+                if self.file not in await self._runtime.storage.read(whole_files.read_all):  # released or renamed
                     return
                 unit.state = await self._runtime.storage.read(partial(state.load, file=self.file))
                 for _ in range(_PASSES):
                     if not await self._run_pass(only_if_closed=only_if_closed):
                         break
+            except _RenamedError:
+                self._renamed.set()
+                return
             except BusyError as failure:
                 error, wait = str(failure), Wait.CLOSE if isinstance(failure, access.InUseError) else Wait.LOCK
             except (MeshError, OSError) as failure:
@@ -221,6 +234,7 @@ class Follower:
         table, mixed = await runtime.storage.read(
             lambda tx: (version_table.read(tx, schema), status.mixed_modes(tx, context.membership, schema))
         )
+        await self._check_name(table, has_rows_file=bool(mixed))
         if mixed or not table.is_usable:
             raise StoreError(mixed or table.problem)
         graph, base, is_writer = table.graph, unit.state.base, may_write(context)
@@ -236,6 +250,19 @@ class Follower:
             await collect_blobs(runtime.storage, 0)
             self._pinned_for = inputs
         return graph, is_writer
+
+    async def _check_name(self, table: VersionTable, *, has_rows_file: bool) -> None:
+        """Move the unit to another name if its own is another application's. Raises _RenamedError if so."""
+        runtime, file = self._runtime, self.file
+        if file.joins_at is None:
+            return
+        known = state.recognized(self.unit.state, table.graph)
+        choose = partial(name_check.choose, file=file, known=known, table=table, has_rows_file=has_rows_file)
+        name = await runtime.storage.read(lambda tx: choose(tx, runtime.membership(tx)))
+        if name != file.schema:
+            await runtime.write(lambda engine: engine.register_table(writing.spec(name), linked=runtime.peers.linked))
+            await runtime.transact(partial(name_check.move, file=file, name=name), rows_of=())
+            raise _RenamedError
 
     async def _absorb_unchanged_side(self) -> bool:
         """End one side of a conflict, if it has the rows of the common ancestor. Return whether there was one."""
@@ -264,6 +291,7 @@ class Follower:
                 raise ChangedError
         read = replace(unit.state, digests=copy.digests, stamps=copy.stamps, identities=copy.identities)
         read = replace(read, formats=copy.formats, may_need_repair=bool(copy.repaired))
+        read = replace(read, fingerprint=copy.fingerprint or Fingerprint())
         if copy.repaired and state.is_only_repaired(unit.state, copy.identities):
             read = replace(read, is_suspect=False)
         if read.installation:
@@ -291,7 +319,8 @@ class Follower:
             extends = last is not None and any(each.name == last.name or each.descends_from(last) for each in parents)
             branch = last.record.branch if last is not None and extends else writing.new_id(context)
             name = snapshots.name_of(self.path)
-            return replace(successor(parents, content, branch, max(written_ms, 0)), file_name=name)
+            record = successor(parents, content, branch, max(written_ms, 0))
+            return replace(record, file_name=name, fingerprint=copy.fingerprint)
 
         def add(context: Context, tx: Tx) -> FileState:
             record = replace(describe(context), builds_on=builds_on)

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import re
 import sqlite3
-import zlib
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from meshnode.app_files.sqlite import page_check
+from meshnode.app_files.sqlite import fingerprints, page_check
 from meshnode.app_files.whole_files import pages
 from meshnode.app_files.whole_files.state import Defect, Reading
 from meshnode.app_files.whole_files.versions import COUNTED_ROWS, MAX_TABLES, PLAIN_BYTES, Content
 from meshnode.errors import StoreError
+from meshnode.model.fingerprint import Fingerprint, table_key
 from meshnode.store.sqlite.database import read_text
 from meshnode.store.tables.definition import quote
 from meshnode.util import own_connections
@@ -106,6 +106,13 @@ def format_of(copy: Path) -> str:
     return ""  # any member may have written it, and the next reading reports the damage
 
 
+def fingerprint_of(copy: Path) -> Fingerprint | None:
+    """Describe the schema of an intact database, unless this SQLite cannot read it."""
+    with suppress(sqlite3.Error), open_copy(copy) as db:
+        return fingerprints.read(db)
+    return None
+
+
 def is_work_queue(db: sqlite3.Connection, table: str) -> bool:
     """Return whether a table is named like a queue, and each row has only one integer apart from its id."""
     if not _QUEUE_NAME.search(table):  # a user's ratings or favorites have the same columns
@@ -121,7 +128,7 @@ def table_names(db: sqlite3.Connection) -> dict[str, str]:
     sql = """SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage AND name NOT GLOB 'sqlite_*'
         AND (name GLOB '*_content' OR name GLOB '*_docsize' OR name GLOB '*_rowid'
             OR name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow'))"""
-    return {f"{zlib.crc32(ascii(name).encode()):08x}": name for (name,) in db.execute(sql) if type(name) is str}
+    return {table_key(name): name for (name,) in db.execute(sql) if type(name) is str}
 
 
 def _check(db: sqlite3.Connection, copy: Path) -> Defect | None:

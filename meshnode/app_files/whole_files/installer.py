@@ -119,7 +119,7 @@ async def _finish(unit: Unit, finished: FileState) -> None:
     installation = finished.installation
     assert installation is not None
     if installation.copies:
-        warning = status.unrelated_warning(f"the earlier {unit.paths[0]}", finished.reading, installation.version)
+        warning = status.foreign_warning(f"the earlier {unit.paths[0]}", finished.fingerprint, installation.version)
         finished = replace(finished, copy=installation.copies[0], warning=warning)
     finished = replace(finished, installation=None, digests=installation.after, formats=installation.formats)
     finished = state.at_version(finished, installation.version)

@@ -18,11 +18,15 @@ from meshnode.app_files.whole_files import usual_options, version_table
 from meshnode.app_files.whole_files.service import RELEASE_FIRST, WholeFileService
 from meshnode.app_files.whole_files.usual_options import UsualOptions
 from meshnode.errors import RegistrationError, UsageError
+from meshnode.model.fingerprint import Match
 from meshnode.model.formatting import quoted
 from meshnode.model.problems import Problem
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, whole_files
+from meshnode.store.tables.adopted_files import Question
+from meshnode.tables.definitions import naming
+from meshnode.tables.definitions.naming import Candidate, Choice
 from meshnode.util.paths import path_of, paths_of
 
 
@@ -87,30 +91,59 @@ class FileRouter:
                 whole = True
             if whole and given:
                 raise UsageError(f"`{given[0]}` applies only to a file that syncs by rows, and not to a whole one")
+            schema = schema or (usual.own_name if whole else None)
+            choice, joins_at = None, None if schema else _joins_at(existing, renames, whole=bool(whole))
+            if joins_at is not None and usual.is_new:
+                choice = await self._choose_name(path, tables, local, joins_at, whole=bool(whole))
+                if choice.similar and not dry_run:
+                    raise UsageError(naming.question(choice))
+                schema = choice.name
+                if whole is None and not given and schema in usual.whole_names:
+                    whole = True
             if whole:
                 others = usual.with_companions(others)
-                view = await self._whole.adopt(path, others, schema or usual.own_name, existing, dry_run=dry_run)
+                view = await self._whole.adopt(path, others, schema, existing, dry_run=dry_run, joins_at=joins_at)
             elif companions:
                 raise UsageError("other files can sync only with a whole file: add --whole")
             else:
-                await self.check_by_rows(path, schema or "main")
+                await self.check_by_rows(path, schema or naming.DEFAULT)
                 view = await self._by_rows.adopt_file(
-                    file, schema=schema, existing=existing, dry_run=dry_run, is_chosen=whole is False, **for_rows
+                    file,
+                    schema=schema,
+                    existing=existing,
+                    dry_run=dry_run,
+                    is_chosen=whole is False,
+                    joins_at=joins_at,
+                    **for_rows,
                 )
+        if choice and choice.is_new and dry_run:  # no other device has rows under a new name
+            view = replace(view, question=Question.NAME.value if choice.similar else "", similar=choice.similar)
         return replace(view, warnings=[usual.risk, *view.warnings]) if usual.risk else view
+
+    async def _choose_name(
+        self, path: Path, tables: Sequence[str], local: Sequence[str], joins_at: Match, *, whole: bool
+    ) -> Choice:
+        async def describe() -> Candidate:
+            if whole or not await asyncio.to_thread(path.is_file):  # only a whole file may be missing
+                return replace(await self._whole.describe(path), joins_at=joins_at)
+            return replace(await self._by_rows.describe(path, tables, local), joins_at=joins_at)
+
+        return await self._by_rows.choose_name(describe)
 
     async def _usual_options(self, path: Path, schema: str | None) -> UsualOptions:
         """Return how a file syncs unless the caller says otherwise. An adopted one stays as it is."""
         home = self._runtime.home.path
         if await self._runtime.storage.read(lambda tx: adopted_files.find(tx, home, path)):
-            return UsualOptions()
+            return UsualOptions(is_new=False)
         if await self._whole.find(path) is not None:
-            return UsualOptions(whole=True)
+            return UsualOptions(whole=True, is_new=False)
         status = await self._status()
         known = await asyncio.to_thread(recognize, path, schema or "")
         if known is None:
-            return usual_options.of_unknown_file(path, schema or "main", status)
-        return usual_options.of_application(known, schema or "", status)
+            usual = usual_options.of_unknown_file(path, schema or "", status)
+        else:
+            usual = usual_options.of_application(known, schema or "", status)
+        return replace(usual, whole_names={each.schema for each in status.available if each.whole})
 
     async def release_file(self, file: str | Path | None = None) -> ReleasedView:
         self._runtime.check_open()
@@ -152,3 +185,11 @@ class FileRouter:
                 f"a database syncs whole under the name {quoted(schema)}: add --whole if this is the same one, and "
                 "otherwise choose another name with --schema; to switch to rows, first release it on every device"
             )
+
+
+def _joins_at(existing: str | None, renames: Mapping[str, str] | None, *, whole: bool) -> Match:
+    """Return how much evidence a file needs to join a database, given what the user has said about it."""
+    if existing == "replace" or renames:  # `renames` explains why its tables differ from the mesh's
+        return Match.DIFFERENT
+    # Of a whole file, "edited" says only that it was in use, as "merge" does of rows.
+    return Match.UNCERTAIN if existing == "copy" or (existing == "edited" and not whole) else Match.SAME

@@ -11,7 +11,7 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,8 +21,9 @@ from meshnode.api.views.common import AdoptedFileView
 from meshnode.app_files.sqlite.nearby_files import sync_tool_warnings
 from meshnode.app_files.whole_files import handles, pages, snapshots, state, status, version_table, writing
 from meshnode.app_files.whole_files.follower import Follower
+from meshnode.app_files.whole_files.snapshots import Copy
 from meshnode.app_files.whole_files.state import Defect, FileState, Reading
-from meshnode.app_files.whole_files.versions import MAX_FILES, PAGE_SIZES, PLAIN_BYTES, Content, Graph
+from meshnode.app_files.whole_files.versions import MAX_FILES, PAGE_SIZES, PLAIN_BYTES, Graph
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema import registry
@@ -33,6 +34,7 @@ from meshnode.home.directory import state_files
 from meshnode.home.output_file import database_files
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.mesh.retention.maintenance import log_deferred
+from meshnode.model.fingerprint import Fingerprint, Match
 from meshnode.model.formatting import quoted
 from meshnode.model.problems import Problem, Remedy
 from meshnode.runtime.runtime import Runtime
@@ -40,6 +42,8 @@ from meshnode.store.delivery import policies
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.whole_files import TABLE, WholeFile
+from meshnode.tables.definitions import naming
+from meshnode.tables.definitions.naming import Candidate
 from meshnode.util.file_guard import SUFFIXES
 from meshnode.util.paths import file_size
 from meshnode.util.supervisor import report_success
@@ -53,6 +57,12 @@ RELEASE_FIRST: Final = Remedy("release", after="first")
 _GIVING_WAY: Final = ("replace", "copy")
 
 
+class _NewFile(NamedTuple):
+    schema: str
+    joins_at: Match | None
+    fingerprint: Fingerprint
+
+
 class WholeFileService:
     """Owns the followers. `caught_up` says whether the store has all that one peer has."""
 
@@ -62,39 +72,55 @@ class WholeFileService:
         self._followers: dict[WholeFile, Follower] = {}
         self._tasks: dict[WholeFile, asyncio.Task[None]] | None = None  # None while nothing runs in the background
         self._rounds: dict[WholeFile, asyncio.Task[None]] = {}  # those that callers have asked for
+        self._renamed = asyncio.Event()  # set by a follower whose file has taken another name
         runtime.sync_whole_files = self.sync
 
     async def find(self, path: Path) -> WholeFile | None:
         home = self._runtime.home.path
         return await self._runtime.storage.read(lambda tx: whole_files.find(tx, home, path))
 
+    async def describe(self, path: Path) -> Candidate:
+        """Describe a file that is about to be adopted, so that it can be given a name."""
+        await asyncio.to_thread(self._check_file, path, may_be_plain=False)
+        copy = await asyncio.to_thread(_read, self._runtime.home.path, [path])
+        return Candidate(file_name=snapshots.name_of(path), fingerprints=[_fingerprint_of(copy)], whole=True)
+
     async def adopt(
-        self, path: Path, companions: Sequence[Path], schema: str | None, existing: str | None, *, dry_run: bool
+        self,
+        path: Path,
+        companions: Sequence[Path],
+        schema: str | None,
+        existing: str | None,
+        *,
+        dry_run: bool,
+        joins_at: Match | None,
     ) -> AdoptedView:
-        """Sync a file whole from now on. One that does already gains the companions, and `existing` ends its pause."""
+        """Sync a file whole from now on. One that does already gains the companions, and `existing` ends its pause.
+
+        `joins_at` is None if the user has chosen the name.
+        """
         runtime, known = self._runtime, await self.find(path)
         if existing not in (None, "edited", *_GIVING_WAY):
             raise UsageError(f"a whole file cannot be merged: `existing` must be replace or edited, not {existing!r}")
         if known is not None and schema not in (None, known.schema):
             raise UsageError(f"{path} syncs as {quoted(known.schema)}: release it before giving it another name")
-        spec = TableSpec(known.schema if known else schema or "main", TABLE, version_table.KEY, version_table.COLUMNS)
+        spec = writing.spec(known.schema if known else schema or naming.DEFAULT)
         if known is None:
             await runtime.storage.read(partial(self._check_name, spec=spec, path=path))
         earlier = known.paths(runtime.home.path) if known else []
         added = await asyncio.to_thread(self._new_paths, earlier, [path, *companions])
         paths = [*earlier, *added]
-        reading = await asyncio.to_thread(_read, runtime.home.path, paths) if existing or added else None
+        copy = await asyncio.to_thread(_read, runtime.home.path, paths) if existing or added else None
+        reading, fingerprint = copy.reading if copy else None, _fingerprint_of(copy)
         if reading is Defect.DAMAGED and existing not in _GIVING_WAY:
             subject = "one of its files" if len(paths) > 1 else "it"
             raise StoreError(f"{path} cannot be adopted: {subject} is damaged (see `PRAGMA integrity_check`)")
         if known and existing == "edited" and isinstance(reading, Defect):
             raise StoreError(f"{path} cannot be sent, because {status.defect_problem(reading)}")
         graph = (await runtime.storage.read(partial(version_table.read, schema=spec.schema))).graph
-        if known is None and existing != "edited":
-            _check_related(path, reading, graph, spec.schema)
         if added:
             await asyncio.to_thread(_check_unit, paths, reading, graph, existing)
-        view = await asyncio.to_thread(_preview, paths, reading, graph)
+        view = await asyncio.to_thread(_preview, paths, fingerprint, graph)
         nearby = await asyncio.to_thread(self._nearby_databases, paths) if added else []
         view = replace(view, schema=spec.schema, nearby=nearby)
         if dry_run:
@@ -105,21 +131,27 @@ class WholeFileService:
         if known is None:
             await runtime.write(lambda engine: engine.register_table(spec, linked=runtime.peers.linked))
         async with (await self._follower(known)).lock if known else nullcontext():
-            file = await runtime.storage.transact(lambda _context, tx: _record(tx, known, spec.schema, paths, existing))
+            new = _NewFile(spec.schema, joins_at, fingerprint)
+            file = await runtime.storage.transact(lambda _context, tx: _record(tx, known or new, paths, existing))
         await (await self._follower(file)).sync()
-        now = next(each for each in await self.views() if each.schema == file.schema)
+        now = next(each for each in await self.views() if each.database == str(runtime.home.path / file.path))
         waiting = now.problem if now.own_state != states.UP_TO_DATE else ""
         return replace(
-            view, waiting=waiting, question=now.question, backup=now.backup if existing in _GIVING_WAY else ""
+            view,
+            schema=now.schema,
+            waiting=waiting,
+            question=now.question,
+            backup=now.backup if existing in _GIVING_WAY else "",
         )
 
     async def release(self, file: WholeFile) -> ReleasedView:
         """Take a last version if possible, and stop. The file is left as it is, and the mesh keeps its versions."""
 
         def forget(context: Context, tx: Tx) -> None:
-            whole_files.remove(tx, file)
+            now = next((each for each in whole_files.read_all(tx) if each.no == file.no), file)  # it may be renamed
+            whole_files.remove(tx, now)
             if may_write(context):
-                writing.remove_device(context, tx, file.schema)
+                writing.remove_device(context, tx, now.schema)
 
         follower = await self._follower(file)
         await follower.sync()
@@ -166,9 +198,11 @@ class WholeFileService:
         self._tasks = tasks = dict[WholeFile, asyncio.Task[None]]()
         freeing = self._runtime.supervisor.start("freeing old versions", self._keep_freeing)
         try:
-            await self._refresh()
-            report_success()
-            await asyncio.Event().wait()
+            while True:
+                self._renamed.clear()
+                await self._refresh()
+                report_success()
+                await self._renamed.wait()
         finally:
             self._tasks = None
             await cancel_and_wait(freeing, *tasks.values(), *self._rounds.values())
@@ -198,7 +232,8 @@ class WholeFileService:
         """Give each file a follower, and a task if the node runs in the background. End those of released files."""
         files = await self._runtime.storage.read(whole_files.read_all)
         self._followers = {
-            file: self._followers.get(file) or Follower(self._runtime, file, self._caught_up) for file in files
+            file: self._followers.get(file) or Follower(self._runtime, file, self._caught_up, self._renamed)
+            for file in files
         }
         for file, follower in self._followers.items():
             if self._tasks is not None and file not in self._tasks:
@@ -283,15 +318,6 @@ def _is_database(path: Path) -> bool:
     return False
 
 
-def _check_related(path: Path, reading: Reading | None, graph: Graph, schema: str) -> None:
-    """Raise if a new file would take the place of another application's, or be replaced by it."""
-    if isinstance(reading, Content) and graph.heads and reading.is_unrelated_to(graph.heads[0].record.content):
-        raise UsageError(
-            f"{path} has no table in common with {quoted(graph.file_name)}, which syncs under the name "
-            f"{quoted(schema)}: choose another name with --schema, or move the file away to get that one in its place"
-        )
-
-
 def _check_unit(paths: Sequence[Path], reading: Reading | None, graph: Graph, existing: str | None) -> None:
     """Raise if a file of the mesh's version has not been named, or one has been named that nobody has."""
     if len(paths) <= len(graph.companions) and existing != "edited":
@@ -302,16 +328,20 @@ def _check_unit(paths: Sequence[Path], reading: Reading | None, graph: Graph, ex
         raise NotFoundError(f"there is no file {missing[0]}: to get another device's files, add `--existing replace`")
 
 
-def _read(home: Path, paths: Sequence[Path]) -> Reading | None:
-    """Return what a file holds, or None if it is locked. Then it is checked once the application lets go of it."""
+def _read(home: Path, paths: Sequence[Path]) -> Copy | None:
+    """Describe what a file holds, or return None if it is locked. Then a later round checks it."""
     with scratch_folder(home) as folder, suppress(BusyError):
-        return snapshots.take_unit(paths, folder, None, pages.no_progress).reading
+        return snapshots.take_unit(paths, folder, None, pages.no_progress)
     return None
 
 
-def _preview(paths: Sequence[Path], reading: Reading | None, graph: Graph) -> AdoptedView:
+def _fingerprint_of(copy: Copy | None) -> Fingerprint:
+    return copy.fingerprint if copy and copy.fingerprint else Fingerprint()
+
+
+def _preview(paths: Sequence[Path], fingerprint: Fingerprint, graph: Graph) -> AdoptedView:
     path, *companions = paths
-    warnings = [text for head in graph.heads[:1] if (text := status.unrelated_warning(str(path), reading, head))]
+    warnings = [text for head in graph.heads[:1] if (text := status.foreign_warning(str(path), fingerprint, head))]
     warnings += sync_tool_warnings(path)
     is_exposed = os.name == "posix" and path.exists() and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH))
     return AdoptedView(
@@ -326,9 +356,15 @@ def _preview(paths: Sequence[Path], reading: Reading | None, graph: Graph) -> Ad
     )
 
 
-def _record(tx: Tx, file: WholeFile | None, schema: str, paths: Sequence[Path], existing: str | None) -> WholeFile:
+def _record(tx: Tx, file: WholeFile | _NewFile, paths: Sequence[Path], existing: str | None) -> WholeFile:
     """Store what the user has said about a file."""
-    file = file or whole_files.add(tx, schema, str(paths[0]))
+    if isinstance(file, _NewFile):
+        first = FileState(fingerprint=file.fingerprint)
+        file = whole_files.add(tx, file.schema, str(paths[0]), file.joins_at)
+        state.save(tx, file, first)
+    elif existing is not None:  # the user has seen its name, and wants to go on under it
+        file = replace(file, joins_at=None)
+        whole_files.update(tx, file)
     known, companions = state.load(tx, file), paths[1:]
     if len(companions) > len(file.companions):
         if known.installation and existing is None:
@@ -336,7 +372,7 @@ def _record(tx: Tx, file: WholeFile | None, schema: str, paths: Sequence[Path], 
         file = replace(file, companions=tuple(map(str, companions)))
         whole_files.update(tx, file)
     if existing in _GIVING_WAY:
-        state.save(tx, file, FileState(gives_way=True))
+        state.save(tx, file, FileState(gives_way=True, fingerprint=known.fingerprint))
     elif existing == "edited":
         state.save(tx, file, replace(known, gives_way=False, stamps=None, installation=None, is_confirmed=True))
     return file

@@ -20,13 +20,14 @@ from msgspec.structs import replace
 from meshnode.app_files.sqlite import access, app_file
 from meshnode.app_files.whole_files import pages, repair
 from meshnode.app_files.whole_files.handles import ChangedError, Handle, open_all
-from meshnode.app_files.whole_files.inspection import as_plain_file, examine, format_of, is_damage
+from meshnode.app_files.whole_files.inspection import as_plain_file, examine, fingerprint_of, format_of, is_damage
 from meshnode.app_files.whole_files.pages import Progress
 from meshnode.app_files.whole_files.state import Defect, Identity, Reading, Stamp
 from meshnode.app_files.whole_files.versions import MAX_TABLES, Content
 from meshnode.errors import BusyError, StoreError, UsageError
 from meshnode.home.database_file import create_private
 from meshnode.limits import ATTACHMENT_BYTES
+from meshnode.model.fingerprint import Fingerprint
 from meshnode.util import own_connections
 from meshnode.util.file_birth import birth_of
 from meshnode.util.file_locks import is_being_written
@@ -50,6 +51,7 @@ class Copy(NamedTuple):
     stamps: tuple[Stamp, ...] | None  # in this device's order; None if the files have changed since
     repaired: dict[Path, Content]  # the files whose copies needed a repair, and what those hold now
     formats: tuple[str, ...]  # in this device's order; empty for all but intact databases
+    fingerprint: Fingerprint | None  # of this device's first file, if that is an intact database
 
 
 def stamps_of(paths: Iterable[Path]) -> tuple[Stamp, ...]:
@@ -120,7 +122,8 @@ def take_unit(paths: Sequence[Path], folder: Path, like: Content | None, progres
     taken_at = tuple(stamps[each] for each in paths)
     still_valid = taken_at if taken_at == stamps_of(paths) else None
     own_digests, own_formats = (tuple(by_path[each] for each in paths) for by_path in (digests, formats))
-    return Copy(_joined(readings), copies, identities, own_digests, still_valid, repaired, own_formats)
+    fingerprint = fingerprint_of(copies[paths[0]]) if formats[paths[0]] else None
+    return Copy(_joined(readings), copies, identities, own_digests, still_valid, repaired, own_formats, fingerprint)
 
 
 def _examine_repaired(copy: Path, max_tables: int) -> tuple[Reading, bool]:

@@ -30,6 +30,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.app_files.whole_files.versions import Content, Graph, Version
+from meshnode.model.fingerprint import Fingerprint
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import Wait
@@ -101,6 +102,7 @@ class FileState(msgspec.Struct, frozen=True, kw_only=True):
     reading: Reading = Defect.MISSING  # what the file held when it was last read
     digests: tuple[str, ...] = ()  # each file's digest or defect at that time, in this device's order
     formats: tuple[str, ...] = ()  # likewise; see `inspection.format_of`
+    fingerprint: Fingerprint = Fingerprint()  # of the first file at that time
     own_formats: tuple[str, ...] = ()  # the formats of the last save here, once another version has replaced it
     stamps: tuple[Stamp, ...] | None = None  # while the files have these, `reading` holds; None to read them again
     identities: tuple[Identity, ...] = ()  # at the last reading, in the order of the reading's files

@@ -16,6 +16,7 @@ from meshnode.app_files.whole_files.snapshots import stamps_of
 from meshnode.app_files.whole_files.state import Defect, FileState, Reading, Step
 from meshnode.app_files.whole_files.version_table import VersionTable, device_names
 from meshnode.app_files.whole_files.versions import Content, Graph, Version, before_plain_edits
+from meshnode.model.fingerprint import Fingerprint, Match, compare
 from meshnode.model.formatting import first_names, quoted
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
@@ -163,13 +164,13 @@ def mixed_modes(tx: Tx, membership: Membership, schema: str) -> str:
     return ""
 
 
-def unrelated_warning(file: str, reading: Reading | None, version: Version) -> str:
-    """Return a warning if a file and a version seem to belong to different applications, or else ""."""
-    if not isinstance(reading, Content) or not reading.is_unrelated_to(version.record.content):
+def foreign_warning(file: str, fingerprint: Fingerprint, version: Version) -> str:
+    """Return a warning if a file and a version belong to different applications, or else ""."""
+    if compare(fingerprint, version.fingerprint) is not Match.DIFFERENT:
         return ""
     return (
-        f"{file} has no table in common with {quoted(version.record.file_name)}, which syncs under the same schema. "
-        "If they are different databases, release it, put your earlier file back, and adopt it with --schema"
+        f"{file} seems to belong to another application than {quoted(version.record.file_name)}, which syncs under "
+        "the same name. If so, release it, put your earlier file back, and adopt it with --schema"
     )
 
 

@@ -14,6 +14,8 @@ from meshnode.errors import UsageError
 
 
 class UsualOptions(Struct, frozen=True, kw_only=True):
+    is_new: bool = True  # it is not adopted now
+    whole_names: set[str] = set()  # under which only other devices sync a whole file
     whole: bool = False  # otherwise it syncs rows, if it has a profile or another device does so
     mesh_name: str | None = None  # the name that it has on the other devices
     own_name: str | None = None  # an unused name, after its application
@@ -27,8 +29,8 @@ class UsualOptions(Struct, frozen=True, kw_only=True):
 
 
 def of_unknown_file(path: PurePath, schema: str, status: Status) -> UsualOptions:
-    """Follow the devices that sync a whole file with the same file name, under the same name in the mesh."""
-    same = (each for each in status.available if (each.schema, each.file_name) == (schema, path.name))
+    """Follow the devices that sync a whole file with the same file name, under the user's `schema` if any."""
+    same = (each for each in status.available if each.file_name == path.name and schema in ("", each.schema))
     return UsualOptions(whole=any(each.whole for each in same))
 
 

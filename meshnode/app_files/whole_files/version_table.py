@@ -31,14 +31,11 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.tables import row_states
 from meshnode.store.tables.eligibility import open_replicated_table
-from meshnode.store.tables.whole_files import TABLE, version_tables
+from meshnode.store.tables.whole_files import CELL_CHARACTERS, MAX_ROWS, TABLE, version_tables
 
 KEY: Final = {"id": "TEXT"}
 COLUMNS: Final = {"record": "TEXT", "content": "TEXT"}
-MAX_ROWS: Final = 2000  # many times what pruning leaves
 DEVICE: Final = "device-"  # begins the id of a row with which a device says that it syncs the file
-
-_CELL_CHARACTERS: Final = 64 * 1024  # two full vectors fit
 
 
 class VersionTable(NamedTuple):
@@ -77,7 +74,7 @@ def read(tx: Tx, schema: str) -> VersionTable:
     if isinstance(table, str) or [each.name for each in table.key] != [*KEY] or not COLUMNS.keys() <= {*table.columns}:
         why = table if isinstance(table, str) else "it has other columns"
         return VersionTable(schema, Graph([]), problem=f"the table {entry.text} cannot be used: {why}", is_usable=False)
-    cells = ", ".join(f"substr({name}, 1, {_CELL_CHARACTERS})" for name in (*KEY, *COLUMNS))
+    cells = ", ".join(f"substr({name}, 1, {CELL_CHARACTERS})" for name in (*KEY, *COLUMNS))
     rows = tx.execute(f"SELECT {cells} FROM {table.quoted} LIMIT {MAX_ROWS + 1}").fetchall()  # noqa: S608
     if len(rows) > MAX_ROWS:
         return VersionTable(

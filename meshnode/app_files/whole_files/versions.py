@@ -20,6 +20,7 @@ from msgspec import Meta, Struct
 from meshnode.codec.digest import blake3_256
 from meshnode.limits import ATTACHMENT_BYTES, MIB
 from meshnode.model.blobs import Blob
+from meshnode.model.fingerprint import Fingerprint, Match, compare
 
 MAX_BRANCHES: Final = 500  # per vector; a device whose base is on an older branch gets a conflict
 MAX_CHAIN: Final = 100  # rows; reading a chain holds a chunk of each in memory
@@ -98,11 +99,6 @@ class Content(Struct, frozen=True, omit_defaults=True):
                 by_name[file_no] = left.pop(left.index(path))
         return [by_name.get(file_no) or left.pop(0) for file_no in range(len(paths))]
 
-    def is_unrelated_to(self, other: Content) -> bool:
-        """Return whether both have tables, and none in common."""
-        own, others = self.files[0].rows, other.files[0].rows
-        return bool(own and others) and own.keys().isdisjoint(others)
-
 
 class Record(Struct, frozen=True, kw_only=True):
     """A version as its author describes it. The vectors give the highest number on each branch."""
@@ -112,7 +108,8 @@ class Record(Struct, frozen=True, kw_only=True):
     number: Number  # above those of all the versions that it supersedes
     time_ms: Annotated[int, Meta(ge=0, le=2**53)]  # when the application last wrote the file
     content: Content
-    file_name: Annotated[str, Meta(max_length=255)] = ""  # on its author's device, for display only
+    file_name: Annotated[str, Meta(max_length=255)] = ""  # on its author's device
+    fingerprint: Fingerprint | None = None  # of the first file
     cause: Literal["edit", "revert", "decision"] = "edit"  # for display only
     parent: Id | None = None
     ancestors: Vector = {}
@@ -158,6 +155,15 @@ class Version(Struct, frozen=True):
     def lineage(self) -> dict[str, int]:
         """The vector of this version and its ancestors."""
         return {**self.record.ancestors, self.record.branch: self.record.number}
+
+    @property
+    def fingerprint(self) -> Fingerprint:
+        """That of its record. Without one, only its tables are known."""
+        return self.record.fingerprint or Fingerprint(dict.fromkeys(self.record.content.files[0].rows, ()))
+
+    def is_foreign_to(self, other: Version) -> bool:
+        """Return whether the two clearly belong to different applications."""
+        return compare(self.fingerprint, other.fingerprint) is Match.DIFFERENT
 
     def descends_from(self, other: Version) -> bool:
         """Return whether the application wrote this version on top of the other."""

@@ -15,6 +15,7 @@ from meshnode.app_files.whole_files.versions import ID_BYTES, MAX_CHAIN, Chain, 
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import BusyError, CodecError, DamagedError
 from meshnode.mesh.blobs.upload import Upload
 from meshnode.mesh.retention import eviction, maintenance
@@ -24,6 +25,11 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.whole_files import TABLE, version_tables
 from meshnode.util.paths import file_size
+
+
+def spec(schema: str) -> TableSpec:
+    """Define the table for the versions of the file with this name."""
+    return TableSpec(schema, TABLE, version_table.KEY, version_table.COLUMNS)
 
 
 def new_id(context: Context) -> str:
@@ -44,7 +50,7 @@ def add_version(context: Context, tx: Tx, schema: str, record: Record, blob: Blo
     if version is None:
         raise BusyError(table.problem)
     unneeded = retention.unneeded(table.graph, retention.budget(tx, table.graph.versions))
-    _delete(context, tx, schema, [each.id for each in unneeded])
+    delete_rows(context, tx, schema, [each.id for each in unneeded])
     return version
 
 
@@ -63,7 +69,7 @@ def repeated(context: Context, source: Version, parents: Sequence[Version], over
     time_ms = 0 if is_absorbing else context.env.wall_ms()
     record = versions.successor(parents, source.record.content, new_id(context), time_ms, overruling=overruling)
     cause = "edit" if is_absorbing else "decision" if overruling else "revert"
-    return replace(record, file_name=source.record.file_name, cause=cause)
+    return replace(record, file_name=source.record.file_name, fingerprint=source.record.fingerprint, cause=cause)
 
 
 def add_device(context: Context, tx: Tx, schema: str) -> None:
@@ -75,10 +81,10 @@ def add_device(context: Context, tx: Tx, schema: str) -> None:
 
 def remove_device(context: Context, tx: Tx, schema: str) -> None:
     devices = version_table.read(tx, schema).devices
-    _delete(context, tx, schema, [row_id for row_id, site in devices.items() if site == context.site])
+    delete_rows(context, tx, schema, [row_id for row_id, site in devices.items() if site == context.site])
 
 
-def _delete(context: Context, tx: Tx, schema: str, row_ids: Sequence[str]) -> None:
+def delete_rows(context: Context, tx: Tx, schema: str, row_ids: Sequence[str]) -> None:
     if row_ids:
         write_changes(context, tx, [LocalChange(schema, TABLE, {"id": each}, None) for each in row_ids])
 

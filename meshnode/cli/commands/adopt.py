@@ -30,6 +30,7 @@ _MODES = {
     "rows": "Rows. Changes merge, but that is right only if the schema states the application's rules",
 }
 _NO_MODE = "The file has no profile, so adopting it needs `--whole` (recommended) or `--rows`. This previews `--rows`."
+_NO_NAME = "adopting this one needs `--schema`, with that name or another"
 _ORIGINS = {
     "replace": "New: the application has just created it. Back it up, and give it the mesh's rows",
     "copy": "Copy of another device's file. Where they differ, the mesh wins",
@@ -78,7 +79,9 @@ def _parse_root(text: str) -> tuple[str, str]:
 )
 @repeatable("--table", "NAME", "table to adopt (repeatable; default: all)", type=table_name)
 @repeatable("--local", "NAME", "table to leave out (repeatable)")
-@argument("--schema", metavar="NAME", help="replicate the tables as NAME.table, to keep two files apart")
+@argument(
+    "--schema", metavar="NAME", help="the database's name in the mesh (default: that of its application, or a new one)"
+)
 @argument(
     "--existing",
     choices=("replace", "copy", "merge", "edited"),
@@ -121,6 +124,9 @@ def run_adopt(options: argparse.Namespace) -> None:
     With neither, a file syncs as it does on the other devices, as suits a known application, or by rows if it has a
     profile. For any other file a terminal asks, and a script must say which.
 
+    A file joins the database of the same application, which is recognized by its tables, and otherwise gets a name of
+    its own. In doubt a terminal asks, and a script must say which with --schema.
+
     To sync rows, the file is backed up, and gets triggers, two small tables and WAL mode. Tables that cannot
     sync are listed with the reason. Run the command again to add tables, or to answer a question that `status` shows.
 
@@ -143,6 +149,8 @@ def run_adopt(options: argparse.Namespace) -> None:
     if view.whole_recommended and options.whole is None:  # a dry run; without that, the command is refused
         print(_NO_MODE, file=sys.stderr if options.as_json else sys.stdout)
     print_with(_print_whole if view.whole else _print, view, options.output)
+    if view.similar:  # a dry run; without that, the command asks or is refused
+        print_note(f"meshnode: the mesh's database {printable(quoted(view.similar))} may be the same: {_NO_NAME}")
     warnings = []
     if view.dry_run:  # otherwise the file asks for it
         warnings += [f"name this device's folder with `--root {root}=DIR`" for root in _without_folder(view)]
@@ -181,6 +189,9 @@ def _preview_asking(options: argparse.Namespace, references: dict[str, str]) -> 
             raise
         options.whole = True
     else:
+        if preview.similar:
+            options.schema = _ask_name(preview.similar, preview.schema)
+            return _preview_asking(options, references)
         if not (may_choose and preview.whole_recommended):
             print_warnings(preview.warnings)
             return preview
@@ -219,6 +230,16 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
     # The first call changed the file. The later ones only passed on answers.
     unseen = [each for each in view.warnings if each not in preview.warnings]
     return replace(view, changes=first.changes, backup=view.backup or first.backup, warnings=unseen)
+
+
+def _ask_name(similar: str, own: str) -> str:
+    """Ask whether the file belongs to a similar database, and return the answer as a value of --schema."""
+    choices = {
+        "same": "Same application. Sync this file with it",
+        "other": f"Other application. Keep them apart, and name this one {printable(quoted(own))}",
+    }
+    answer = choose(f"The mesh's database {printable(quoted(similar))} resembles this one. What is it?", choices)
+    return similar if answer == "same" else own
 
 
 def _ask_origin(reason: str, *, may_be_edited: bool) -> str:
@@ -326,6 +347,8 @@ def _print(view: AdoptedView) -> None:
     names = ", ".join(map(cell, view.tables))
     names = names or "it gets those that the application or other devices create"
     print(f"{verb} {pluralize(len(view.tables), 'table')} of {printable(view.database)}: {names}")
+    if view.schema not in ("", "main"):
+        print(f"Its name in the mesh is {printable(quoted(view.schema))}.")
     for table, reason in view.local.items():
         print_message(f"Table {cell(table)} stays local: {reason}.")
     if view.changes:

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Mapping
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Final
 
 from meshnode.api.views.common import Status
@@ -13,7 +12,6 @@ from meshnode.app_files.adoption.profiles.applications import FoundDatabase, fin
 from meshnode.app_files.whole_files import usual_options
 
 ROW_OPTIONS: Final = ("profile", "local", "small-ids")  # the form's fields that do not apply to a whole file
-_NAME_CHARACTERS: Final = 30
 
 
 def unadopted_databases(status: Status) -> list[FoundDatabase]:
@@ -37,15 +35,3 @@ def with_usual_options(chosen: Mapping[str, str], ours: FoundDatabase, status: S
     if chosen["whole"] == "yes" or (usual.whole and not any(map(chosen.get, ("whole", *ROW_OPTIONS)))):
         fields |= {"whole": "yes", "companions": "\n".join(usual.companions)}
     return {field: value or fields.get(field, "") for field, value in chosen.items()}
-
-
-def name_for(status: Status, path: str, whole: bool | None) -> str:
-    """Name a database as the mesh names one with its file name, or else after its file. Return "" for the default."""
-    file, is_whole = PurePath(path), usual_options.modes(status)
-    if any(each.database == path for each in status.files):
-        return ""
-    if same := [each.schema for each in status.available if each.file_name == file.name]:
-        return same[0]
-    is_taken = "main" in is_whole and (whole or is_whole["main"])  # only databases that sync by rows share a name
-    stem = re.sub(r"[\W_]+", "-", file.stem)[:_NAME_CHARACTERS].lower()
-    return usual_options.unused_name(stem, status) if is_taken else ""

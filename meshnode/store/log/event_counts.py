@@ -37,6 +37,11 @@ def total(reads: Queryable) -> int:
     return int(reads.execute("SELECT coalesce(sum(events), 0) FROM meshnode_log_counts").fetchone()[0])
 
 
+def of_author(reads: Queryable, site: bytes, table_no: int) -> int:
+    sql = "SELECT total(events) FROM meshnode_log_counts JOIN meshnode_sites ON no = site_no"
+    return int(reads.execute(f"{sql} WHERE site = ? AND table_no = ?", (site, table_no)).fetchone()[0])
+
+
 def lost(tx: Tx) -> int:
     """Return how many log positions, according to the counts, have neither an event nor a recorded removal."""
     return max(meta.read_counter(tx, meta.NEXT_POSITION) - 1 - total(tx) - removed_ranges.count(tx), 0)

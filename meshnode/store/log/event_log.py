@@ -148,6 +148,17 @@ def of_site_from(tx: Tx, site_no: int, first: int) -> list[tuple[int, int, Event
     return [(position, table_no, parse(load(tx, stored))) for position, table_no, stored in found]
 
 
+def of_author_in_table(tx: Tx, site: bytes, table_no: int) -> Iterator[Event]:
+    """Yield an author's events in one table, oldest first."""
+    sql = (
+        "SELECT position FROM meshnode_log WHERE site_no = (SELECT no FROM meshnode_sites WHERE site = ?)"
+        " AND table_no = ? ORDER BY physical, logical"
+    )
+    for (position,) in tx.execute(sql, (site, table_no)):
+        if event := read_row(tx, position):
+            yield event
+
+
 def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, bytes]]:
     """Return `(position, bytes)` of the events with this clock and id prefix. The caller must compare them.
 

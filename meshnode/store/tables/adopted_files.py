@@ -14,10 +14,11 @@ from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import ID_BLOCK
 from meshnode.model.collations import Collation
 from meshnode.model.declarations import Declarations
+from meshnode.model.fingerprint import Match
 from meshnode.model.policy import TableClass
 from meshnode.model.problems import WRONG_ORDER, Problem
 from meshnode.model.profiles import ChosenProfile, Profile, TableProfile, overlay
-from meshnode.model.schema_records import FileVersion
+from meshnode.model.schema_records import FileId, FileVersion
 from meshnode.model.unsynced import Cause
 from meshnode.store.sqlite.database import Queryable, Tx
 
@@ -45,6 +46,7 @@ class Question(StrEnum):
     """What the user must decide before a file can sync."""
 
     NONE = ""
+    NAME = "name"  # whether a similar database in the mesh is the same application's
     EXISTING = "existing"  # what the file's rows are to the mesh's
     ROOT = "root"  # what to do about a merge that would give the mesh a second root row
     REFERENCES = "references"  # which tables some columns refer to
@@ -87,6 +89,7 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """What the user chose at adoption, and what `release` must restore."""
 
     schema: str = "main"
+    joins_at: Match | None = None  # the least match with which it joins a database; None if the user has named it
     tables: list[str] = []  # by their names in the file
     whole: bool = False  # tables that the application adds sync too
     chosen: ChosenProfile = ChosenProfile()
@@ -228,6 +231,7 @@ class FileState(msgspec.Struct, kw_only=True):
     unsynced: list[Unsynced] = []
     has_listed_unsynced: bool = False  # every row has been examined for that list, which earlier releases lacked
     runtime_tables: dict[str, RuntimeTable] = {}
+    partners: list[FileId] = []  # the files that it has joined, whatever becomes of their schemas
     same_tables: list[str] = []  # the user's answer to `Question.TABLE`
 
     @property

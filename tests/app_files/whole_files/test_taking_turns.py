@@ -190,17 +190,6 @@ async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh,
         assert (await device.node.check()).count == 0
 
 
-@pytest.mark.parametrize("existing", [None, "replace"])
-async def test_the_file_of_another_application_is_refused(mesh, tmp_path, existing):
-    a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
-    a.do(SCHEMA), b.do("CREATE TABLE blob(content); INSERT INTO blob VALUES (1)")
-    await a.adopt()
-    await mesh.wait_synced()
-    with pytest.raises(UsageError, match=r"no table in common with 'bookmarks.db'.*--schema"):
-        await b.adopt(existing=existing)
-    assert (query(b.path, "SELECT * FROM blob"), await b.node.adopted_files()) == ([(1,)], [])
-
-
 async def test_replacing_the_file_of_another_application_later_warns(mesh, tmp_path):
     a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
     a.do(SCHEMA), b.do("CREATE TABLE blob(content); INSERT INTO blob VALUES (1)")
@@ -208,20 +197,20 @@ async def test_replacing_the_file_of_another_application_later_warns(mesh, tmp_p
     assert (view.mesh_file_name, view.warnings) == ("", [])
     await a.adopt()
     await sync(a, b)
-    assert "no table in common with 'bookmarks.db'" in (await b.node.notices(kind="replaced"))[0].sample
-    assert any("no table in common" in each and "--schema" in each for each in (await b.node.status()).warnings)
+    assert "another application than 'bookmarks.db'" in (await b.node.notices(kind="replaced"))[0].sample
+    assert any("another application" in each and "--schema" in each for each in (await b.node.status()).warnings)
 
 
 async def test_a_conflict_names_files_whose_names_differ(mesh, tmp_path):
     a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
     a.do(SCHEMA), b.do("CREATE TABLE blob(content)")
-    await a.adopt(), await b.adopt(existing="edited")
+    await a.adopt(), await b.adopt(schema="main", existing="edited")
     card = await a.conflict()
     assert {side.heading for side in card.sides} == {
         "Changed on a (in 'bookmarks.db')",
         "Changed on b (in 'repo.fossil')",
     }
-    assert "no table in common" in card.summary
+    assert "different applications" in card.summary
 
 
 async def test_several_files_and_the_rules_for_names(mesh, pair, tmp_path):

@@ -85,6 +85,23 @@ async def test_a_terminal_asks_a_device_that_joined_about_its_file(typed, songs,
     assert [select(path, SONGS) for path in paths] == [songs, songs]
 
 
+@pytest.mark.parametrize(("answers", "schema"), [((b"same\n", b"merge\n"), "main"), ((b"other\n", b"merge\n"), "b")])
+async def test_a_terminal_asks_about_a_similar_database(answers, schema, tmp_path):
+    paths = [tmp_path / f"{name}.db" for name in "ab"]
+    for path in paths:
+        with closing(sqlite3.connect(path)) as db:
+            db.executescript(f"CREATE TABLE t (id INTEGER PRIMARY KEY, {path.stem}); INSERT INTO t VALUES (1, 1)")
+    async with separate(tmp_path / "a") as a, separate(tmp_path / "b") as b, ControlServer(b, b.home):
+        await a.adopt_file(paths[0], whole=False)
+        await b.join(await invite(a))
+        await synced(a, b)
+        typed = list(zip(("Choose 1 to 2:", "Choose 1 to 3:"), answers, strict=True))
+        words = "adopt", str(paths[1]), "--rows"
+        code, shown = await asyncio.to_thread(at_terminal, *words, home=b.home.path, typed=typed)
+        assert (code, "'main' resembles this one" in shown) == (0, True), shown
+        assert [each.schema for each in await b.adopted_files()] == [schema]
+
+
 async def new_file(tmp_path, script):
     home, path = tmp_path / "n", tmp_path / "app.db"
     with closing(sqlite3.connect(path)) as db:

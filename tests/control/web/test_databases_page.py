@@ -261,7 +261,7 @@ def test_small_ids_are_an_option(browser, desk, tmp_path):
 
 
 def test_a_second_database_gets_a_name_and_a_related_file_and_can_be_saved(desk, lap, page, tmp_path):
-    share(desk, write(tmp_path / "desk.db", MUSIC), whole=True)
+    share(desk, write(tmp_path / "desk.db", "CREATE TABLE notes (body)"), whole=True)
     budget, rates = write(tmp_path / "My Budget.db", MUSIC + BLUE), write(tmp_path / "rates.db", MUSIC + RED)
     page.goto(lap.origin + "/databases")
     expect(page.get_by_role("link", name="Add here")).to_be_visible()
@@ -286,6 +286,32 @@ def test_a_second_database_gets_a_name_and_a_related_file_and_can_be_saved(desk,
     row.get_by_role("button", name="Save").click()
     expect(page.get_by_text("Saved /")).to_be_visible()
     assert read(tmp_path / "saved" / "rates.db", SONGS) == [("Red", "/music/red")]
+
+
+@pytest.mark.parametrize("is_offline", [False, True], ids=["in the preview", "after adoption"])
+def test_a_similar_database_is_asked_about(desk, lap, page, tmp_path, is_offline):
+    items = "CREATE TABLE items (id INTEGER PRIMARY KEY, name, {}); INSERT INTO items (name) VALUES ('{}')"
+    todo, stock = write(tmp_path / "todo.db", items.format("done", "milk")), tmp_path / "stock.db"
+    write(stock, items.format("shelf", "nails"))
+    lap.do(lap.node.set_online(not is_offline))
+    desk.do(desk.node.adopt_file(todo, whole=False))
+    if is_offline:
+        lap.do(lap.node.adopt_file(stock, whole=False))
+        lap.do(lap.node.set_online(True))
+    page.goto(lap.origin + "/databases")
+    if not is_offline:
+        expect(page.get_by_role("link", name="Add here")).to_be_visible()
+        page.get_by_label("Sync the whole file").check()
+        preview(page, stock)
+    page.get_by_role("radio", name="Another application").check()
+    check_layout(page)
+    page.get_by_role("button", name="Continue").click()
+    if not is_offline:
+        page.get_by_role("button", name="Adopt").click()
+    expect(page.locator("#said")).to_contain_text("stock.db")
+    desk.do(desk.node.wait_synced())
+    assert [each.schema for each in lap.do(lap.node.adopted_files())] == ["stock"]
+    assert [read(each, "SELECT name FROM items") for each in (todo, stock)] == [[("milk",)], [("nails",)]]
 
 
 def test_paths_are_completed_as_text_and_only_when_signed_in(browser, desk, tmp_path):

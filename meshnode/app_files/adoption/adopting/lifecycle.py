@@ -29,6 +29,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.api.views.common import parse_table
+from meshnode.app_files.adoption.adopting import joining
 from meshnode.app_files.adoption.declarations.sections import with_sections
 from meshnode.app_files.adoption.migrations import announce, renames, table_choice
 from meshnode.app_files.adoption.migrations.table_choice import Choice
@@ -49,10 +50,13 @@ from meshnode.home.directory import Home
 from meshnode.limits import ID_BLOCK, SMALLEST_ID_BLOCK
 from meshnode.model.conflict import Status
 from meshnode.model.declarations import Declarations
-from meshnode.model.formatting import pluralize
+from meshnode.model.event import is_reserved
+from meshnode.model.fingerprint import Match
+from meshnode.model.formatting import pluralize, quoted
 from meshnode.model.policy import TableClass
 from meshnode.model.problems import Problem, Remedy
 from meshnode.model.profiles import ANY, Access, Ids, Profile, TableProfile, overlay
+from meshnode.model.schema_records import FileId
 from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.connection import allow_schema_edits
@@ -69,6 +73,7 @@ from meshnode.store.tables.adopted_files import (
     Question,
 )
 from meshnode.store.tables.definition import quote
+from meshnode.tables.definitions.naming import Candidate
 
 _BUSY_S = BUSY_MS / 1000
 _MERGE_WARNING = (
@@ -83,6 +88,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     tables: Sequence[str] = ()
     local: Sequence[str] = ()
     schema: str | None = None
+    joins_at: Match | None = None  # as in `FileOptions`; with `schema`, it says that the node has chosen that
     own_numbers: bool = False
     existing: Existing | None = None
     references: Mapping[str, str] | None = None
@@ -120,8 +126,8 @@ class _FileFacts(msgspec.Struct, frozen=True):
     answer_warnings: list[str]  # about what the user says its rows are
 
 
-def check_adoptable(path: Path) -> None:
-    """Raise unless the path is a plain SQLite database that is intact and writable."""
+def check_openable(path: Path) -> None:
+    """Raise unless the path is a plain SQLite database that is writable."""
     if not path.is_file():
         raise NotFoundError(f"there is no database {path}")
     if is_encrypted(path):
@@ -131,6 +137,11 @@ def check_adoptable(path: Path) -> None:
         )
     if not (os.access(path, os.W_OK) and os.access(path.resolve().parent, os.W_OK)):
         raise StoreError(f"{path} cannot be adopted: it or its folder is read-only")
+
+
+def check_adoptable(path: Path) -> None:
+    """Raise unless the path is a plain SQLite database that is intact and writable."""
+    check_openable(path)
     with app_file.open_file(path, _BUSY_S) as db:
         allow_schema_edits(sqlite3, db)  # raises if this SQLite forbids the schema edits that adoption needs
         if page_check.faults(db, path, limit=1):
@@ -140,6 +151,18 @@ def check_adoptable(path: Path) -> None:
 def has_table(path: Path, name: str) -> bool:
     with app_file.open_file(path, _BUSY_S) as db:
         return app_file.has_table(db, name)
+
+
+def describe(host: Host, path: Path, tables: Sequence[str], local: Sequence[str]) -> Candidate:
+    """Describe a file that is about to be adopted, with or without these tables, so that it can be given a name."""
+    site, records = host.transact(lambda context, tx: (context.site, adopted_files.read_all(tx, released=True)))
+    with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
+        synced = set(tables or schema.application_tables(db)) - set(local)
+        ours = Candidate(file_name=path.name, fingerprints=joining.read_fingerprints(db, synced), whole=False)
+        released = released_as(db, app_file.read_catalog(db), [each for each in records if each.state.released])
+    if released is None:
+        return ours
+    return replace(ours, partners=[FileId(site, released.no), *released.state.partners])
 
 
 def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request, *, is_store: bool) -> Proposal:
@@ -197,6 +220,8 @@ def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request,
         if active is None:
             _infer_existing(state, known, file, context)
         _record_answers(state, request, has_unmatched=not tables or not matched.issuperset(names))
+        if active is not None and active.options.joins_at is not None and options.joins_at is None:
+            joining.join_all(context, tx, state, options.schema)
         state.local = local
 
         # A marked name means that the key has a token. Such a table takes ids from this device's blocks, unless the
@@ -248,9 +273,14 @@ def _read_file(
             with_rows=set() if fit.is_new(db, options.profile) else with_rows,
             store_mesh=store_mesh,
             stamp_mesh=stamp.mesh_id if stamp else None,
-            released=next((each for each in released if _has_mark(db, catalog, each)), None),
+            released=released_as(db, catalog, released),
             answer_warnings=warnings,
         )
+
+
+def released_as(db: sqlite3.Connection, catalog: Catalog, released: Sequence[AdoptedFile]) -> AdoptedFile | None:
+    """Return the record of a file's release, by its mark."""
+    return next((each for each in released if _has_mark(db, catalog, each)), None)
 
 
 def _has_mark(db: sqlite3.Connection, catalog: Catalog, released: AdoptedFile) -> bool:
@@ -259,13 +289,25 @@ def _has_mark(db: sqlite3.Connection, catalog: Catalog, released: AdoptedFile) -
     return setup.has_mark(db, released.state.released_mark, is_migrated=is_migrated)
 
 
-def check_nothing_hidden(tx: Tx, path: Path, file_no: int) -> None:
+def rename(context: Context, tx: Tx, *, path: Path, file_no: int, name: str) -> None:
+    """Move an adopted file to the name that the user has chosen. Raises UsageError if it cannot have that."""
+    parse_table(f"{name}.table")  # validates the name
+    if is_reserved(name, "table") or name in joining.names_in_use(tx):
+        raise UsageError(f"the name {quoted(name)} is reserved, or another file on this device has it")
+    check_nothing_hidden(tx, path, file_no, "renamed")
+    (file,) = (each for each in adopted_files.read_all(tx) if each.no == file_no)
+    joining.move(context, tx, file._replace(options=replace(file.options, joins_at=None)), name)
+    joining.join_all(context, tx, file.state, name)
+    adopted_files.save_state(tx, file_no, file.state)
+
+
+def check_nothing_hidden(tx: Tx, path: Path, file_no: int, action: str = "released") -> None:
     """Raise UsageError if an open conflict keeps a row out of the file. After a release, nothing would list it."""
     tables = bindings.read_bindings(tx, file_no)
     sql = "SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE active AND status = ?"
     count = sum(table_no in tables for table_no, _ in tx.execute(sql, (Status.OPEN.value,)))
     if count:
-        text = f"{path} was not released, because conflicts keep {pluralize(count, 'row')} out of it"
+        text = f"{path} was not {action}, because conflicts keep {pluralize(count, 'row')} out of it"
         raise UsageError(Problem("hidden-rows", text, Remedy("conflicts", after="and resolve or dismiss them first")))
 
 
@@ -321,6 +363,7 @@ def _released_state(context: Context, tx: Tx, file: AdoptedFile, checksum: int) 
     """Return the record by which a later adoption recognizes the file, and knows whether it was migrated."""
     now_ms = max(context.env.wall_ms(), context.clock.physical)  # events may be dated ahead, as after a rebuild
     state = FileState(released=True, released_ms=now_ms, released_schema=checksum, version=file.state.version)
+    state.partners = file.state.partners
     # A file whose rows were never matched is no copy of the mesh's, and must not be recognized as one.
     if all(each.scan is not Scan.MATCH for each in bindings.read_bindings(tx, file.no).values()):
         state.released_mark = setup.new_mark(context.env.random_bytes(4))
@@ -339,6 +382,7 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
     return replace(
         before,
         schema=request.schema or before.schema,
+        joins_at=_joins_at(before, request),
         own=before.own or request.declared is not None,
         declared=request.declared or before.declared,
         tables=[name for name in before.tables if name not in request.local],
@@ -348,6 +392,14 @@ def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOpti
         ledgers=[] if is_new else before.ledgers,
         check_versions=before.check_versions if request.check_versions is None else request.check_versions,
     )
+
+
+def _joins_at(before: FileOptions, request: Request) -> Match | None:
+    if request.schema is not None:
+        return request.joins_at
+    if before.joins_at is None or request.joins_at is None:
+        return before.joins_at
+    return min(before.joins_at, request.joins_at)  # a later answer about its rows also says that the mesh has them
 
 
 def _with_tables(options: FileOptions, request: Request, names: Sequence[str], local: Mapping[str, str]) -> FileOptions:
@@ -470,6 +522,7 @@ def _infer_existing(state: FileState, known: AdoptedFile | None, file: _FileFact
         state.existing = Existing.EDITED  # any writes since its release were not captured
         state.released_ms, state.released_mark = released.state.released_ms, released.state.released_mark
         state.version, state.gap = released.state.version, released.state.gap
+        state.partners = released.state.partners
     elif known is not None:  # a file was released at this path, but this may be another one
         state.existing = Existing.UNIDENTIFIED
     elif file.stamp_mesh and len(context.membership.by_site) == 1:

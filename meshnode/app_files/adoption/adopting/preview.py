@@ -60,6 +60,7 @@ def describe(host: Host, path: Path, proposal: Proposal, *, dry_run: bool) -> Ad
         warnings=warnings,
         dry_run=dry_run,
         question=Question.EXISTING.value if proposal.is_undecided else "",
+        schema=options.schema,
         profile=profile.name,
         roots={root: options.roots.get(root, "") for root in root_names(profile)},
         creates=list(profile.create),

@@ -17,6 +17,7 @@ from meshnode.engine.schema.publishing import publish
 from meshnode.model.hlc import ZERO
 from meshnode.model.policy import TableClass
 from meshnode.model.schema_records import (
+    Application,
     ColumnDefinition,
     Creation,
     FileTable,
@@ -73,10 +74,14 @@ def end_migration(workspace: Workspace, written_ms: int) -> None:
 
 
 def announce_tables(
-    workspace: Workspace, options: FileOptions, creations: Mapping[str, Creation], outline: Outline | None
+    workspace: Workspace,
+    options: FileOptions,
+    creations: Mapping[str, Creation],
+    outline: Outline | None,
+    application: Application | None,
 ) -> None:
     """Publish the definitions of the file's tables, or their removal. `publish` skips those that have not changed."""
-    carrier = _profile_carrier(workspace, options)  # only one definition includes the profile and the outline
+    carrier = _profile_carrier(workspace, options)  # only one definition describes the file as a whole
     for no, binding in read_bindings(workspace.tx, workspace.file_no).items():
         # A binding remains after its table is gone.
         if no not in workspace.tables:
@@ -89,7 +94,7 @@ def announce_tables(
             assert definition.file is not None
             profile = published_form(options.chosen) if no == carrier else None
             file = replace(definition.file, profile=profile, creation=creations.get(binding.name))
-            file = replace(file, outline=outline) if no == carrier else file
+            file = replace(file, outline=outline, application=application) if no == carrier else file
             publish(workspace.context, workspace.tx, replace(definition, file=file))
         else:  # a table of `table add`, which the file only shows
             table = workspace.tables[no]

@@ -33,7 +33,7 @@ from meshnode.app_files.sqlite.tables import AppTable, same_value
 from meshnode.codec.digest import blake3_256
 from meshnode.limits import NAME_BYTES
 from meshnode.model.policy import TableClass
-from meshnode.model.schema_records import Outline, VersionChange
+from meshnode.model.schema_records import MAX_PARTNERS, Application, Outline, VersionChange
 from meshnode.store.tables import file_rows, migration_marks
 from meshnode.store.tables.adopted_files import FileOptions, FileState, Queue
 from meshnode.store.tables.definition import quote
@@ -146,12 +146,18 @@ class Migration:
         had = migration_input.find(workspace, state) if is_declared and self.converts else None
         announce.announce_version(workspace, replace(change, declared=is_declared, moves=moves, input=had))
         declare_merge_rules(workspace, session.options, state)
-        announce.announce_tables(workspace, session.options, session.creations, self._outline(workspace))
+        outline, application = self._outline(workspace), self._application(state)
+        announce.announce_tables(workspace, session.options, session.creations, outline, application)
         if version is not None and self.converts:
             for table in session.tables:  # the migration could not convert the rows that the file hides
                 unconverted.record_hidden(workspace, table, AppVersion.of(version))
         state.table_names = self._table_names
         state.version = version
+
+    def _application(self, state: FileState) -> Application | None:
+        """Return what the members need to recognize a partner. A file that checks its name always publishes it."""
+        application = Application(self._session.application_id, tuple(state.partners[:MAX_PARTNERS]))
+        return None if application == Application() and self._session.options.joins_at is None else application
 
     def _outline(self, workspace: Workspace) -> Outline | None:
         """Describe the schema of a file without a version. Members judge by it whether a rising number is one."""

@@ -25,6 +25,7 @@ from meshnode.app_files.adoption.first_contact import missed_deletes
 from meshnode.app_files.adoption.migrations import announce, blocks, table_set
 from meshnode.app_files.adoption.profiles import fit, selection
 from meshnode.app_files.adoption.rounds import undeclared_references
+from meshnode.app_files.adoption.rounds.name_check import NameCheck
 from meshnode.app_files.adoption.rounds.unknown_rows import UnknownRows
 from meshnode.app_files.adoption.showing import checkout, version_rows
 from meshnode.app_files.adoption.state import bindings, empty_file, file_conflicts
@@ -33,7 +34,17 @@ from meshnode.app_files.adoption.state.bindings import BoundTable, Scan
 from meshnode.app_files.adoption.state.questions import flags
 from meshnode.app_files.adoption.state.session import FileChangedError, Session, is_expected
 from meshnode.app_files.adoption.state.workspace import Workspace
-from meshnode.app_files.sqlite import app_file, checkout_schema, commits, id_blocks, ledgers, schema, setup, totals
+from meshnode.app_files.sqlite import (
+    app_file,
+    checkout_schema,
+    commits,
+    fingerprints,
+    id_blocks,
+    ledgers,
+    schema,
+    setup,
+    totals,
+)
 from meshnode.app_files.sqlite.app_file import Stamp
 from meshnode.app_files.sqlite.setup import Catalog, Traces
 from meshnode.app_files.sqlite.tables import AppTable, Values
@@ -70,6 +81,7 @@ class Preparation:
         self._just_raised_sequences = False  # even if the application has since chosen other ids
         self._mismatched: set[int] = set()  # the tables whose differing `--own-numbers` has been reported
         self._unknown_rows = UnknownRows(session)
+        self.name_check = NameCheck(session)
         self._in_file: set[RowId] = set()  # waiting rows that the file has too
 
     @property
@@ -95,8 +107,12 @@ class Preparation:
             self._prepared = None  # the migration is known to be over, so there is nothing to wait for
         with app_file.transaction(db):
             catalog, stamp = self._read_catalog(db), app_file.read_stamp(db)
-            present = session.present
+            present, name = session.present, session.options.schema
+            self.name_check.read(db)
             to_create = session.update(lambda workspace, state: self._follow_store(workspace, state, present))
+            if session.options.schema != name:  # its tables are no longer bound
+                session.tables, self._prepared = [], None
+                raise FileChangedError
             if session.options.profile.access is Access.WHEN_CLOSED and not session.access.is_alone:
                 raise FileChangedError  # a profile has just arrived that forbids using the file while it is open
             if session.state.planned is not None:  # a checkout was interrupted
@@ -332,7 +348,7 @@ class Preparation:
         session = self._session
         others = table_set.follow_tables(session, db, catalog)
         session.ledgers = ledgers.find_queries(db, session.options)
-        session.file_version = session.read_version(db)
+        session.file_version, session.application_id = session.read_version(db), fingerprints.application_id(db)
         tables, unfit = schema.describe(db, session.options.tables, session.options.profile)
         local = {**others, **schema.unreadable_tables(db), **unfit}
         findings.check_schema(session, db, tables, local)
@@ -343,6 +359,8 @@ class Preparation:
         record = self._session.record
         state.declares_migrations, state.accepts = record is not None, record.accepts if record else None
         self._notice_new_inode(workspace, state)
+        if self.name_check.follow(workspace, state):  # first, so that nothing is taken from another application's file
+            return []
         selection.follow_members(workspace, self._session.read_file(workspace.tx))
         self._token_problem = ""
         for table in bindings.with_other_key_form(workspace.tx, workspace.tables.values()):

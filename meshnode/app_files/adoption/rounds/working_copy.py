@@ -562,6 +562,7 @@ class WorkingCopy:
             follow_up.restore_edits(workspace, state)
             if kind is Checkout.IF_PENDING and not pending_rows.exist(workspace.tx, session.file_no):
                 return signed, Plan(), {}
+            self._preparation.name_check.verify(workspace, state)
             self._runtime_tables.verify(workspace, state)
             waits = TableWaits(workspace, session.options, session.present | self._runtime_tables.gone)
             old = self._old_changes = OldChanges.current(workspace, state, self._old_changes)

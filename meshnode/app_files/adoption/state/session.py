@@ -109,6 +109,7 @@ class Session:
         self._searches: list[Search] = []  # and those that read its version settings
         self._searches_as_of: tuple[int, FileOptions] | None = None
         self.file_version: FileVersion | None = None  # as prepared; `state.version` follows at the next capture
+        self.application_id = 0  # as prepared
         self.saw_migration = False  # the node was running when the version changed
         self.record: MigrationRecord | None = None  # as prepared; None unless the file declares its migrations
         self.signed: deque[tuple[Hlc, int]] = deque(maxlen=_SIGNED_KEPT)  # the clock before, and time of, changesets

@@ -126,6 +126,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "unsigned": NoticeHelp("Local changes are not syncing yet", "They sync once this device may write.", _DEVICES),
     "unsyncable": NoticeHelp("Some rows cannot sync", "Fix the reported problem in the application's database."),
     "dangling-references": NoticeHelp("A migration left rows without their parent", "Tell the application's maker."),
+    "renamed": NoticeHelp("A database got another name in the mesh", _NO_ACTION),
     "possible-ledger": NoticeHelp("A synced table may list migrations", "If it does, keep it local on every device."),
     "unwatched": NoticeHelp("Change capture on an adopted table was interrupted", _NO_ACTION),
     "mended": NoticeHelp("Rows or clocks were repaired", _NO_ACTION),

@@ -99,7 +99,6 @@ async def _preview(web: Web, query: Query) -> Context:
             path = _database_path(chosen["file"])
             if known := await asyncio.to_thread(suggestions.unadopted_at, path, chosen["schema"], status):
                 options = suggestions.with_usual_options(chosen, known, status)
-            options["schema"] = options["schema"] or suggestions.name_for(status, path, _options(options)["whole"])
             preview = await web.operations.adopt_file(path, **_options(options), dry_run=True)
         except MeshError as error:  # shown beside the form, so that the user can correct it
             problem = error
