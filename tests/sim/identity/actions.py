@@ -137,9 +137,7 @@ async def undo(mesh: Mesh, device: Device, chance: Chance) -> None:
     async with device.isolated():
         for each in chance.shuffled((await device.node.activity(limit=3)).transactions)[:1]:
             with suppress(NotFoundError):
-                async with mesh.command(device):
-                    await device.node.revert(transaction=each.id)
-                    mesh.did(device, "undoes", f"{each.name}'s {[(x.action, x.table, x.key) for x in each.rows]}")
+                await mesh.undo(device, each)
 
 
 async def _may_decide(mesh: Mesh, device: Device) -> bool:

@@ -97,6 +97,9 @@ class Places:
                 if _has_tag(side):
                     self._tags[place_of(conflict.table, conflict.key | side.value)].add(side.value["tag"])
 
+    def tags_at(self, places: Iterable[Place]) -> set[int]:
+        return {tag for place in places for tag in self._tags[place]}
+
     def offered(self, conflicts: Iterable[ConflictView]) -> set[Cell]:
         return {cell for each in conflicts for side in (each.ours, each.theirs) for cell in self.on_side(each, side)}
 

@@ -93,6 +93,7 @@ class Log:
             self._add(write, None if write.cell.tag in intent.unseen else seen, before)
         for cell in list(self._implied(before, after, intent)):
             self._add(Write(device, self.step, self.syncs, cell))
+        self.record_possible_deletes(device, intent.rewritten)
         for meant in intent.meant:
             for write in self._by_cell[meant.tag, meant.column]:
                 write.is_required = False
@@ -112,6 +113,14 @@ class Log:
             self._add(write, seen, before)
         for cell in touched:
             self._add(Write(device, self.step, self.syncs, cell))
+
+    def record_possible_deletes(self, device: str, tags: Iterable[int]) -> None:
+        """Record deletes that may clear references, although their rows stay: inserted again, or in another copy."""
+        for tag in sorted(tags):
+            self._add(Write(device, self.step, self.syncs, Cell(tag, "tag", DELETED)))
+
+    def reject_rows(self, tags: Collection[int]) -> None:
+        self.reject([each.cell for each in self.writes if each.cell.tag in tags])
 
     def reject(self, cells: Iterable[Cell]) -> None:
         """Record that a user has seen these cells in a conflict, and decided against them."""

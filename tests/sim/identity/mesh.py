@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from meshnode.api.views.conflicts import ConflictView, SideView
+from meshnode.api.views.history import TransactionView
 from sim.apps.cluster import Cluster, Failed, Finding, describe
 from sim.apps.device import Device
 from sim.apps.plan import Plan
@@ -153,15 +154,27 @@ class Mesh(Cluster):
         subject = (conflict.table, conflict.key, conflict.column)
         rivals = [each for each in listed if each.column and (each.table, each.key, each.column) == subject]
         contested = self.places.offered([conflict, *rivals])
-        async with self.command(device, chosen, contested):
+        self.log.record_possible_deletes(device.name, _deleted_rows(chosen))
+        async with self._command(device, chosen, contested):
             await device.node.resolve_conflict(conflict.id, prefer=side.site)
             self.log.reject(contested - chosen)
             self.did(device, "chooses", f"{side.name} in the {describe(conflict)}")
         offered = self.places.offered(await self.conflicts(device))
         self.judge(device, checks.choice_is_shown, self.log, chosen, self.file(device), offered)
 
+    async def undo(self, device: Device, transaction: TransactionView) -> None:
+        """Undo a transaction. The device must be isolated."""
+        await self.conflicts(device)  # for the places of hidden rows
+        tags = self.places.tags_at(place_of(row.table, row.key) for row in transaction.rows)
+        hidden = tags - self.file(device).copies.keys()
+        self.log.record_possible_deletes(device.name, tags)
+        async with self._command(device):
+            await device.node.revert(transaction=transaction.id)
+            self.log.reject_rows(hidden)  # no file shows what the undo has done to them
+            self.did(device, "undoes", f"{transaction.name}'s {[(x.action, x.table, x.key) for x in transaction.rows]}")
+
     @asynccontextmanager
-    async def command(
+    async def _command(
         self, device: Device, chosen: Collection[Cell] = (), contested: Collection[Cell] = ()
     ) -> AsyncIterator[None]:
         """Log what the block does on an isolated device as its user's writes."""
@@ -170,8 +183,7 @@ class Mesh(Cluster):
         await device.flush()
         after, hidden = self.file(device), self.places.offered(await self.conflicts(device)) - listed
         # A choice confirms what the file still shows, unless that is a row which it should have deleted.
-        deleted = {cell[:2] for cell in chosen if (cell.column, cell.value) == ("tag", DELETED)}
-        addresses = {cell[:2] for cell in contested} - deleted
+        addresses = {cell[:2] for cell in contested} - {(tag, "tag") for tag in _deleted_rows(chosen)}
         kept = [cell for cell in after.cells & before.cells if cell[:2] in addresses]
         restored = sorted((cell for cell in hidden if self.log.has(cell)), key=str)
         self.log.record_command(device.name, before, after, chosen=chosen, touched=[*kept, *restored])
@@ -233,3 +245,7 @@ class Mesh(Cluster):
                 listers[each.id].append(lister.name)
         for conflict, names in listers.items():
             self.note(f"listed on {', '.join(names)}: {descriptions[conflict]}")
+
+
+def _deleted_rows(cells: Iterable[Cell]) -> set[int]:
+    return {cell.tag for cell in cells if (cell.column, cell.value) == ("tag", DELETED)}

@@ -2,6 +2,7 @@
 
 import sqlite3
 from contextlib import closing
+from copy import deepcopy
 
 import pytest
 
@@ -85,6 +86,17 @@ def test_a_reference_follows_its_parent_and_not_its_id(log):
     renumbered = [MILK, CHILD, "UPDATE lists SET id = 2", "INSERT INTO lists (id, tag) VALUES (1, 103)"]
     assert failed(log, file(*renumbered)) == {"lost", "unwritten"}
     assert failed(log, file(*renumbered, "UPDATE items SET list = 2")) == set()
+
+
+def test_a_rewriting_save_may_clear_a_concurrent_reference_but_not_a_later_one(log):
+    cleared = file(MILK, OAT, CHILD, "UPDATE items SET list = NULL")
+    write(log, "a", [MILK], OAT, rewritten={101})
+    later = deepcopy(log)
+    write(log, "b", [MILK], CHILD)
+    assert failed(log, cleared) == set()
+    later.record_sync()
+    write(later, "b", [MILK, OAT], CHILD)
+    assert failed(later, cleared) == {"lost", "unwritten"}
 
 
 def test_a_write_under_a_stale_id_replaces_nothing(log):
