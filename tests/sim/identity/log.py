@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
 from sim.identity.cells import DELETED, Cell, File, Parent, Place
+from sim.identity.schema import NUMBERED
 
 
 @dataclass(eq=False)
@@ -87,6 +88,9 @@ class Log:
 
     def record_transaction(self, device: str, before: File, after: File, intent: Intent) -> None:
         self.inserts += after.copies - before.copies
+        for place in after.by_place.keys() - before.by_place.keys():
+            if place.table not in NUMBERED:  # a node may read a later null as part of this insert, which signs none
+                self._overwritten[device].update(cell._replace(value=None) for cell in after.cells_at(place))
         for write, seen in list(self._differences(device, before, after)):
             # A write to the wrong row need not survive, and what it overwrites there must.
             write.is_required = not intent.unseen and _is_chosen(write, seen, before, after)
