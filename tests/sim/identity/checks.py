@@ -62,7 +62,8 @@ def choice_is_shown(log: Log, chosen: Collection[Cell], file: File, offered: Col
     for column in sorted({cell.column for cell in written}):
         cells = [cell for cell in written if cell.column == column]  # several, if rows have shared an id and a value
         if not any(file.shows(cell) or (cell.tag not in file.copies and cell in offered) for cell in cells):
-            yield f"{min(cells, key=str)} was chosen, but is not shown"
+            wanted = min(cells, key=str)
+            yield f"{wanted} was chosen, but the file has {[x.value for x in file.cells if x[:2] == wanted[:2]]}"
 
 
 def order_is_kept(before_pairing: File, file: File, shared: Collection[int], tables: Sequence[str]) -> Findings:

@@ -62,6 +62,8 @@ async def choosing_the_delete(mesh):
     a, b = await apart(mesh, *ROWS)
     await mesh.execute(a, "DELETE FROM lists WHERE id = 2")
     await mesh.execute(b, "UPDATE items SET list = 2")  # which keeps the row
+    await actions.sync(mesh, b)
+    await mesh.execute(b, "DELETE FROM items")
     for device in (a, b):
         await actions.sync(mesh, device)
         async with device.isolated():
