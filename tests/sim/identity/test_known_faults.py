@@ -1,6 +1,6 @@
-"""Histories in which row sync gives a wrong result without a conflict. The oracle must find each.
+"""Histories that row sync can get wrong without a conflict.
 
-When one is fixed, its test must expect no finding instead.
+A test expects the oracle's finding for as long as its fault exists, and none once it is fixed.
 """
 
 import pytest
@@ -66,7 +66,7 @@ def test_pairing_changes_the_order_of_a_devices_rows():
     assert finding.startswith("order_is_kept: on b, the lists [201, 202, 203] are now in the order [203, ")
 
 
-def test_another_applications_file_is_merged():
+def test_another_applications_file_is_not_merged():
     async def history(mesh):
         a, b = mesh.devices
         await mesh.join(a)
@@ -80,5 +80,7 @@ def test_another_applications_file_is_merged():
                 INSERT INTO lists VALUES (1, 901, 'Rent', 90000)""")
         await b.node.adopt_file(b.file, whole=False, existing="merge")
         await b.node.wait(timeout_s=10)
+        with b.connect() as db:
+            assert db.execute("SELECT title FROM lists").fetchall() == [("Rent",)]
 
-    assert "values_were_written: on a, nobody wrote title = 'Rent' of row 901" in findings(play(history))
+    assert findings(play(history)) == []
