@@ -210,3 +210,16 @@ def test_a_number_that_rises_long_after_a_new_column_does_not_wait(tmp_path):
     a.time.now_ms += 120_000
     a.do(shape.write.format(2))
     assert agreed([a, b], shape.read) == [("2",)]
+
+
+def test_a_number_that_rises_soon_after_adoption_does_not_wait_for_a_table_that_was_always_there(tmp_path):
+    (a, b), shape = devices(tmp_path), UNNAMED["other row"]
+    a.do(f"{shape.create}; {NOTES}")
+    b.do(shape.create)
+    a.adopt()
+    b.adopt()
+    sync(a, b, strict=False)
+    a.time.now_ms += 5000
+    a.do(shape.write.format(2))
+    sync(a, b, strict=False)
+    assert b.query(shape.read) == [("2",)]

@@ -12,7 +12,7 @@ The second rule is a guess, and only delays changes.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 from typing import Final
 
@@ -90,11 +90,19 @@ class VersionRows:
                         sites.add(site)
                 if site not in changed_ms:
                     continue
+                # If the schema has never changed, only the rows with which the file was adopted can hold a version.
+                came_with_file = defined.period(rank) is not None and written_ms <= changed_ms[site]
+                if not came_with_file and self._has_first_schema(site, defined.files):
+                    continue
                 is_close = abs(written_ms - changed_ms[site]) <= _RECORDING_MS
                 # A stopped node publishes the change long after the write, but captures the two together.
                 if is_close or defined.came_with_migration(rank) or defined.created_with(rank):
                     sites.add(site)
         return sites
+
+    def _has_first_schema(self, site: bytes, files: Iterable[tuple[bytes, int]]) -> bool:
+        outlines = self._workspace.mesh.outlines
+        return any(each[0] == site and each in outlines and not outlines[each].until_ms for each in files)
 
     def _changed_outlines(self) -> dict[tuple[bytes, int], Outline]:
         """Return the outlines of the members' files whose schema has changed, and differs from this one's."""
