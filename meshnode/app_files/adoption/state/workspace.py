@@ -64,9 +64,7 @@ class Workspace:
         self.now_ms = context.env.wall_ms()
         self.bindings = bindings
         self.version = version
-        self.chosen_rows: dict[
-            RowId, BaseRow | None
-        ] = {}  # the next bases of rows that the user's choices have written
+        self.chosen_rows: dict[RowId, BaseRow | None] = {}  # the next bases of the rows that choices have written
         self._by_name = {table.app.name: table for table in tables}
         self._provenances: dict[int, Provenance] = {}
         self._defaults: dict[int, Values] = {}
