@@ -27,15 +27,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
-from meshnode.app_files.adoption.first_contact import former_births, former_keys, reused_ids
+from meshnode.app_files.adoption.first_contact import former_keys, partners, reused_ids
+from meshnode.app_files.adoption.first_contact.pairing import Pairing
 from meshnode.app_files.adoption.first_contact.shown_events import ShownEvents
 from meshnode.app_files.adoption.row_identity import key_changes
 from meshnode.app_files.adoption.row_identity.likeness import may_identify
 from meshnode.app_files.adoption.row_identity.new_rows import content_token, insert_token, mesh_key, new_base
-from meshnode.app_files.adoption.starters.capturing import NewRows
-from meshnode.app_files.adoption.state import base_rows, file_conflicts, questions, references, store_rows
+from meshnode.app_files.adoption.state import base_rows, file_conflicts, questions, store_rows
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.file_conflicts import Version
@@ -44,7 +44,7 @@ from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
 from meshnode.app_files.sqlite.app_file import FileRow, Key, Note
 from meshnode.app_files.sqlite.id_blocks import LAST_ID
-from meshnode.app_files.sqlite.tables import Rule, Unique, Values, differing, same_value
+from meshnode.app_files.sqlite.tables import Values, differing, same_value
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import KEY_CHARACTERS, value_text
@@ -53,26 +53,28 @@ from meshnode.model.tokens import plain_name
 from meshnode.store.log import gaps, history_gaps, removed_ranges
 from meshnode.store.tables import row_states, token_keys, whole_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue
-from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
-
-_MAX_CANDIDATES: Final = 64  # any number of rows may break an undeclared rule
 
 
 class Matcher:
     """Matches the rows of one table, over several transactions.
 
     `synced_ms` is the time of the file's last checkout, and `captured` the number of the last note that was captured
-    before the base was discarded. `new_ids` has unused ids, and `root_id` is one that means the same row on both sides.
+    before the base was discarded. `new_ids` has unused ids, and `pairing` identifies a separate database's rows.
     """
 
     def __init__(
-        self, table: BoundTable, state: FileState, synced_ms: int, captured: int, new_ids: Iterator[int], root_id: Any
+        self,
+        table: BoundTable,
+        state: FileState,
+        synced_ms: int,
+        captured: int,
+        new_ids: Iterator[int],
+        pairing: Pairing | None,
     ) -> None:
         self.moved: set[Any] = set()  # the keys of the rows that get another
         self.lacks_deleted_row = False  # the file has deleted a synced row that the store has yet to receive
         self.former_keys: dict[Key, list[Key]] = {}  # by present key, where the notes may show a key change
-        self.starters: NewRows | None = None  # if some of the rows may be starter rows
         self.shown = ShownEvents()
         self.first_edit = 0  # the notes before this one are a declared migration's
         self._table = table
@@ -81,11 +83,9 @@ class Matcher:
         self._captured = captured
         self._new_ids = new_ids
         self._last_id = -LAST_ID - 2  # the last dense id that was given out
-        self._root_id = root_id
+        self._pairing = pairing
         self._is_outdated = False  # a row has been seen to be an earlier version of the mesh's
-        self._indexes: list[Unique] = []
         self._store_is_empty = False  # the store has no row of the table, so there is nothing to look up
-        self._births: dict[int, int] | None = None  # see `former_births`
         self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []
 
     def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
@@ -96,8 +96,8 @@ class Matcher:
         self._store_is_empty = not row_states.keys_after(workspace.tx, self._table.no, b"", 1)
         refers_to_itself = any(each.parent == self._table.app.name for each in self._table.app.references)
         rows = [row for row in rows if limits.is_valid_key(row.key)]
-        if self.starters is not None:
-            self.starters.survey(workspace, rows)
+        if self._pairing:
+            self._pairing.survey(workspace, rows)
         for row in rows:
             if row.values is not None:
                 self._match_row(workspace, row.values, row.note)
@@ -121,9 +121,9 @@ class Matcher:
         # Other rows under the mesh's ids, and no earlier version of any of its rows: this may be another database.
         if self._state.existing is Existing.UNIDENTIFIED and self.moved and not self._is_outdated:
             raise self._question(min(self.moved), "differs from the mesh's row with that id")
-        # Remove the indexes of `_by_unique_value`, and the queue entries of the discarded base.
-        for at in range(len(self._indexes)):
-            tx.execute(f"DROP INDEX IF EXISTS meshnode_match_{table.no}_{at}")
+        if self._pairing:
+            self._pairing.finish(workspace)
+        # Remove the queue entries of the discarded base.
         tx.execute(
             "DELETE FROM meshnode_unsigned WHERE table_no = ?"
             " AND key NOT IN (SELECT key FROM meshnode_base WHERE table_no = ?)",
@@ -159,29 +159,27 @@ class Matcher:
     def _match_row(self, workspace: Workspace, values: Values, note: Note | None) -> None:
         """Give a row of the file a replicated key and a base. Only a note makes its values count as new writes."""
         table, state = self._table, self._state
-        if self.starters and (twin := self.starters.take_twin(workspace, values)):
-            # A new installation has only starter rows, whose undeclared references yield to the mesh's too.
-            if state.table_names and len(table.app.key) == 1 and table.key_names[0] in twin[1].mapped:
-                self.moved.update(table.app.key_of(values))
+        if self._pairing and (twin := self._pairing.take_twin(workspace, values)):
             self._unsaved.append((*twin, Queue.FOUND, state.modified_ms))
             return
         own = workspace.in_mesh(table, values)
-        if table.is_numbered:
+        if self._pairing:
+            key = self._pairing.identify(workspace, values, own, note)
+        elif table.is_numbered:
             key = self._identify_by_id(workspace, own, note)
         elif table.has_own_token:  # the application chooses the key, which a profile's rule may renumber
             key = self._identify_by_key(workspace, values, own, note)
         else:
-            matched = self._by_unique_value(workspace, own) if state.existing is Existing.MERGE else None
-            key = matched or mesh_key(workspace, table, values)
+            key = mesh_key(workspace, table, values)
         row = RowId(table.no, table.encode_key(key))
         stored = None if self._store_is_empty else store_rows.load(workspace.tx, table, row.key)
         # The mesh may have renumbered the row since this file last saw it. Match it under its present key.
         renumbered = key_changes.load_renumbered(workspace, table, stored)
-        if renumbered and not self._is_matched(workspace, renumbered.values):
+        if renumbered and not partners.is_matched(workspace, table, renumbered.values):
             key = {name: renumbered.values[name] for name in table.key_names}
             row, stored = RowId(table.no, table.encode_key(key)), renumbered
-        if self.starters:
-            self.starters.add(workspace, values, row)
+        if self._pairing:
+            self._pairing.record(workspace, values, row)
         cleared = former_keys.cleared_columns(workspace, table, own)
         found = Unsigned(Action.FOUND, unproven=list(table.app.columns), cleared=cleared)
         base = new_base(workspace, table, key, values, found)
@@ -324,7 +322,7 @@ class Matcher:
     def _match_delete(self, workspace: Workspace, values: Sequence[Any], note: Note, at_ms: int) -> None:
         """Capture the delete of the key `values`, unless it is signed already or the row has been inserted again."""
         table = self._table
-        if self.starters and table.token and (former := self.starters.former_row(workspace, tuple(values))):
+        if self._pairing and (former := self._pairing.former_starter_row(workspace, tuple(values))):
             _queue_delete(workspace, *former, at_ms)  # other devices then delete their untouched twins
             return
         key = dict(zip(self._table.app.key_names, values, strict=True))
@@ -365,27 +363,20 @@ class Matcher:
         id_column, token_column = table.key_names
         row_id = own[id_column]
         hashed = content_token(own)
-        inserted_ms = (note and note.inserted_ms) or (self.starters.inserted_ms(own) if self.starters else None)
-        if existing is Existing.MERGE:
-            if self._births is None:
-                self._births = former_births.load(workspace.tx, table.no)
-            inserted_ms = self._births.get(row_id, inserted_ms)
-        new_token = self._new_token(workspace, {id_column: row_id}, hashed, inserted_ms)
+        inserted_ms = note and note.inserted_ms
+        new_token = insert_token(workspace, {id_column: row_id}, inserted_ms) if inserted_ms else hashed
         if self._store_is_empty:
             return {id_column: row_id, token_column: new_token}
         same_id = token_keys.rows_with_id(workspace.tx, table.no, id_column, row_id)
         unmatched = []
         for token, _ in same_id:
             key = {id_column: row_id, token_column: token}
-            if found := self._load_unmatched(workspace, key):
+            if found := partners.load_unmatched(workspace, table, key):
                 stored, _ = found
-                is_certain = self._is_certain_match(own, hashed, stored)
-                if is_certain and not self._were_inserted_apart(workspace, key, inserted_ms):
+                if self._is_certain_match(own, hashed, stored):
                     return key
                 unmatched.append(key)
-        if existing is Existing.MERGE:  # the ids of a separate database mean nothing, but its unique values do
-            match = self._by_unique_value(workspace, own)
-        elif existing is Existing.ASK:
+        if existing is Existing.ASK:
             if same_id and not inserted_ms:  # only the user knows whether this is another version or another row
                 raise self._question(row_id, "differs from the mesh's row with that id")
             match = None
@@ -395,39 +386,14 @@ class Matcher:
                 return {id_column: row_id, token_column: new_token}  # a checkout handles the clash
         return match or {id_column: self._new_id(workspace, row_id, is_taken=bool(same_id)), token_column: new_token}
 
-    def _load_unmatched(self, workspace: Workspace, key: Values) -> tuple[StoreRow, StoreRow] | None:
-        """Return the store's row under a key and under its present one, unless a row of the file matches either."""
-        if self._is_matched(workspace, key):
-            return None
-        stored = store_rows.load(workspace.tx, self._table, self._table.encode_key(key))
-        renumbered = key_changes.load_renumbered(workspace, self._table, stored)
-        if stored is None or (renumbered and self._is_matched(workspace, renumbered.values)):
-            return None
-        return stored, renumbered or stored
-
-    def _is_matched(self, workspace: Workspace, key: Values) -> bool:
-        return base_rows.get(workspace.tx, RowId(self._table.no, self._table.encode_key(key))) is not None
-
     def _is_certain_match(self, own: Values, hashed: int, stored: StoreRow) -> bool:
-        """Return whether a stored row with the same id is this row: it is equal, began equal, or is the tree's root."""
-        id_column, token_column = self._table.key_names
+        """Return whether a stored row with the same id is this row: it is equal, or began equal."""
+        token_column = self._table.key_names[-1]
         # A row that was found at adoption has a hash of its values at that time for a token.
         began_equal = stored.values[token_column] == hashed
         # Until the user has said whether the file is a copy, a live row that differs now raises that question.
         must_ask_if_edited = self._state.existing is Existing.ASK and stored.whole
-        is_root = own[id_column] == self._root_id and stored.whole
-        return (began_equal and not must_ask_if_edited) or is_root or self._is_equal(own, stored)
-
-    def _were_inserted_apart(self, workspace: Workspace, key: Values, inserted_ms: int | None) -> bool:
-        """Return whether a row of a separate database and the store's row `key` are from two users' inserts."""
-        table = self._table
-        row_id, token = (key[name] for name in table.key_names)
-        if self._state.existing is not Existing.MERGE or not inserted_ms or row_id == self._root_id:
-            return False
-        if token_keys.born_ms(token) in (0, inserted_ms):  # it predates adoption, or both come from one former mesh
-            return False
-        defined = workspace.mesh.table(table.schema, table.name)
-        return not former_births.is_seeded(workspace.tx, defined, table.no, table.encode_key(key))
+        return (began_equal and not must_ask_if_edited) or partners.is_equal(self._table, own, stored)
 
     def _likely_match(
         self, workspace: Workspace, own: Values, keys: list[Values], inserted_ms: int | None
@@ -464,12 +430,6 @@ class Matcher:
             return False
         return not self._resembles(workspace, own, key) and reused_ids.keep_if_unlike(workspace, table, key, own, note)
 
-    def _new_token(self, workspace: Workspace, key: Values, hashed: int, inserted_ms: int | None) -> int:
-        """Return a token from the time of a row's insert, or else `hashed`, which equal rows get on every device."""
-        if self._table.app.rules and self._state.existing is Existing.MERGE and not self._store_is_empty:
-            inserted_ms = workspace.now_ms  # in a clash, the mesh's row must be the older one
-        return insert_token(workspace, key, inserted_ms) if inserted_ms else hashed
-
     def _new_id(self, workspace: Workspace, row_id: int, *, is_taken: bool) -> int:
         """Return the id for a row that the mesh lacks: its own if that is free, or else an unused one.
 
@@ -492,26 +452,13 @@ class Matcher:
         checkout renumbers it.
         """
         table = self._table
-        is_merge = self._state.existing is Existing.MERGE
         inserted_ms = note and note.inserted_ms
         key, token = mesh_key(workspace, table, values), table.key_names[-1]
-        # The token of each parent that the row's key refers to.
-        parents = {
-            each: workspace.token_of(each, parent)
-            for each in table.app.key_references
-            if (parent := workspace.shown_parent(each, values))
-        }
         candidates = []
-        for known in () if self._store_is_empty else table.keys_like(workspace.tx, key):
-            if (found := self._load_unmatched(workspace, known)) is None:
-                continue
-            stored, current = found
-            # The same key under another parent with the same id is another row, even if it has moved with that parent.
-            if any(references.decode(ref, current.values) not in (None, parents[ref]) for ref in parents):
-                continue
-            if self._is_equal(own, stored):
+        for known, stored in () if self._store_is_empty else partners.with_key(workspace, table, values):
+            if partners.is_equal(self._table, own, stored):
                 return known
-            is_unseen = is_merge or self._is_newer_than_file(known[token], inserted_ms)
+            is_unseen = self._is_newer_than_file(known[token], inserted_ms)
             if not (table.app.renumbers_key and is_unseen):
                 candidates.append(known)
         if candidates and self._synced_without_token(workspace):
@@ -521,10 +468,8 @@ class Matcher:
             match = self._most_alike(workspace, own, candidates)
             if not (table.app.renumbers_key and self._keep_apart(workspace, own, match, note)):
                 return match
-        # The key identifies no stored row. The row is new, unless a merge finds it by a UNIQUE value.
-        hashed = content_token({**own, **{each.cell: parent for each, parent in parents.items()}})
-        matched = self._by_unique_value(workspace, own) if is_merge else None
-        return matched or {**key, token: self._new_token(workspace, key, hashed, inserted_ms)}
+        hashed = partners.hashed_token(workspace, table, values, own)
+        return {**key, token: insert_token(workspace, key, inserted_ms) if inserted_ms else hashed}
 
     def _synced_without_token(self, workspace: Workspace) -> bool:
         """Return whether the file synced this table without tokens until its release.
@@ -577,11 +522,6 @@ class Matcher:
         shared = partial(self._count_shared_values, workspace, own)
         return any(shared(each) > shared(key) for each in former)
 
-    def _is_equal(self, own: Values, stored: StoreRow) -> bool:
-        """Return whether a live stored row has the same values, taking a cell without an event as its default."""
-        values = {**self._table.checks.defaults, **stored.values}
-        return stored.whole and not differing(own, values, self._table.app.columns)
-
     def _is_newer_than_file(self, token: int, inserted_ms: int | None) -> bool:
         """Return whether the store's row was created after the file was copied, so that they only share an id.
 
@@ -592,49 +532,6 @@ class Matcher:
             return self._state.pristine and born_ms > self._state.released_ms
         # The application has inserted this id. The store's row is neither that insert, nor one that it has replaced.
         return born_ms != inserted_ms and born_ms >= self._synced_ms
-
-    def _by_unique_value(self, workspace: Workspace, own: Values) -> Values | None:
-        """Return the key of the store's row that has one of this row's unique values, or None.
-
-        A value that a `renumber` rule covers identifies no row. The result is also None if the two rows have values to
-        merge, which is left to a checkout.
-        """
-        table, tx = self._table, workspace.tx
-        if self.starters and self.starters.columns_to_match(own):  # it has no twin, so a checkout lists the clash
-            return None
-        if not self._indexes:  # the store's table has no unique indexes; `finish` drops these again
-            # The first of `uniques` is the key. `columns` is None for a partial or expression index.
-            self._indexes = [
-                each for each in table.app.uniques[1:] if each.columns is not None and each not in table.app.renumbers
-            ]
-            for at, unique in enumerate(self._indexes):
-                # A profile's rule may have no columns, and then applies to all rows.
-                indexed = f"{quote(table.text)} ({', '.join(_terms(unique)) or quote(table.key_names[0])})"
-                tx.execute(f"CREATE INDEX IF NOT EXISTS meshnode_match_{table.no}_{at} ON {indexed}")
-        # A profile's rule may cover only some rows.
-        for unique in (each for each in self._indexes if each.covers(own)):
-            where = " AND ".join(f"{term} = ?" for term in _terms(unique)) or "1"
-            sql = f"SELECT {', '.join(map(quote, table.key_names))} FROM {quote(table.text)} WHERE {where}"  # noqa: S608
-            names = unique.names if isinstance(unique, Rule) else unique.columns or ()
-            for found in tx.execute(f"{sql} LIMIT {_MAX_CANDIDATES}", [own[name] for name in names]).fetchall():
-                key = dict(zip(table.key_names, found, strict=True))
-                if not self._is_matched(workspace, key):
-                    return None if unique in table.app.merges and self._needs_merging(workspace, own, key) else key
-        return None
-
-    def _needs_merging(self, workspace: Workspace, own: Values, key: Values) -> bool:
-        """Return whether two rows differ in a column with a merge rule. They are then left for a checkout to merge."""
-        table = self._table
-        names = [name for name, rule in workspace.merge_rules(table).items() if rule is not MergeRule.LATEST]
-        stored = store_rows.load(workspace.tx, table, table.encode_key(key)) if names else None
-        return stored is not None and bool(differing(own, stored.values, names))
-
-
-def _terms(unique: Unique) -> list[str]:
-    """Return the SQL expressions in which two rows must agree to clash, including the columns of a rule's `where`."""
-    terms = zip(unique.terms, unique.built_in_collations, strict=True)
-    where = unique.where if isinstance(unique, Rule) else ()
-    return [*(f"{term} COLLATE {collation}" for term, collation in terms), *(quote(name) for name, _ in where)]
 
 
 def _is_unset(table: BoundTable, column: str, value: Any) -> bool:

@@ -27,6 +27,7 @@ from meshnode.app_files.adoption.capturing import path_spellings
 from meshnode.app_files.adoption.capturing.capture import Capture, Seeds, VersionChanged
 from meshnode.app_files.adoption.first_contact import former_births, missed_deletes, shown_events
 from meshnode.app_files.adoption.first_contact.matching import Matcher
+from meshnode.app_files.adoption.first_contact.pairing import Pairing
 from meshnode.app_files.adoption.first_contact.replacing import REPLACED, Replacer
 from meshnode.app_files.adoption.migrations import added_columns, announce, starter_images
 from meshnode.app_files.adoption.migrations.migration import Migration
@@ -394,8 +395,9 @@ class FileReader:
         last = session.state.note_before_match  # the number and time of the last note captured under the old base
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
         state = replace(session.state, existing=Existing.MERGE) if table.no in self._starters else session.state
-        matcher = Matcher(table, state, stamp.at_ms if stamp else 0, captured, new_ids, root_id)
-        matcher.starters = self._starters.get(table.no)
+        is_separate = state.existing is Existing.MERGE
+        pairing = Pairing(table, self._starters.get(table.no), new_ids, root_id) if is_separate else None
+        matcher = Matcher(table, state, stamp.at_ms if stamp else 0, captured, new_ids, pairing)
         # A backup that is put back is not ahead. Its user may want the old values, so they stay conflicts.
         if state.existing is Existing.COPY and state.was_ahead and (record := commits.read_shown(db)):
             matcher.shown = session.run(partial(shown_events.verify, record))
@@ -414,6 +416,9 @@ class FileReader:
         # it becomes a conflict once that row arrives.
         if matcher.lacks_deleted_row and stamp is not None:
             session.update(partial(missed_deletes.note_gap, [table.app.name], stamp.at_ms))
+        # A new installation has only starter rows, whose undeclared references yield to the mesh's too.
+        if pairing and state.table_names:
+            matcher.moved |= pairing.moved_twins
         check_moved_ids(session.state, table.app.name, matcher.moved)
         check_references(session, self._suspects, {table.app.name: matcher.moved})
 
