@@ -2,5 +2,5 @@
 
 `sandbox` replaces the clock, threads, randomness and UDP, and nothing else, so one seed replays a run exactly.
 A `plan` lists `actions` on a `mesh` of devices. They write through SQL (`application`) or the API (`typed`, `notes`,
-`commands`). `history` records what each writer was looking at, and `checkers` compare the outcome with that record.
+`commands`). `history` records which values they wrote and replaced, and `checkers` compare the outcome with that.
 """

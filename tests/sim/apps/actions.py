@@ -29,7 +29,7 @@ from sim.apps.disruptions import (  # noqa: F401 (plans and scenarios name these
     set_clock,
     shift_clock,
 )
-from sim.apps.history import Write
+from sim.apps.history import Value
 from sim.apps.mesh import Mesh
 from sim.apps.oracle import check
 from sim.apps.sandbox import PAYLOAD_BYTES
@@ -140,9 +140,8 @@ async def put_file_back(mesh: Mesh, device: Device, chance: Chance) -> None:
     device = chance.pick([each for each in mesh.members if each.file_copy] or [device])
     if device.file_copy and await is_current(device):
         await device.put_file_back()
-        replaced = mesh.history.replacements().possible
-        for each in mesh.shown(device):
-            each.put_back |= bool(replaced[each])
+        for each in mesh.history.writes_of(mesh.shown(device)):
+            each.may_return = True
         mesh.had_accident = True
         mesh.did(device, "puts its file back")
 
@@ -173,7 +172,7 @@ async def sync(mesh: Mesh, device: Device, _chance: Chance) -> None:
     if is_migrated and not any(each.is_released or each.is_full for each in mesh.members):
         await _attach_again(mesh)
         await check(mesh, QUICK)
-        mesh.history.record_sync(each.name for each in mesh.members)
+        mesh.history.record_sync()
         mesh.synced_ms, mesh.synced_step = mesh.now_ms, mesh.history.step
         for each in mesh.members:
             each.has_synced_events = True
@@ -327,25 +326,24 @@ async def rebuild(mesh: Mesh, device: Device, _chance: Chance) -> None:
     await device.start()
 
 
-def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int, shown: set[Write]) -> None:
+def _lost_disk(mesh: Mesh, device: Device, action: str, backup_step: int, shown: set[Value]) -> None:
     """Record what the device did since both its backup and the last `wait`, unless its file still shows that."""
     device.has_synced_events &= backup_step > mesh.synced_step
-    safe_step, replaced = max(backup_step, mesh.synced_step), mesh.history.replacements().possible
-    recent = {each for each in mesh.history.writes if each.device == device.name and each.step > safe_step}
+    safe_step, writes = max(backup_step, mesh.synced_step), mesh.history.writes.values()
     if not any(each.has_synced_events for each in mesh.members):
         # Only the files are certain to have anything from before the last `wait`.
-        in_files = {write for each in mesh.members for write in mesh.shown(each)}
-        for each in (each for each in mesh.history.writes if each.step <= mesh.synced_step):
-            each.at_risk |= each not in in_files or bool(replaced[each])
+        in_files = {value for each in mesh.members for value in mesh.shown(each)}
+        for each in (each for each in writes if each.step <= mesh.synced_step):
+            each.may_be_gone |= each.value not in in_files
+            each.may_return = True
             mesh.lost_attachments.update(attachment_names(each))
-    for each in mesh.history.writes:
-        each.at_risk |= (each in recent and each not in shown) or not recent.isdisjoint(replaced[each])
-        if each in recent:
+    for each in writes:
+        each.may_return |= any(name == device.name and step > safe_step for name, step in each.replaced_by)
+        if each.device == device.name and each.step > safe_step:
+            each.may_be_gone |= each.value not in shown
             mesh.lost_attachments.update(attachment_names(each))
-            if each not in shown and length_hint(value := each.cell.value) > PAYLOAD_BYTES:
-                mesh.lost_values.append(value.encode() if isinstance(value, str) else value)
-    if device.file.exists():
-        mesh.history.unwatched[device.name] = mesh.rows(device)
+            if each.value not in shown and length_hint(content := each.value.content) > PAYLOAD_BYTES:
+                mesh.lost_values.append(content.encode() if isinstance(content, str) else content)
     mesh.had_accident = True
     mesh.did(device, action)
 
@@ -368,13 +366,11 @@ async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
         with patch.object(lifecycle, "check_nothing_hidden"):  # as if the user had dismissed the conflicts
             await device.node.release_file()
         device.is_released = mesh.had_accident = True
-        mesh.history.unwatched[device.name] = mesh.rows(device)
         mesh.did(device, "releases")
 
 
 async def _adopt_again(mesh: Mesh, device: Device) -> None:
     await device.adopt()
-    mesh.history.unwatched.pop(device.name, None)
     mesh.did(device, "adopts again")
 
 
@@ -397,9 +393,8 @@ async def resolve(mesh: Mesh, device: Device, chance: Chance) -> None:
 
 async def revert(mesh: Mesh, device: Device, chance: Chance) -> None:
     """Revert a row to the time of an earlier step."""
-    rows = [row for write in mesh.history.writes if (row := write.cell.row).table != "j"]
-    if rows and await is_current(device := _writer(mesh, device)):
-        (table, (key,), _), to_ms = chance.pick(rows), chance.pick(mesh.step_times_ms)
+    if mesh.history.keys and await is_current(device := _writer(mesh, device)):
+        (table, key), to_ms = chance.pick(mesh.history.keys), chance.pick(mesh.step_times_ms)
         if await commands.revert(mesh, device, table=table, key={"id": key}, to_ms=to_ms):
             mesh.did(device, "reverts", f"{table}[{key!r}] to step {mesh.step_times_ms.index(to_ms)}")
 

@@ -17,12 +17,11 @@ from meshnode.app_files.adoption.migrations import blocks
 from meshnode.app_files.adoption.rounds.working_copy import WorkingCopy
 from meshnode.app_files.adoption.row_identity.originals import UsersData
 from meshnode.app_files.adoption.service import AdoptionService
-from meshnode.app_files.adoption.showing import checkout, unconverted
+from meshnode.app_files.adoption.showing import checkout
 from meshnode.app_files.adoption.state import base_rows, file_conflicts, references
 from meshnode.app_files.adoption.state.base_rows import Action, Unsigned
 from meshnode.app_files.adoption.state.views import FileView
 from meshnode.app_files.sqlite import checkout_schema, writer
-from meshnode.app_files.sqlite.row_checks import RowChecks
 from meshnode.app_files.sqlite.tables import Rule
 from meshnode.engine.apply import changesets
 from meshnode.engine.conflicts import conflict_store
@@ -127,11 +126,6 @@ def hidden_row_delays_checkout() -> Patch:
     return _around(checkout, "plan", plan)
 
 
-def column_taken_for_unique() -> Patch:
-    """The column `w` counts as UNIQUE, whether or not it is."""
-    return _around(RowChecks, "claims", lambda original, self, row: original(self, row) + [b"w"] * (row.get("w") == 2))
-
-
 def birth_tokens_ignored() -> Patch:
     """A child belongs to any row with its parent's id."""
     return patch.object(references, "decode", lambda *_: None)
@@ -188,11 +182,6 @@ def conflicts_only_at_the_loser() -> Patch:
     return _around(conflict_store, "put", put_unless_won)
 
 
-def conflicts_listed_twice() -> Patch:
-    """The list repeats each of the engine's conflicts."""
-    return _around(conflict_store, "page", lambda page, tx, **filters: page(tx, **filters) * 2)
-
-
 def undeclared_rules_ignored() -> Patch:
     """A profile's `unique` rule applies only if the schema declares it too."""
     return patch.object(Rule, "covers", lambda rule, _row: rule.is_declared)
@@ -221,11 +210,6 @@ def checksums_count_as_generated() -> Patch:
 def computed_defaults_unsigned() -> Patch:
     """A default that a migration's UPDATE wrote, such as position 0, is not signed."""
     return patch.object(Capture, "_may_have_computed", return_value=False)
-
-
-def columns_count_as_converted() -> Patch:
-    """Every migration counts as having converted the column `b`."""
-    return patch.object(unconverted, "_rewritten_columns", return_value={"b"})
 
 
 def background_task_raises() -> Patch:

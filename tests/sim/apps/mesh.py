@@ -16,10 +16,9 @@ from meshnode.api.views.conflicts import ConflictView
 from meshnode.home.directory import Home
 from sim.apps import pages, starter_rows, tasks
 from sim.apps.application import Statement
-from sim.apps.cells import Missing, Row, Rows, row_of
 from sim.apps.cluster import Cluster, short
 from sim.apps.device import Device
-from sim.apps.history import History, Kind, Write
+from sim.apps.history import History, Rows, Value
 from sim.apps.notes import Notes
 from sim.apps.plain_file import PlainFile
 from sim.apps.plan import ACCIDENT_FEATURES, Plan
@@ -38,7 +37,7 @@ class Mesh(Cluster):
     def __init__(self, plan: Plan, sandbox: Sandbox, folder: Path, tell: Callable[[str], None] | None) -> None:
         super().__init__(plan, sandbox, folder, tell)
         self.schema = plan.schema
-        self.history = History(self.schema, enforces_references=not self.has("dangling"))
+        self.history = History(self.schema)
         self.notes = Notes(self, by_sql=self.has("adopted"))
         self.tasks = tasks.Tasks(self)
         self.starter_rows = starter_rows.StarterRows(self)
@@ -51,13 +50,11 @@ class Mesh(Cluster):
         self.synced_step = -1
         self.horizon_ms = 0  # the latest that a device has set
         self.newest_version = 0  # rows that were written at it wait, even if every file is older again
-        self.only_rows: list[tuple[Row, float]] = []  # of a table in an undeclared migration, with its time
         self.compacted_s = 0.0  # when a device last compacted on request
         self.resumed_s: list[float] = []  # when the devices woke from a sleep of over a day
         self.step_times_ms: list[int] = []
         self.after_step: Callable[[Device], Awaitable[None]] | None = None  # gets the device that has acted
         self.ask_status: Callable[[Device], Awaitable[Status]] = lambda device: device.node.status()
-        self._commits: list[tuple[Device, float, list[Write]]] = []  # the application's, with their times
 
     @property
     def step(self) -> int:
@@ -107,14 +104,12 @@ class Mesh(Cluster):
         with device.connect() as db:
             return self.history.rows(db)
 
-    def shown(self, device: Device) -> set[Write]:
-        return self.history.shown(self.rows(device))
+    def shown(self, device: Device) -> set[Value]:
+        return set(self.history.shown(self.rows(device)))
 
     async def conflicts(self, device: Device, *, everything: bool = False) -> list[ConflictView]:
         """Return a device's conflicts, except those of `notes`, which has checkers of its own."""
-        listed = [x for x in await device.node.conflicts(everything=everything) if x.table in self.schema.synced]
-        self.history.record_rows(listed)
-        return listed
+        return [x for x in await device.node.conflicts(everything=everything) if x.table in self.schema.synced]
 
     async def write(self, device: Device, statements: Statements) -> None:
         """Run a transaction of the application, without the statements that break a constraint."""
@@ -140,14 +135,10 @@ class Mesh(Cluster):
         except sqlite3.IntegrityError:  # a deferred foreign key
             db.execute("ROLLBACK")
             return
-        first = len(self.history.writes)
         for before, after in pairwise(states):
             self.history.record(device.name, before, after)
-        self._commits.append((device, self.sandbox.loop.now_s, self.history.writes[first:]))
-        edits = (each for each in self.history.writes[first:] if Missing.ROW not in (each.seen, each.cell.value))
-        device.migration_windows.updates(len({each.cell.row for each in edits}))
+        device.migration_windows.updates(_count_updated(states[0], states[-1]))
         self.history.record_broken_rules(states[0], states[-1])
-        self.history.record_reused_ids(states[0], states[-1])
         if self.plain_file:
             self.plain_file.repeat(done)
         self.did(device, "writes", "; ".join(sql.replace("?", "{!r}").format(*map(short, x)) for sql, x, _ in done))
@@ -176,57 +167,26 @@ class Mesh(Cluster):
         return True
 
     def run_migration(self, device: Device, db: sqlite3.Connection) -> None:
-        script, before = self.schema.migration(db), self.history.rows(db)
+        script = self.schema.migration(db)
         db.executescript(script)
-        self.history.record(device.name, before, self.history.rows(db), Kind.MIGRATION)
         self.newest_version = max(self.newest_version, version_of(db))
-        if not device.program:
-            only_rows = (row_of(table, rows[0]) for table, rows in before.items() if len(rows) == 1)
-            self.only_rows += [(row, self.sandbox.loop.time()) for row in only_rows]
         self.did(device, "migrates", script[:80])
-
-    def writes_around_migrations(self) -> list[Write]:
-        """Return the users' writes that may count as part of an undeclared migration."""
-        mixed = (writes for device, at_s, writes in self._commits if device.migration_windows.version_of(at_s))
-        return [each for writes in mixed for each in writes]
-
-    def may_seem_converted(self, table: str, column: str) -> bool:
-        """Return whether an edit of a column may count as part of an undeclared migration."""
-        edited = (each.cell for each in self.writes_around_migrations() if each.seen is not Missing.ROW)
-        cells = (each for each in edited if each.value is not Missing.ROW)
-        return any((each.row.table, each.column) == (table, self.schema.columns[column]) for each in cells)
-
-    def has_skipped_conversion(self, table: str) -> bool:
-        """Return whether a device has converted a table's prices and gone on to a later version in one step."""
-        skipped = (version for device in self.devices for version in device.migration_windows.skipped)
-        return any(self.schema.migrations[version - 1] == ("convert", table) for version in skipped)
-
-    def rebuilt_unwatched(self, table: str) -> set[str]:
-        """Return the devices on which an undeclared migration has rebuilt a table while the node was stopped."""
-        versions = {version for version, each in enumerate(self.schema.migrations, 1) if each == ("rebuild", table)}
-        return {each.name for each in self.devices if versions & each.migration_windows.unwatched}
 
     def version(self, device: Device) -> int:
         with device.connect() as db:
             return version_of(db) if self.schema.migrations else 0
 
     @asynccontextmanager
-    async def deciding(self, device: Device, kind: Kind = Kind.IMPLIED) -> AsyncIterator[None]:
-        """Record what a command in the block does to the device's file as writes by its user."""
+    async def deciding(self, device: Device) -> AsyncIterator[None]:
+        """Record what a command in the block does to the device's file and to its conflicts."""
         async with device.isolated():
-            before = self.rows(device)
+            before, listed = self.rows(device), self.history.listed(await self.conflicts(device))
             yield
             await device.flush()
-            self.history.record(device.name, before, self.rows(device), kind)
+            self.history.record_command(device.name, before, self.rows(device))
+            self.history.record_decided(listed - self.history.listed(await self.conflicts(device)))
 
-    @asynccontextmanager
-    async def overruling(self, device: Device) -> AsyncIterator[None]:
-        """Record that the conflicts which a revert in the block ends were decided, since it undoes both sides."""
-        listed = await self.conflicts(device)
-        yield
-        still_open = {each.id: each for each in await self.conflicts(device)}
-        for each in listed:
-            # A conflict with a delete has several cells, and stays open until the last one is decided.
-            rest = self.history.in_conflicts([still_open[each.id]]) if each.id in still_open else set()
-            if each.id not in still_open or (each.kind, each.column) == ("write", None):
-                self.history.reject(each, each.ours, each.theirs, sparing=rest)
+
+def _count_updated(before: Rows, after: Rows) -> int:
+    old = {(table, row.get("id")): row for table in before for row in before[table] if "id" in row}
+    return sum(old.get((table, row.get("id")), row) != row for table in after for row in after[table])

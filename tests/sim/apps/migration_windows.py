@@ -27,8 +27,6 @@ class _Window:
 
 class MigrationWindows:
     def __init__(self, now_s: Callable[[], float]) -> None:
-        self.skipped: set[int] = set()  # the versions that the file has had without the node seeing them
-        self.unwatched: set[int] = set()  # the versions that it reached while the node was stopped
         self._now_s = now_s
         self._windows: list[_Window] = []
         self._bulk_updates_s: list[float] = []
@@ -48,9 +46,6 @@ class MigrationWindows:
             self._bulk_updates_s.append(self._now_s())
 
     def migrates(self, version: int, *, is_behind: bool) -> None:
-        self.skipped.update(each.version for each in self._windows if each.end_s == math.inf)
-        if self._started_s == math.inf:
-            self.unwatched.add(version)
         start_s = self._start_s()
         if is_behind and self._started_s <= start_s:
             start_s = max(start_s - SIGNING_DELAY_S, self._started_s)

@@ -16,9 +16,9 @@ import cbor2
 from meshnode.errors import MeshError
 from meshnode.store.sqlite.database import Database, Tx
 from sim.apps import pages, starter_rows, tasks
-from sim.apps.cells import Rows
 from sim.apps.cluster import Finding
 from sim.apps.device import Device
+from sim.apps.history import Rows
 from sim.apps.mesh import Mesh
 from sim.apps.migration_windows import SET_BACK
 from sim.apps.tasks import Task, Transaction

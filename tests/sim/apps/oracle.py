@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from itertools import product
 
-from sim.apps.checkers import COUNTED_AFTER_ACCIDENTS, Checker, State
+from sim.apps.checkers import Checker, State
 from sim.apps.cluster import Failed, Finding, describe
 from sim.apps.disruptions import SETS_CLOCK_BACK
 from sim.apps.mesh import Mesh
@@ -24,10 +24,7 @@ async def check(mesh: Mesh, checkers: Iterable[Checker]) -> None:
         mesh.note(f"there is the {describe(conflict)}")
     for checker in checkers:
         async for finding in checker(state):
-            if checker in COUNTED_AFTER_ACCIDENTS and mesh.had_accident:
-                mesh.happened[f"after an accident: {checker.__name__}"] += 1
-            else:
-                mesh.report(finding._replace(checker=checker.__name__))
+            mesh.report(finding._replace(checker=checker.__name__))
 
 
 async def _wait(mesh: Mesh) -> str:

@@ -31,7 +31,6 @@ class Program:
         self.database: Database
         self.release = release  # the number of migrations that it has
         self.is_upgrading = False  # an upgrade has begun, and no block has completed since
-        self._completed = release  # that of the last block
         self._db: sqlite3.Connection
         self._mesh, self._device, self._sql, self._profile = mesh, device, sql, profile
         self._resources = ExitStack()
@@ -80,8 +79,7 @@ class Program:
             await self._upgrade_to(self.release)
             if self._mesh.has("starter_rows"):
                 await asyncio.to_thread(self._db.executescript, starter_rows.END_UPGRADE)
-        self._device.migration_windows.skipped.update(range(self._completed + 1, self.release))
-        self._completed, self.is_upgrading = self.release, False
+        self.is_upgrading = False
 
     async def fail_to_migrate(self, reached: int, *, is_killed: bool) -> None:
         """Raise or be killed in the block, once the file has `reached` a version."""

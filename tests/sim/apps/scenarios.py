@@ -1,4 +1,4 @@
-"""Run a written history, on a fixed schema, under the same oracle as the random ones."""
+"""Run a written history, on a fixed schema, under the same checkers as the random ones."""
 
 from __future__ import annotations
 

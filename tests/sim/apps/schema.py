@@ -74,10 +74,6 @@ class Schema:
         self.keys = {name: table.key for name, table in named.items()}
         self.parents = {name: dict(zip(("r0", "r1"), table.parents, strict=True)) for name, table in named.items()}
         self.parents["j"] = {"x": "t0", "y": "t1"}
-        self.checked = {name for name, table in named.items() if table.has_check}  # CHECK (lo <= hi)
-        self._on_delete = {
-            (name, f"r{no}"): action for name, table in named.items() for no, action in enumerate(table.on_delete)
-        }
         self.migrations = migrations  # each is one of MIGRATIONS, and a table
         self.sql = ";\n".join(
             [
@@ -90,35 +86,14 @@ class Schema:
             ]
         )
 
-    def ancestors(self, table: str) -> set[str]:
-        """Return the tables that a table refers to, directly or not."""
-        found = set(self.parents[table].values())
-        for _ in self.tables:
-            found |= {parent for each in found for parent in self.parents[each].values()}
-        return found
-
     def has_text_key(self, table: str) -> bool:
         return self.keys.get(table) in ("text", "nocase")
 
-    def is_numbered(self, table: str) -> bool:
-        return self.keys.get(table) in ("rowid", "autoincrement")
-
-    def sets_null(self, table: str, column: str) -> bool:
-        return "SET NULL" in self._on_delete.get((table, column), "")
-
-    def folded(self, table: str, key: Any) -> Any:
-        """Return the same for all spellings of a key."""
-        return key.lower() if self.keys[table] == "nocase" else key
-
-    def comparable(self, table: str, column: str, value: Any) -> Any:
+    def comparable(self, column: str, value: Any) -> Any:
         """Return the same for all forms that a written value may take, and None for a null or a default."""
         if value is None or value == DEFAULTS.get(column):
             return None
-        if column == "price":
-            return value - value % CONVERSION
-        if column == "w" and (rule := self.profile.rules.get(table)) and rule.on_clash == "renumber":
-            return "a number"
-        return repr(value) if isinstance(value, float) else value  # 1.0 is not 1
+        return value - value % CONVERSION if column == "price" else value
 
     def is_converted(self, db: sqlite3.Connection, table: str) -> bool:
         """Return whether the file has had a migration that converts the table's prices."""

@@ -10,7 +10,6 @@ import pytest
 from meshnode.offline.bundles import exporter
 from meshnode.review.conflicts.moved_edits import MovedRow
 from sim.apps.actions import send_bundle
-from sim.apps.cells import Identities, Row
 from sim.apps.commands import choose
 from sim.apps.profiles import Profile
 from sim.apps.scenarios import SCHEMA, TEXT_KEYS, act, play
@@ -143,17 +142,6 @@ def test_a_null_that_has_lost_stays_listed_after_a_key_change_and_a_concurrent_e
                 await asyncio.sleep(1)
 
     assert play(script, schema=TEXT_KEYS).findings == []
-
-
-def test_the_oracle_follows_a_parent_that_had_no_tag_when_it_first_moved():
-    identities = Identities(TEXT_KEYS)
-    first, last, other = Row("t0", ("g",), None), Row("t0", ("e",), "v2"), Row("t0", ("f",), "v3")
-    for row in first, Row("t0", ("d",), "v1"), Row("t0", ("e",), "v1"), last, other:
-        identities.see(row)
-    assert not identities.share_a_moved_row(first, last)
-    identities.join(first, Row("t0", ("d",), None))
-    assert identities.share_a_moved_row(first, last)
-    assert not identities.share_a_moved_row(first, other)
 
 
 def test_deletes_of_a_rows_old_and_new_key_are_two_conflicts():

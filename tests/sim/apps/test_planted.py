@@ -19,16 +19,12 @@ CAUGHT_BY = {
     "files_equal": faults.updates_not_checked_out,
     "nothing_lost": faults.hidden_rows_recorded_as_resolved,
     "nothing_returns": faults.deletes_thrown_away,
-    "hidden_rows_cannot_be_shown": faults.column_taken_for_unique,
-    "references_hold": faults.birth_tokens_ignored,
-    "conflicts_are_concurrent": faults.seen_values_conflict,
     "equals_plain_file": faults.conversions_undone,
     "edits_merge": faults.increments_dropped,
     "tasks_arrive": faults.deletes_thrown_away,
     "starter_rows_exist_once": faults.deletes_thrown_away,
     "pages_are_migrated": faults.checksums_count_as_generated,
     "same_conflicts": faults.conflicts_only_at_the_loser,
-    "listed_once": faults.conflicts_listed_twice,
     "converted_once": faults.versions_not_checked,
     "files_valid": faults.local_triggers_skipped,
     "profile_holds": faults.undeclared_rules_ignored,
@@ -54,13 +50,6 @@ async def collisions(mesh):
     await mesh.execute(b, "INSERT INTO t1 (tag, r0) VALUES ('v8', 3)", "INSERT INTO t0 (tag, w) VALUES ('v9', 2)")
     await mesh.execute(b, "UPDATE t0 SET a = 'v10' WHERE id = 1")
     await act(mesh, a, "sync", "migrate", "sync")
-
-
-async def overwriting(mesh):
-    a, b = mesh.members
-    await mesh.execute(a, "INSERT INTO t0 (id, tag, a) VALUES (1, 'v1', 'v2')")
-    await act(mesh, a, "sync")
-    await mesh.execute(b, "UPDATE t0 SET a = 'v3'")
 
 
 async def migrating_in_turn(mesh):
@@ -94,11 +83,18 @@ async def deriving_apart(mesh):
         await act(mesh, device, "migrate")
 
 
+async def deleting_a_row(mesh):
+    a = mesh.members[0]
+    await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (1, 'v1')")
+    await act(mesh, a, "sync")
+    await mesh.execute(a, "DELETE FROM t0")
+
+
 SCENARIOS = {
+    "nothing_returns": (deleting_a_row,),
     "pages_are_migrated": (deriving_apart, "database", "migrations", "pages"),
     "starter_rows_exist_once": (deleting_a_starter_row, "database", "starter_rows"),
     "tasks_arrive": (deleting_a_task, "tasks"),
-    "conflicts_are_concurrent": (overwriting,),
     "equals_plain_file": (migrating_in_turn, "migrations", "turns"),
     "edits_merge": (counting_apart, "rules"),
 }
@@ -120,18 +116,9 @@ def test_one_checker_alone_catches_its_fault(checker):
     script, *features = SCENARIOS.get(checker, (collisions, "migrations"))
     with CAUGHT_BY[checker]():
         failed = play(script, *features, schema=WITH_RULE if checker == "profile_holds" else SCHEMA).failed
-    # A reference that leads to the wrong row has also lost the right one.
-    assert failed == {checker} | ({"nothing_lost"} if checker == "references_hold" else set())
+    assert failed == {checker}
 
 
-@pytest.mark.parametrize(
-    ("fault", "checker"),
-    [
-        (faults.reference_edits_thrown_away, "nothing_lost"),
-        (faults.seen_values_conflict, "conflicts_are_concurrent"),
-        (faults.losing_nulls_unlisted, "nothing_lost"),
-    ],
-)
-def test_the_fixed_everyday_seeds_catch_an_everyday_mistake(fault, checker):
-    with fault():
-        assert any(checker in run(plan_of(seed)).failed for seed in EVERYDAY_SEEDS)
+def test_the_fixed_everyday_seeds_catch_a_lost_null():
+    with faults.losing_nulls_unlisted():
+        assert any("nothing_lost" in run(plan_of(seed)).failed for seed in EVERYDAY_SEEDS)

@@ -1,6 +1,5 @@
 """Run the application simulator on fixed seeds. `python tests/sim/apps --seed N --seeds COUNT` runs others."""
 
-import math
 import os
 import shlex
 import subprocess
@@ -22,25 +21,10 @@ ACCIDENT_PLANS = [plan_of(seed, tier=ACCIDENTS) for seed in (2, 7, 9, 12)]
 
 # None of these lets a value be lost or return.
 EVERYDAY_EXCUSES = {
-    "a node wrote the values again to restore their row",
-    "the write may be meant for the row that had this id on its device",
-    "a command has made a duplicate, whose merge replaced the value",
-    "several rows may be the orphan's parent",
-    "another conflict hides the chosen side",
-    "the parent's conflict comes first",
-    "the user must choose the parent",
-    "a device lists its delete of a moved row beside another device's delete",
-    "only the whole history shows that a migration's result was deleted knowingly",
-    "an edit around an undeclared migration has made its column seem converted",
     "a value that a user may have set back is replaced by an edit around a migration",
-    "an edit around a migration has lost, and is listed with an equal value that had lost before",
-    "a device that skips a version cannot say which step has converted a column",
-    "two edits of a table's only row look like a migration whose version came late",
     "the rest of the transaction has not arrived in 24 hours",
     "a newer version has rewritten the rest of the transaction",
     "the rest of the transaction was compacted, and its row awaits an upgrade",
-    "a link that is not shown is listed under only one of its references",
-    "the row was renumbered without the edit, which is in a conflict about its old key",
 }
 
 
@@ -71,8 +55,7 @@ def test_an_everyday_run_passes(plan):
     excuses = Counter({name.removeprefix(EXCUSE): n for name, n in outcome.happened.items() if EXCUSE in name})
     assert excuses.keys() <= EVERYDAY_EXCUSES
     # An excuse that spreads may hide a fault.
-    conflicts = outcome.happened["conflicts between values"] + outcome.happened["hidden rows"]
-    assert excuses.total() <= math.ceil(conflicts / 5)
+    assert excuses.total() <= 5
 
 
 @pytest.mark.slow

@@ -10,7 +10,6 @@ from sim.apps.commands import choose
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import SCHEMA, act, play
 from sim.apps.schema import Schema, Table
-from sim.watch import EXCUSE
 
 pytestmark = pytest.mark.slow
 
@@ -160,7 +159,7 @@ def test_a_cycle_whose_history_was_compacted_ends_by_moving_a_row():
 
     outcome = play(script, "compaction")
     assert outcome.findings == []
-    assert outcome.happened[EXCUSE + "the user must choose the parent"] == 1
+    assert outcome.happened["choices refused"] == 1
 
 
 @pytest.mark.parametrize("is_signed_late", [False, True])
@@ -234,19 +233,6 @@ def test_a_put_writes_the_row_that_the_file_shows_under_an_id():
             assert [(row["tag"], row["b"]) for row in mesh.rows(a)["t1"]] == [("v3", "v4")]
 
     assert play(script).findings == []
-
-
-def test_the_oracle_follows_a_row_that_is_renumbered_before_it_gets_a_tag():
-    async def script(mesh):
-        a, b = mesh.members
-        await act(mesh, a, "cut")
-        for device, value in ((b, "x"), (a, "y")):
-            await mesh.execute(device, f"INSERT INTO t1 (id, w) VALUES (1, '{value}')")
-            await asyncio.sleep(1)
-        await act(mesh, a, "sync")
-        await mesh.execute(b, "REPLACE INTO t1 (id, tag) VALUES (2, 'v1')")
-
-    assert play(script, schema=DENSE).findings == []
 
 
 def test_the_oracle_knows_an_orphans_parent_under_an_id_that_no_user_saw():

@@ -8,9 +8,7 @@ from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
 
 from meshnode.errors import NotFoundError
-from sim.apps.cells import Snapshot
 from sim.apps.device import Device
-from sim.apps.history import Kind
 from sim.chance import Chance
 
 if TYPE_CHECKING:
@@ -35,22 +33,13 @@ async def write(mesh: Mesh, device: Device, chance: Chance) -> None:
         await _edit(mesh, device, chance, key)
         return
     # These replace whatever the node has, so nothing may arrive between the user's look and the write.
-    async with mesh.deciding(device, Kind.EDIT):
+    async with mesh.deciding(device):
         if await items.get(key):
             await items.delete(key)
             mesh.did(device, "writes", f"delete {key}")
         else:
-            before = mesh.history.snapshot(mesh.rows(device))
             await items.upsert(item := Item(key, **_values(mesh, chance, ["tag", *chance.some(FIELDS, 0.6)])))
             mesh.did(device, "writes", f"upsert {item}")
-            _record_rewritten_cells(mesh, device, before, item)
-
-
-def _record_rewritten_cells(mesh: Mesh, device: Device, before: Snapshot, item: Item) -> None:
-    """Record the cells that an insert writes without changing them, in what an edit has left of a deleted row."""
-    for cell in before:
-        if cell.row.key == (item.id,) and cell.column in FIELDS and cell.value == getattr(item, cell.column):
-            mesh.history.add(device.name, cell, Kind.IMPLIED, cell.value, before)
 
 
 async def _edit(mesh: Mesh, device: Device, chance: Chance, key: str) -> None:
