@@ -246,11 +246,6 @@ def first_note_ms(db: sqlite3.Connection, after: int) -> int | None:
     return note_ms(rows[0][0]) if rows else None
 
 
-def first_edit(db: sqlite3.Connection) -> int:
-    """Return the number of the first note from outside every migration block, or NO_END."""
-    return db.execute("SELECT min(seq) FROM meshnode_notes WHERE kind < ?", (_IN_BLOCK,)).fetchall()[0][0] or NO_END
-
-
 def has_bulk_update(db: sqlite3.Connection, after: int) -> bool:
     """Return whether one statement has updated several rows since this note, or several statements many."""
     sql = f"SELECT tbl, at FROM meshnode_notes WHERE seq > ? AND kind = {WRITTEN} LIMIT {_BULK_NOTES}"  # noqa: S608

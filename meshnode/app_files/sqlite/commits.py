@@ -43,7 +43,6 @@ CREATE: Final = (
 _CLEARED_EVERY: Final = 16  # notes, while the node is behind and each statement competes with it for the GIL
 _SLOW_MS: Final = 500  # below the pause at which history starts a new transaction
 _SEEDS: Final = -2  # minus a table's number, the `after` of its seeds; -1 is that of a dummy
-_SHOWN: Final = -(2**63)  # the `after` of the row whose `fingerprint` says which events the last checkout showed
 _NO_NOTE: Final = (0, 0.0)
 _decode = Decoder(Images).decode
 _NOTE: Final = "coalesce((SELECT seq FROM main.meshnode_notes WHERE seq = ? AND at = ?), 0)"  # 0 once it is cleared
@@ -115,8 +114,6 @@ class Recorder:
         if captured and (captured[0] >= after or last % _CLEARED_EVERY < len(notes)):
             sql = f"DELETE FROM main.meshnode_commits WHERE after < ? AND last <= {_NOTE}"  # noqa: S608
             db.execute(sql, (captured[0], *captured))
-        if self.stale:  # the editor had not seen all that the file showed
-            record_shown(db, None)
         boundary = after, last, last_at, self._schema, encode(self.stale) if self.stale else None, _encode_rows(images)
         db.execute("REPLACE INTO main.meshnode_commits VALUES (?, ?, ?, ?, ?, ?)", boundary)
         if changes != 1:
@@ -164,11 +161,6 @@ def record_seeds(db: sqlite3.Connection, table: AppTable) -> None:
         images[table.number, key] = values
     seeds = _SEEDS - table.number, _encode_rows(images)
     db.execute("REPLACE INTO meshnode_commits (after, images) VALUES (?, ?)", seeds)
-
-
-def record_shown(db: sqlite3.Connection | sqlite3.Cursor, record: bytes | None) -> None:
-    """Keep the record of the events that the file shows, or with None withdraw it. Needs the write lock."""
-    db.execute("REPLACE INTO main.meshnode_commits (after, fingerprint) VALUES (?, ?)", (_SHOWN, record))
 
 
 def _size(values: Values | None) -> int:
@@ -271,11 +263,6 @@ class SlowCommits:
             moved: dict[str, Any] = {name: span.start_ms for name, at_ms in times.items() if at_ms > span.start_ms}
             return note._replace(**moved)
         return note
-
-
-def read_shown(db: sqlite3.Connection) -> bytes | None:
-    rows = app_file.rows_if_present(db, "SELECT fingerprint FROM meshnode_commits WHERE after = ?", (_SHOWN,))
-    return rows[0][0] if rows else None
 
 
 def _read_images(db: sqlite3.Connection, tables: Tables, after: int | None) -> Images:

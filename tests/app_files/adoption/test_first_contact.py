@@ -186,6 +186,8 @@ def test_a_backup_from_before_adoption_is_adopted_again(tmp_path):
     sync(a, b)
     a.put_back(backup)
     a.do("INSERT INTO p VALUES (4, 'unwatched', 'new')")
+    assert "row 4 of table 'p' differs" in a.settle(strict=False)
+    a.adopt(existing=Existing.COPY)
     assert agreed([a, b], PARENTS) == [*NEWER, ("unwatched", "new")]
 
 

@@ -97,7 +97,9 @@ def test_a_save_by_rename_pauses_until_the_user_says_that_it_has_edits(key, born
     save_by_rename(b, definition + "; INSERT INTO t VALUES (1, 'edited'), (2, 'two'), (3, 'added')")
     assert_asks(a, b, ["added", "edited", "two"])
     b.adopt(existing=Existing.EDITED)
-    assert agreed([a, b], VALUES) == [("added",), ("edited",), ("two",)]
+    may_be_other_row = key == "INTEGER" and born == "after adoption"
+    assert agreed([a, b], VALUES) == [("added",), ("edited",), *[("one",)] * may_be_other_row, ("two",)]
+    assert b.choices()  # the replaced value, or the row that the file lacked
 
 
 def test_adding_a_table_does_not_answer_the_question(tmp_path):

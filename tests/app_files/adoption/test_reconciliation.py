@@ -128,7 +128,7 @@ def test_an_edit_to_a_deleted_row_in_a_backup_does_not_reach_the_row_that_reuses
     sync(a, b)
     b.put_back(backup)
     b.do("UPDATE t SET name = 'edited'")
-    assert agreed([a, b], ROWS) == [("other", None)]
+    assert agreed([a, b], ROWS) == [("other", None), ("edited", "old")]
     assert (None, {"name": "edited", "note": "old"}) in b.choices()
 
 

@@ -1,4 +1,4 @@
-"""After a reinstall, a value becomes a conflict only if it might otherwise be lost."""
+"""After a reinstall, the file's own writes sync, and whatever they replace is listed."""
 
 import shutil
 
@@ -44,7 +44,7 @@ def in_conflict(board):
 
 
 @pytest.mark.parametrize("pairs_first", [False, True])
-def test_changes_to_different_rows_are_no_conflicts(launch, apart, pairs_first):
+def test_changes_to_different_rows_all_sync(launch, apart, pairs_first):
     desk, lap = apart
     desk.delete("1")
     desk.rename("2", "2 by desk")
@@ -53,8 +53,8 @@ def test_changes_to_different_rows_are_no_conflicts(launch, apart, pairs_first):
     lap.delete("3")
     lap.rename("4", "4 by lap")
     pair(desk, lap)
-    assert desk.node.conflicts() == lap.node.conflicts() == []
-    assert desk.titles() == lap.titles() == ["2 by desk", "4 by lap", "first draft"]
+    assert desk.titles() == lap.titles() == ["2 by desk", "4 by lap", "5"]
+    assert "first draft" in in_conflict(lap)  # an edit back to an earlier value looks outdated
 
 
 def test_changes_to_one_row_are_conflicts(launch, apart):
@@ -67,10 +67,10 @@ def test_changes_to_one_row_are_conflicts(launch, apart):
     lap.delete("2")
     lap.rename("3", "3 by lap")
     pair(desk, lap)
-    assert in_conflict(lap) == {"1 by desk", "1 by lap", "2 by desk", "3 by lap"}
+    assert in_conflict(lap) == {"1 by desk", "1 by lap", "2 by desk", "3 by lap", 2}  # and the equal sum
 
 
-def test_a_migration_does_not_conflict_with_a_delete(launch, apart):
+def test_a_migration_does_not_undo_a_delete(launch, apart):
     desk, lap = apart
     desk.delete("1")
     lap = reinstall(launch, lap)
@@ -79,7 +79,6 @@ def test_a_migration_does_not_conflict_with_a_delete(launch, apart):
     upgrade(desk)
     sync(desk, lap)
     for board in desk, lap:
-        assert board.node.conflicts() == []
         assert board.sql("SELECT title FROM cards ORDER BY 1") == [("2!",), ("3!",), ("4!",), ("5!",)]
 
 

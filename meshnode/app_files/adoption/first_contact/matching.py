@@ -1,9 +1,9 @@
 """First contact: match the rows of a file that has no base with the rows of the store.
 
-This is the path for adoption, and for a file that was restored, replaced or stripped of the node's tables. Equal rows
-cost no event, and rows that the mesh has never seen are added. Elsewhere the mesh wins and the file's value is kept as
-a conflict, unless a note proves a write that is not signed yet. Such a write is in conflict with whatever it replaces.
-Only `shown_events` can prove that a conflict is needless. Missing rows are not deletions.
+This is the path for adoption, and for an *accident*: a file or store that was restored, replaced or stripped of the
+node's tables. `copied_rows` or `pairing` finds each row's partner, and the table of actions is in
+docs/internals/working-copies.md. In short, the mesh wins and the file's value is kept as a conflict, unless a note
+proves a write that is not signed yet. Such a write is in conflict with whatever it replaces.
 
 A file with no sign of being the one that synced passes for a backup only if the mesh has had all its values. Otherwise
 the user is asked.
@@ -15,7 +15,7 @@ trace of an adoption.
 
 | `Existing`     | The file                                                                    |
 |----------------|-----------------------------------------------------------------------------|
-| `COPY`         | Is a copy of the mesh's data, so one id means one row                       |
+| `COPY`         | Is a copy of the mesh's data                                                |
 | `MERGE`        | Is a separate database, so its ids mean nothing in the mesh                 |
 | `ASK`          | May be either; the user is asked if it matters                              |
 | `UNIDENTIFIED` | Has taken the place of the file that synced, and may be its backup          |
@@ -26,32 +26,27 @@ trace of an adoption.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
 from typing import Any
 
-from meshnode.app_files.adoption.first_contact import former_keys, partners, reused_ids
+from meshnode.app_files.adoption.first_contact import former_keys, missed_deletes, partners
+from meshnode.app_files.adoption.first_contact.copied_rows import CopiedRows, has_had, unknown_values
 from meshnode.app_files.adoption.first_contact.pairing import Pairing
-from meshnode.app_files.adoption.first_contact.shown_events import ShownEvents
 from meshnode.app_files.adoption.row_identity import key_changes
-from meshnode.app_files.adoption.row_identity.likeness import may_identify
-from meshnode.app_files.adoption.row_identity.new_rows import content_token, insert_token, mesh_key, new_base
+from meshnode.app_files.adoption.row_identity.new_rows import mesh_key, new_base
 from meshnode.app_files.adoption.state import base_rows, file_conflicts, questions, store_rows
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.app_files.adoption.state.bindings import BoundTable
-from meshnode.app_files.adoption.state.file_conflicts import Version
+from meshnode.app_files.adoption.state.file_conflicts import VALUE, Detail, Version
 from meshnode.app_files.adoption.state.store_rows import StoreRow, written_ms
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
-from meshnode.app_files.sqlite.app_file import FileRow, Key, Note
-from meshnode.app_files.sqlite.id_blocks import LAST_ID
-from meshnode.app_files.sqlite.tables import Values, differing, same_value
+from meshnode.app_files.sqlite.app_file import FileRow, Note
+from meshnode.app_files.sqlite.tables import Values, differing
 from meshnode.model.conflict import SITE_OF_RANK
-from meshnode.model.event import Event
 from meshnode.model.formatting import KEY_CHARACTERS, value_text
 from meshnode.model.schema_records import MergeRule
-from meshnode.model.tokens import plain_name
 from meshnode.store.log import gaps, history_gaps, removed_ranges
-from meshnode.store.tables import row_states, token_keys, whole_rows
+from meshnode.store.tables import row_states, whole_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue
 from meshnode.store.tables.pending_rows import RowId
 
@@ -74,17 +69,12 @@ class Matcher:
     ) -> None:
         self.moved: set[Any] = set()  # the keys of the rows that get another
         self.lacks_deleted_row = False  # the file has deleted a synced row that the store has yet to receive
-        self.former_keys: dict[Key, list[Key]] = {}  # by present key, where the notes may show a key change
-        self.shown = ShownEvents()
-        self.first_edit = 0  # the notes before this one are a declared migration's
         self._table = table
         self._state = state
         self._synced_ms = synced_ms
         self._captured = captured
-        self._new_ids = new_ids
-        self._last_id = -LAST_ID - 2  # the last dense id that was given out
+        self._copied = CopiedRows(table, state, new_ids)
         self._pairing = pairing
-        self._is_outdated = False  # a row has been seen to be an earlier version of the mesh's
         self._store_is_empty = False  # the store has no row of the table, so there is nothing to look up
         self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []
 
@@ -116,11 +106,8 @@ class Matcher:
         workspace.enqueue_all((row, queue, at_ms) for row, _, queue, at_ms in found)
 
     def finish(self, workspace: Workspace) -> None:
-        """Check the result once all rows are read, and clean up. Raises QuestionError."""
+        """Clean up once all rows are read."""
         tx, table = workspace.tx, self._table
-        # Other rows under the mesh's ids, and no earlier version of any of its rows: this may be another database.
-        if self._state.existing is Existing.UNIDENTIFIED and self.moved and not self._is_outdated:
-            raise self._question(min(self.moved), "differs from the mesh's row with that id")
         if self._pairing:
             self._pairing.finish(workspace)
         # Remove the queue entries of the discarded base.
@@ -142,10 +129,10 @@ class Matcher:
         # With part of the log missing, a cell that changed after the last checkout may have had the file's value.
         lacks_history = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
         lacks_history = lacks_history or gaps.has_declined_history(tx) or history_gaps.is_arriving(tx)
-        is_migrated = note.seq < self.first_edit  # then its values are as old as their input
+        is_migrated = note.seq and not note.is_edit  # then its values are as old as their input
         unchanged = (name for name in changed if written_ms(stored.newest([name])) <= self._synced_ms)
         candidates = unchanged if lacks_history or is_migrated else changed
-        unsigned.written = [name for name in candidates if not _has_had(events, name, own.get(name))]
+        unsigned.written = [name for name in candidates if not has_had(events, name, own.get(name))]
         unsigned.unproven = [name for name in unsigned.unproven if name not in unsigned.written]
         unsigned.cleared = [name for name in changed if own.get(name) is None]
         base.kept.update({name: base.mesh_row.get(name) for name in unsigned.written})
@@ -165,10 +152,8 @@ class Matcher:
         own = workspace.in_mesh(table, values)
         if self._pairing:
             key = self._pairing.identify(workspace, values, own, note)
-        elif table.is_numbered:
-            key = self._identify_by_id(workspace, own, note)
-        elif table.has_own_token:  # the application chooses the key, which a profile's rule may renumber
-            key = self._identify_by_key(workspace, values, own, note)
+        elif table.has_own_token:
+            key = self._identify(workspace, values, own, note)
         else:
             key = mesh_key(workspace, table, values)
         row = RowId(table.no, table.encode_key(key))
@@ -185,31 +170,46 @@ class Matcher:
         base = new_base(workspace, table, key, values, found)
         if base.mapped and len(table.app.key) == 1:  # the row's key in the mesh is not its key in the file
             self.moved.update(table.app.key_of(values))
+        nulls = [name for name in table.app.columns if own.get(name) is None]
         if stored is not None:
-            found.cleared += self._maybe_cleared(workspace, row, own, stored)
+            if state.existing is not Existing.MERGE:  # a separate database has never had the values that it lacks
+                found.cleared += differing(own, stored.values, nulls)
             note = self._unsigned_write(workspace, row, own, stored, note)
             self._classify_write(workspace, row, base, own, stored, note)
-            if note is None or not (note.is_edit or note.inserted_ms):
-                self._yield_outdated(workspace, row, base, own, stored, note)
         elif state.was_ahead:  # sign the nulls too, or another device's older values could fill those cells
-            found.cleared = [name for name in table.app.columns if own.get(name) is None]
+            found.cleared = nulls
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
 
-    def _maybe_cleared(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> list[str]:
-        """Return the columns in which the file has a null, and may have had the store's value before.
-
-        Such a null is kept as a conflict, like any other value. A copy that has never synced can only have had the
-        values that the row started with, and a separate database none.
-        """
+    def _identify(self, workspace: Workspace, values: Values, own: Values, note: Note | None) -> Values:
+        """Return the key of a copied row's partner, or else a new one. Raises QuestionError."""
         table = self._table
-        names = [name for name in table.app.columns if own.get(name) is None and stored.values.get(name) is not None]
-        if not names or self._state.existing is Existing.MERGE:
-            return []
-        if workspace.context.site in workspace.mesh.table(table.schema, table.name).by_site:
-            return names
-        events = whole_rows.history(workspace.tx, *row)
-        return [name for name in names if not _has_had(events, name, None)]
+        keys = [] if self._store_is_empty else table.keys_like(workspace.tx, mesh_key(workspace, table, values))
+        if keys and (partner := self._copied.partner(workspace, keys, values, own, note)):
+            return partner
+        key = self._copied.new_key(workspace, values, own, note, is_taken=bool(keys))
+        if keys and not (note and note.inserted_ms):
+            if self._state.existing in (Existing.ASK, Existing.UNIDENTIFIED):  # this may be another database
+                raise self._question(own, "differs from the mesh's row with that id")
+            self._list_if_deleted(workspace, keys, key, own)
+        elif note and note.deleted_ms and note.seq > self._captured:
+            self._list_returning(workspace, keys, note.deleted_ms)
+        return key
+
+    def _list_if_deleted(self, workspace: Workspace, keys: Sequence[Values], new_key: Values, own: Values) -> None:
+        """Record a conflict for a row without a partner, if it may be one of `keys` that the mesh has deleted."""
+        table, site = self._table, workspace.context.site
+        rows = store_rows.load_all(workspace.tx, table, [table.encode_key(key) for key in keys]).values()
+        if deletes := [each.state.tombstone for each in rows if each.state.tombstone and not each.whole]:
+            kept = Version.local(site, self._state.modified_ms, {name: own[name] for name in table.app.columns})
+            row, detail = RowId(table.no, table.encode_key(new_key)), Detail(VALUE, kept, Version(max(deletes), None))
+            file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, kept.rank)
+
+    def _list_returning(self, workspace: Workspace, keys: Sequence[Values], deleted_ms: int) -> None:
+        """Record a conflict for each live row that a noted delete of their common key may have meant."""
+        for stored in store_rows.load_all(workspace.tx, self._table, [*map(self._table.encode_key, keys)]).values():
+            if stored.whole:
+                missed_deletes.add_conflict(workspace, self._table, stored, deleted_ms)
 
     def _unsigned_write(
         self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow, note: Note | None
@@ -220,7 +220,8 @@ class Matcher:
             note = None
         # In a backup, only a write after it was made explains a value that is new to the mesh.
         if state.existing is Existing.UNIDENTIFIED and (note is None or state.pristine):
-            self._require_known_values(workspace, row, own, stored)
+            for name in unknown_values(workspace, self._table, own, stored):
+                raise self._question(own, f"has a value in column {name!r} that the mesh is not known to have had")
         if note is None and state.existing is Existing.EDITED and stored.whole:
             return Note(state.modified_ms)  # the file was edited without triggers, so any row may have been written
         return note
@@ -250,28 +251,9 @@ class Matcher:
             base.values, base.unsigned = stored.values, Unsigned(Action.UPDATE, changed)
             base.kept = {name: base.kept.get(name) for name in changed}
         else:
-            seen = {} if note.inserted_ms else self.shown.current_cells(table, stored)
             if self._synced_ms:  # otherwise the file has never had the mesh's counts
-                self._record_equal_sums(workspace, row, stored, [*changed, *seen], note.written_ms)
+                self._record_equal_sums(workspace, row, stored, changed, note.written_ms)
             self._mark_edits(workspace, row, base, stored, note)
-            base.values, base.kept = base.values | seen, dict.fromkeys(seen) | base.kept
-
-    def _yield_outdated(
-        self, workspace: Workspace, row: RowId, base: BaseRow, own: Values, stored: StoreRow, note: Note | None
-    ) -> None:
-        """Let the store's later writes replace, without a conflict, what the last checkout left in an unedited row."""
-        table, unsigned = self._table, base.unsigned
-        assert unsigned is not None
-        changed = differing(own, stored.values, table.app.columns)
-        if (stored.whole and not changed) or (earlier := self.shown.cells_at_checkout(workspace.tx, row)) is None:
-            return
-        rewritten = differing(own, {**table.checks.defaults, **earlier}, table.app.columns)
-        if stored.whole:
-            outdated = (stored.values.keys() & changed) - {*rewritten, *unsigned.written}
-            base.values = base.values | {name: base.kept.pop(name, None) for name in outdated}
-            unsigned.unproven = [name for name in unsigned.unproven if name not in outdated]
-        elif not rewritten or (note and note.seq < self.first_edit):  # a later migration may have copied an edit here
-            base.unsigned = Unsigned(Action.UPDATE)
 
     def _record_equal_sums(
         self, workspace: Workspace, row: RowId, stored: StoreRow, skipped: list[str], at_ms: int
@@ -291,32 +273,9 @@ class Matcher:
                 ours = Version.local(site, at_ms, value)
                 file_conflicts.keep_value(workspace.tx, row, name, ours, Version(rank, value), workspace.now_ms)
 
-    def _require_known_values(self, workspace: Workspace, row: RowId, own: Values, stored: StoreRow) -> None:
-        """Raise QuestionError if sync would overwrite a value that the mesh has never had, as no backup has one.
-
-        If the row differs only in values that the mesh has had, set `_is_outdated`.
-        """
-        table = self._table
-        overwritten = list(table.app.columns)  # all of them, if the store's row is deleted
-        if stored.whole:  # a column that the mesh has never filled takes the file's value
-            # An insert omits its nulls, so an unwritten column counts as filled if an author of the row has it.
-            filled = {*stored.state.columns, *workspace.provenance(table).left_null(stored.state, overwritten)}
-            changed = differing(own, stored.values, [name for name in overwritten if name in filled])
-            overwritten = differing(own, {**table.checks.defaults, **stored.values}, changed)
-        # A value that no event can carry never syncs, so the mesh cannot have had it.
-        overwritten = [name for name in overwritten if not limits.value_problem(own[name])]
-        if not overwritten:
-            return
-        events = whole_rows.history(workspace.tx, *row)
-        for name in overwritten:
-            is_empty_in_deleted_row = not stored.whole and _is_unset(table, name, own[name])
-            if not is_empty_in_deleted_row and not _has_had(events, name, own[name]):
-                key = ", ".join(map(value_text, table.app.key_of(own)))
-                raise self._question(key, f"has a value in column {name!r} that the mesh is not known to have had")
-        self._is_outdated = True
-
-    def _question(self, key: object, finding: str) -> questions.QuestionError:
-        evidence = f"row {str(key)[:KEY_CHARACTERS]} of table {self._table.app.name!r} {finding}"
+    def _question(self, own: Values, finding: str) -> questions.QuestionError:
+        key = ", ".join(map(value_text, self._table.app.key_of(own)))
+        evidence = f"row {key[:KEY_CHARACTERS]} of table {self._table.app.name!r} {finding}"
         return questions.about_existing_rows(evidence, self._state.existing)
 
     def _match_delete(self, workspace: Workspace, values: Sequence[Any], note: Note, at_ms: int) -> None:
@@ -326,14 +285,14 @@ class Matcher:
             _queue_delete(workspace, *former, at_ms)  # other devices then delete their untouched twins
             return
         key = dict(zip(self._table.app.key_names, values, strict=True))
-        # The note has only the id. That identifies a row only in a copy of the mesh's data.
-        if table.token is not None:
-            rows = token_keys.rows_with_key(workspace.tx, table.no, key)
-            seen = [token for token, _ in rows if not self._is_newer_than_file(token, None)]
-            if self._state.existing is not Existing.COPY or not seen:
+        if table.token is not None:  # the note has no token, so it identifies a row only in a copy of the mesh's data
+            keys = table.keys_like(workspace.tx, key) if self._state.existing is Existing.COPY else []
+            if (partner := self._copied.noted_partner(keys, note)) is None:
                 self.lacks_deleted_row |= self._may_have_synced(note)
+                if note.seq > self._captured:
+                    self._list_returning(workspace, keys, at_ms)
                 return
-            key[table.token] = seen[0]  # live rows come first, and then the oldest
+            key = partner
         row = RowId(table.no, table.encode_key(key))
         if self._is_signed(workspace, row, note):
             return
@@ -343,7 +302,7 @@ class Matcher:
             return
         if stored.state.tombstone is not None and written_ms(stored.state.tombstone) >= at_ms:
             return  # the store's row was inserted after this delete
-        shown = key | self.shown.current_cells(table, stored)  # the delete is in conflict with the other cells
+        shown = key  # the delete is in conflict with the other cells
         if self._state.existing is Existing.CURRENT:  # the file had shown every write up to the delete
             later = {name for name, rank in stored.state.columns.items() if written_ms(rank) > at_ms}
             shown = {name: value for name, value in stored.values.items() if name not in later}
@@ -355,189 +314,6 @@ class Matcher:
         # `was_ahead`, that is, has synced rows that this store lacks.
         return self._state.existing is Existing.COPY and (self._state.was_ahead or not note.inserted_ms)
 
-    # --- Tables with tokens
-
-    def _identify_by_id(self, workspace: Workspace, own: Values, note: Note | None) -> Values:
-        """Return the id and token of a row that SQLite has numbered: those of its match in the store, or new ones."""
-        table, existing = self._table, self._state.existing
-        id_column, token_column = table.key_names
-        row_id = own[id_column]
-        hashed = content_token(own)
-        inserted_ms = note and note.inserted_ms
-        new_token = insert_token(workspace, {id_column: row_id}, inserted_ms) if inserted_ms else hashed
-        if self._store_is_empty:
-            return {id_column: row_id, token_column: new_token}
-        same_id = token_keys.rows_with_id(workspace.tx, table.no, id_column, row_id)
-        unmatched = []
-        for token, _ in same_id:
-            key = {id_column: row_id, token_column: token}
-            if found := partners.load_unmatched(workspace, table, key):
-                stored, _ = found
-                if self._is_certain_match(own, hashed, stored):
-                    return key
-                unmatched.append(key)
-        if existing is Existing.ASK:
-            if same_id and not inserted_ms:  # only the user knows whether this is another version or another row
-                raise self._question(row_id, "differs from the mesh's row with that id")
-            match = None
-        else:
-            match = self._likely_match(workspace, own, unmatched, inserted_ms)
-            if match and self._keep_apart(workspace, own, match, note):
-                return {id_column: row_id, token_column: new_token}  # a checkout handles the clash
-        return match or {id_column: self._new_id(workspace, row_id, is_taken=bool(same_id)), token_column: new_token}
-
-    def _is_certain_match(self, own: Values, hashed: int, stored: StoreRow) -> bool:
-        """Return whether a stored row with the same id is this row: it is equal, or began equal."""
-        token_column = self._table.key_names[-1]
-        # A row that was found at adoption has a hash of its values at that time for a token.
-        began_equal = stored.values[token_column] == hashed
-        # Until the user has said whether the file is a copy, a live row that differs now raises that question.
-        must_ask_if_edited = self._state.existing is Existing.ASK and stored.whole
-        return (began_equal and not must_ask_if_edited) or partners.is_equal(self._table, own, stored)
-
-    def _likely_match(
-        self, workspace: Workspace, own: Values, keys: list[Values], inserted_ms: int | None
-    ) -> Values | None:
-        """Return which of the store's differing rows with the same id is another version of this row, or None.
-
-        `keys` are those rows' keys. `inserted_ms` is when a note says that the application inserted the row, if any
-        does.
-        """
-        state, token_column = self._state, self._table.key_names[-1]
-        candidates = [key for key in keys if not self._is_newer_than_file(key[token_column], inserted_ms)]
-        # The file seems too old to have any of them. If it has no reliable date, the values may prove otherwise.
-        if not candidates and state.existing is Existing.UNIDENTIFIED:
-            column_count = len(self._table.app.columns)
-            candidates = [key for key in keys if self._count_shared_values(workspace, own, key) == column_count]
-        elif not candidates and state.existing is Existing.COPY and not (inserted_ms or state.released_ms):
-            candidates = [key for key in keys if self._resembles(workspace, own, key)]
-        # Leave out an unrelated row whose id the application has given to this one by an UPDATE.
-        candidates = [key for key in candidates if not self._has_moved_onto(workspace, own, key)]
-        same_insert_time = [key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms]
-        return self._most_alike(workspace, own, same_insert_time or candidates) if candidates else None
-
-    def _keep_apart(self, workspace: Workspace, own: Values, key: Values, note: Note | None) -> bool:
-        """Return whether an inserted row only shares its id with the store's row `key`.
-
-        If so, and that row is live, it gets a conflict, because the application may have deleted it.
-        """
-        table, state, note = self._table, self._state, note or Note(self._state.modified_ms)
-        if state.existing is not Existing.COPY:
-            return False
-        if not note.inserted_ms and self.shown.cells_at_checkout(workspace.tx, RowId(table.no, table.encode_key(key))):
-            return False  # the file had the store's row
-        if not reused_ids.may_be_new(workspace, table, key, note, synced_ms=self._synced_ms, was_ahead=state.was_ahead):
-            return False
-        return not self._resembles(workspace, own, key) and reused_ids.keep_if_unlike(workspace, table, key, own, note)
-
-    def _new_id(self, workspace: Workspace, row_id: int, *, is_taken: bool) -> int:
-        """Return the id for a row that the mesh lacks: its own if that is free, or else an unused one.
-
-        Rows arrive in id order. Where ids are consecutive, later rows move up too, so that the order stays.
-        """
-        table = self._table
-        if table.has_blocks:
-            return next(self._new_ids) if is_taken else row_id
-        ids = range(max(row_id, self._last_id + 1), LAST_ID + 1)
-        self._last_id = next(
-            (each for each in ids if not table.keys_like(workspace.tx, {table.key_names[0]: each})), row_id
-        )
-        return self._last_id
-
-    def _identify_by_key(self, workspace: Workspace, values: Values, own: Values, note: Note | None) -> Values:
-        """Return the replicated key of a row whose key the application chooses: a stored row's, or a new one.
-
-        `values` is the row in the file. An equal row with this key is the same row. So is a differing one, unless
-        devices count the key for themselves and the file cannot have seen that row. The file's row is then new, and a
-        checkout renumbers it.
-        """
-        table = self._table
-        inserted_ms = note and note.inserted_ms
-        key, token = mesh_key(workspace, table, values), table.key_names[-1]
-        candidates = []
-        for known, stored in () if self._store_is_empty else partners.with_key(workspace, table, values):
-            if partners.is_equal(self._table, own, stored):
-                return known
-            is_unseen = self._is_newer_than_file(known[token], inserted_ms)
-            if not (table.app.renumbers_key and is_unseen):
-                candidates.append(known)
-        if candidates and self._synced_without_token(workspace):
-            # The file synced with another replicated table, so this is a new row, and the younger one in the clash.
-            inserted_ms = workspace.now_ms
-        elif candidates:
-            match = self._most_alike(workspace, own, candidates)
-            if not (table.app.renumbers_key and self._keep_apart(workspace, own, match, note)):
-                return match
-        hashed = partners.hashed_token(workspace, table, values, own)
-        return {**key, token: insert_token(workspace, key, inserted_ms) if inserted_ms else hashed}
-
-    def _synced_without_token(self, workspace: Workspace) -> bool:
-        """Return whether the file synced this table without tokens until its release.
-
-        That is a separate replicated table, whose name lacks the token suffix. So the file has seen none of this one.
-        """
-        table, site = self._table, workspace.context.site
-        plain, keyed = (
-            workspace.mesh.table(table.schema, name).by_site.get(site) for name in (plain_name(table.name), table.name)
-        )
-        # Both are this device's published definitions. One has a `file` if it describes a table of an adopted file.
-        return bool(plain and plain.file and not (keyed and keyed.file) and self._state.released_ms)
-
-    def _most_alike(self, workspace: Workspace, own: Values, keys: list[Values]) -> Values:
-        """Return the first of the rows with one id that has had the most of these values. It may be a deleted one."""
-
-        def likeness(key: Values) -> tuple[bool, int]:
-            # Compaction removes a deleted row's values, so one equal null must not speak for a row that came later.
-            may_have_shown = token_keys.born_ms(key[self._table.key_names[-1]]) <= self._synced_ms
-            is_plausible = may_have_shown or self._resembles(workspace, own, key)
-            return is_plausible, self._count_shared_values(workspace, own, key)
-
-        return keys[0] if len(keys) == 1 else max(keys, key=likeness)
-
-    def _count_shared_values(self, workspace: Workspace, own: Values, key: Values) -> int:
-        """Count the values of a row of the file that the store's row with this key has ever had."""
-        events = whole_rows.history(workspace.tx, self._table.no, self._table.encode_key(key))
-        return sum(_has_had(events, name, own[name]) for name in self._table.app.columns)
-
-    def _resembles(self, workspace: Workspace, own: Values, key: Values) -> bool:
-        """Return whether the store's row has had most of a row's identifying values, in the columns that both fill."""
-        table = self._table
-        events = whole_rows.history(workspace.tx, table.no, table.encode_key(key))
-        written = {name for event in events for name in event.columns or ()}.intersection(table.app.columns)
-        written.difference_update(*(each.columns for each in table.app.references))  # all siblings share these
-        had = [_has_had(events, name, own[name]) for name in written if may_identify(table, name, own[name])]
-        return 2 * sum(had) > len(had)
-
-    def _has_moved_onto(self, workspace: Workspace, own: Values, key: Values) -> bool:
-        """Return whether the application changed a row's id to that of an unrelated row, which the store has at `key`.
-
-        It did if the row has more in common with the store's row under one of its former ids.
-        """
-        column, token_column = self._table.key_names
-        former = (
-            {column: row_id, token_column: token}
-            for (row_id,) in self.former_keys.get((own[column],), ())
-            for token, _ in token_keys.rows_with_id(workspace.tx, self._table.no, column, row_id)
-        )
-        shared = partial(self._count_shared_values, workspace, own)
-        return any(shared(each) > shared(key) for each in former)
-
-    def _is_newer_than_file(self, token: int, inserted_ms: int | None) -> bool:
-        """Return whether the store's row was created after the file was copied, so that they only share an id.
-
-        `token` dates the store's row, and `inserted_ms` is the time of the file's own insert, if it has a note.
-        """
-        born_ms = token_keys.born_ms(token)
-        if inserted_ms is None:  # a file without the node's tables has got no row since its release, if it ever synced
-            return self._state.pristine and born_ms > self._state.released_ms
-        # The application has inserted this id. The store's row is neither that insert, nor one that it has replaced.
-        return born_ms != inserted_ms and born_ms >= self._synced_ms
-
-
-def _is_unset(table: BoundTable, column: str, value: Any) -> bool:
-    """Return whether a value is null or the column's default."""
-    return value is None or same_value(value, table.checks.defaults.get(column))
-
 
 def _queue_delete(workspace: Workspace, row: RowId, shown: Values, at_ms: int) -> None:
     """Queue the delete of a row without a base. It is in conflict with any of the store's cells outside `shown`."""
@@ -545,11 +321,3 @@ def _queue_delete(workspace: Workspace, row: RowId, shown: Values, at_ms: int) -
         base = BaseRow(shown, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
         base_rows.replace(workspace.tx, row, None, base)
         workspace.enqueue(row, Queue.WRITTEN, at_ms)
-
-
-def _has_had(events: Sequence[Event], column: str, value: Any) -> bool:
-    """Return whether a cell has ever had a value. An insert leaves its nulls out."""
-    payloads = [event.columns for event in events if event.columns is not None]
-    if value is None and payloads and column not in payloads[0]:
-        return True
-    return any(column in payload and same_value(payload[column], value) for payload in payloads)

@@ -59,7 +59,7 @@ from meshnode.model.tokens import is_internal, plain_name, token_name
 from meshnode.store.blobs import content, large_values, waiting_rows
 from meshnode.store.sqlite import meta
 from meshnode.store.tables import adopted_files, pending_rows, row_states
-from meshnode.store.tables.adopted_files import CaptureGap, Existing, FileOptions, FileState, Position, Wait
+from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState, Position, Wait
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.tables.definitions.mesh_schema import MeshTable
 
@@ -184,9 +184,11 @@ class Preparation:
         """Bind the tables. If triggers, id sequences or a position are missing, add them and raise FileChangedError."""
         session = self._session
         unwatched = [table.name for table in tables if not setup.is_watched(catalog, table)]
-        # Without triggers, deletes leave no note. If the file was ahead of the store, no base shows them either.
-        if unwatched and stamp is not None and session.state.was_ahead:
+        # Without triggers, deletes leave no note. After an accident, no base shows them either.
+        if unwatched and stamp is not None and (session.state.was_ahead or not has_base):
             session.update(partial(missed_deletes.note_gap, unwatched, stamp.at_ms))
+        elif stamp is None and session.state.gap is None and self._may_hide_deletes(db, tables):
+            session.update(partial(missed_deletes.note_gap, [each.name for each in tables], session.state.modified_ms))
         if has_base:
             unwatched += session.record.rebuilt if session.record else []
             if session.options.own and (known := session.state.table_names) is not None:
@@ -454,20 +456,20 @@ class Preparation:
             # Matching must ignore the notes that were captured under the old base.
             state.note_before_match = state.note_before_match if matching else state.note
         state.modified_ms = state.modified_ms or app_file.modified_ms(session.path)
-        # A released file has no triggers, so it may have deletes that left no trace.
-        if stamp is None and state.gap is None and self._has_unrecorded_release(workspace, state):
-            state.gap = CaptureGap([table.name for table in tables], state.modified_ms, workspace.now_ms)
         state.position, state.note = session.next_position(workspace, known), None
         state.lost_tables = sorted({*state.lost_tables, *(state.table_names or ())})
         state.version = state.table_names = None  # a difference now is not the result of a migration
         bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH)
         self._in_file.clear()
 
-    def _has_unrecorded_release(self, workspace: Workspace, state: FileState) -> bool:
-        """Return whether the file may have been released from this mesh, at a time that the store does not know."""
-        was_set_back = meta.read(workspace.tx, RESUMED) is not None  # for example, restored from a backup
-        may_be_ours = was_set_back or state.existing in (Existing.UNIDENTIFIED, Existing.EDITED)
-        return may_be_ours and setup.has_any_mark(self._session.schema_version)
+    def _may_hide_deletes(self, db: sqlite3.Connection, tables: list[AppTable]) -> bool:
+        """Return whether a file without the node's tables may have had the mesh's rows, and deleted some."""
+        session = self._session
+        replaces_synced_file = session.state.existing in (Existing.UNIDENTIFIED, Existing.EDITED)
+        if setup.has_any_mark(session.schema_version):  # it was released, which a restored store may not know
+            return replaces_synced_file or session.run(lambda workspace: meta.read(workspace.tx, RESUMED)) is not None
+        is_new = not any(app_file.has_rows(db, table) for table in tables)
+        return (replaces_synced_file or session.state.was_ahead) and not is_new
 
     def _is_copy(self, known: Position, catalog: Catalog, stamp: Stamp | None, tables: list[AppTable]) -> bool:
         """Return whether the file is known to be a copy of the mesh's data, in which every later write has a note."""

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from meshnode.app_files.adoption.adopting import backups
 from meshnode.app_files.adoption.capturing import path_spellings
 from meshnode.app_files.adoption.capturing.capture import Capture, Seeds, VersionChanged
-from meshnode.app_files.adoption.first_contact import former_births, missed_deletes, shown_events
+from meshnode.app_files.adoption.first_contact import former_births, missed_deletes
 from meshnode.app_files.adoption.first_contact.matching import Matcher
 from meshnode.app_files.adoption.first_contact.pairing import Pairing
 from meshnode.app_files.adoption.first_contact.replacing import REPLACED, Replacer
@@ -398,17 +398,15 @@ class FileReader:
         is_separate = state.existing is Existing.MERGE
         pairing = Pairing(table, self._starters.get(table.no), new_ids, root_id) if is_separate else None
         matcher = Matcher(table, state, stamp.at_ms if stamp else 0, captured, new_ids, pairing)
-        # A backup that is put back is not ahead. Its user may want the old values, so they stay conflicts.
-        if state.existing is Existing.COPY and state.was_ahead and (record := commits.read_shown(db)):
-            matcher.shown = session.run(partial(shown_events.verify, record))
-            matcher.first_edit = app_file.first_edit(db)
-        matcher.former_keys = {each.key: each.former for each in app_file.key_changes(db, table.app, 0, until)}
+        moved = {each.key for each in app_file.key_changes(db, table.app, 0, until)}
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0, until)}
 
         def rows() -> Iterator[FileRow]:
             for row in self._all_rows(table):
-                noted = notes.pop(row.key, None)
-                yield row._replace(note=noted.note) if noted else row
+                note = notes.pop(row.key, row).note
+                if note and row.key in moved and table.has_own_token:  # taking a key counts as inserting it
+                    note = note._replace(inserted_ms=note.inserted_ms or note.written_ms)
+                yield row._replace(note=note) if note else row
             yield from notes.values()  # the deleted rows
 
         self._read_with(matcher, table, rows())

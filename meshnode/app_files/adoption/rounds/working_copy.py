@@ -37,7 +37,6 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.authoring.signing import Signed
-from meshnode.app_files.adoption.first_contact import shown_events
 from meshnode.app_files.adoption.migrations import announce, blocks, follow_up, late_versions, renames
 from meshnode.app_files.adoption.migrations.migration import RECENT_MS, version_delay_s
 from meshnode.app_files.adoption.profiles import companion
@@ -70,7 +69,6 @@ from meshnode.app_files.adoption.state.session import FileChangedError, Host, Se
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import (
     app_file,
-    commits,
     float_indexes,
     id_blocks,
     index_order,
@@ -576,8 +574,6 @@ class WorkingCopy:
                 return signed, plan, {}
             if state.former_mesh and (len(workspace.context.membership.by_site) > 1 or self._must_clear_notes()):
                 state.former_mesh = b""  # the notes no longer cover all that has changed since
-            if session.has_boundaries and not (state.waiting or state.former_mesh):
-                plan.shown = shown_events.describe(workspace)
             state.planned = session.next_position(workspace, state.position)
             return signed, plan, session.largest_ids(workspace)
 
@@ -626,8 +622,6 @@ class WorkingCopy:
             db.execute("DELETE FROM meshnode_notes")
             if session.has_boundaries:
                 db.execute("DELETE FROM meshnode_commits")
-        if session.has_boundaries and (plan.shown or plan.edits):  # edits leave no notes, so an earlier record is void
-            commits.record_shown(db, plan.shown)
         # If a key repeats in the file, only its first row syncs. Once that is removed, the next must be captured.
         unsynced = UnsyncedRows(session, db)
         for page in plan.edits.pages():

@@ -86,7 +86,6 @@ class Plan(msgspec.Struct):
     hidden: list[RowId] = []  # the rows that it hides, and that were not hidden before
     moved: list[RowId] = []  # the rows to which it gives other keys
     provisional: set[RowId] = set()  # hidden rows whose parents may be in a later batch
-    shown: bytes | None = None  # the record of `shown_events`, if the file will then show the whole log
     doubts: dict[RowId, Doubt] = {}  # the rows whose totals have to be checked
     wrong_totals: list[KnownError] = []  # from earlier checkouts
 
