@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from meshnode.app_files.adoption.row_identity import key_changes
-from meshnode.errors import UsageError
+from meshnode.errors import MeshError, UsageError
 from sim.apps.actions import send_bundle
 from sim.apps.commands import choose
 from sim.apps.profiles import Profile, Rule
@@ -62,7 +62,8 @@ async def choice_of_a_parent_whose_id_was_used_again(mesh):
     await mesh.execute(b, "DELETE FROM t0 WHERE id = 7", "INSERT INTO t0 (id, tag) VALUES (7, 'v4')")
     await act(mesh, b, "sync")
     (conflict,) = await b.node.conflicts()
-    await choose(mesh, b, conflict, "b")
+    with pytest.raises(MeshError, match="which is deleted or hidden"):
+        await choose(mesh, b, conflict, "b")
     assert [row["r0"] for row in mesh.rows(b)["t1"]] != [7]
 
 
