@@ -39,6 +39,8 @@ _TEXTS: Final = _UNSYNCED | {
     "table, or list it in `local`",
     "possible-ledger": "syncs, but may record which migrations have run, which differs between devices: list "
     "it in `local`, or in `synced` if it holds data",
+    "possible-reference": "may be taken for another row's id, which pauses the file when two used devices pair: give "
+    'it a foreign key, or list it under `references` in the profile, with "" if it is no reference',
     "local-parent": "syncs, but refers to the local table {detail!r}: list it in `local`, or in `synced` if its rows "
     "need no parent",
     "skipped-trigger": "has a trigger that cannot run for other devices' changes ({detail}), so they wait: define what "

@@ -151,6 +151,24 @@ class Suspects:
                 )
                 yield Suspect(table.name, name, (parents[key],), "", evidence, ())
 
+    def possible(self, parents: Collection[str]) -> Iterator[tuple[str, str]]:
+        """Yield the table and name of each column that small ids of these tables could make a suspect.
+
+        This judges by the schema alone, so that a developer gets the same answer as any user.
+        """
+        for column in self._undeclared_columns():
+            if any(self._could_refer_to(column, self._tables[name]) for name in parents):
+                yield column.table.name, column.name
+
+    def _could_refer_to(self, column: _Column, parent: _Table) -> bool:
+        table, match = column.table, column.naming.match(parent.naming, is_own=parent is column.table)
+        if table.is_primary and column.name == table.key:
+            return match is Match.WHOLE and not column.naming.match(table.naming)
+        is_compared = parent.name in self._comparisons.get((table.name, fold_case(column.name)), {})
+        may_match_in_bulk = parent is not table and not table.declared and "int" in table.types[column.name]
+        has_clue = bool(is_compared or match or column.naming.is_role or may_match_in_bulk)
+        return has_clue and _is_comparable(column, parent)
+
     @cached_property
     def _tables(self) -> dict[str, _Table]:
         return {name: _read_table(self._db, name) for name in application_tables(self._db)}

@@ -11,7 +11,7 @@ from meshnode.errors import UsageError
 
 pytestmark = pytest.mark.slow
 
-CARDS = "CREATE TABLE cards (id INTEGER PRIMARY KEY, title TEXT, is_open INTEGER)"
+CARDS = "CREATE TABLE cards (id INTEGER PRIMARY KEY, title TEXT, is_open BOOLEAN)"
 SETTINGS = "CREATE TABLE settings (key TEXT PRIMARY KEY, value TEXT)"
 TOKEN = "INSERT INTO settings VALUES ('token', 'secret')"
 CARD = "INSERT INTO cards (title, is_open) VALUES ('Plan', 1)"

@@ -16,10 +16,11 @@ from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import app_file, checkout_schema, foreign_keys, ledgers, schema
 from meshnode.app_files.sqlite.tables import AppTable
+from meshnode.app_files.sqlite.undeclared import Suspects
 from meshnode.engine.schema.merge_rules import misfit
 from meshnode.model.collations import fold_case
 from meshnode.model.declarations import Declarations, covers
-from meshnode.model.profiles import ANY
+from meshnode.model.profiles import ANY, Ids, Profile
 from meshnode.store.tables.adopted_files import FileOptions, FileState, Finding
 
 _TYPO_SIMILARITY: Final = 0.8
@@ -34,6 +35,7 @@ def check_schema(
         found += _in_local_tables(db, session.options, declared, local)
         for table in tables:
             found += _in_synced_table(db, declared, table, local)
+        found += _possible_references(db, session.options.profile, tables)
         if app_file.POSITION in session.present:  # otherwise the file is described again once that is installed
             lacking = checkout_schema.lacking_code(db, session.path, tables)
             found += (Finding("skipped-trigger", table, detail=why) for table, why in lacking.items())
@@ -90,6 +92,18 @@ def _unkept_references(db: sqlite3.Connection, options: FileOptions, tables: Seq
             exists = key.on_delete or columns <= {*map(fold_case, table.names)}
             if parent and exists and (parent, columns) not in kept and exempt.isdisjoint(columns):
                 yield Finding("unkept-reference", table.name, ", ".join(key.columns), parent)
+
+
+def _possible_references(db: sqlite3.Connection, profile: Profile, tables: Sequence[AppTable]) -> Iterator[Finding]:
+    """Yield the columns for which pairing may pause the file, depending on a user's rows."""
+    numbered = [
+        table.name
+        for table in tables
+        if table.rowid_key and profile.table(table.name).ids is not Ids.OWN
+        if not any(each.columns == table.key_names for each in table.references)
+    ]
+    for table, column in Suspects(db, profile).possible(numbered) if numbered else ():
+        yield Finding("possible-reference", table, column)
 
 
 def _in_local_tables(

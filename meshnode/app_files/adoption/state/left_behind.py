@@ -16,6 +16,11 @@ from meshnode.tables.definitions.versions import Order
 
 
 def file_warnings(path: Path, state: FileState) -> list[TableWarning]:
+    """Return the warnings for a status, which leaves out the risks that only a developer can act on."""
+    return [each for each in developer_warnings(path, state) if each.code != "possible-reference"]
+
+
+def developer_warnings(path: Path, state: FileState) -> list[TableWarning]:
     """Return all that a file leaves behind, or may: first for its schema, and then for its rows."""
     of_schema = (TableWarning(database=str(path), **each._asdict()) for each in state.findings)
     return [*of_schema, *(unsynced_warning(path, each) for each in state.unsynced)]
