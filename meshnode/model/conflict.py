@@ -121,6 +121,7 @@ class Detail(msgspec.Struct, frozen=True):
     version: bytes | None = None  # a hash of the hidden row's writes in a UNIQUE clash; earlier releases omit it
     refusal: str = ""  # why the database refuses an invalid row
     is_left_out: bool = False  # the row was hidden when a migration changed the primary key, and was not copied
+    used_stale_id: bool = False  # the first side was written under an id that sync had moved
 
     @property
     def doubts_total(self) -> bool:

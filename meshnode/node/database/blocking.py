@@ -63,6 +63,17 @@ class BlockingDatabase:
         changes = self._database.changes()  # now, so that no write is missed while the subscription starts
         return self._node.subscribe(lambda _: changes, callback, failed)
 
+    def moved_ids(self) -> BlockingIterator[dict[str, dict[Any, Any]]]:
+        """Iterate over the ids that sync takes from rows from now on, as `{table: {old: new}}`."""
+        return self._node.follow(lambda _: self._database.moved_ids(), endless=True)
+
+    def on_moved_ids(
+        self, callback: Callable[[dict[str, dict[Any, Any]]], object], *, failed: ErrorCallback | None = None
+    ) -> Subscription[dict[str, dict[Any, Any]]]:
+        """Call `callback` with the ids that sync has taken from rows, as `{table: {old: new}}`."""
+        moved = self._database.moved_ids()  # now, so that none is missed while the subscription starts
+        return self._node.subscribe(lambda _: moved, callback, failed)
+
     @public
     def query(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> list[RowT]:
         """Run a SELECT on the file and return its rows."""

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 from meshnode.api.views.history import RevertReport
 from meshnode.node.callbacks import ErrorCallback, Subscription, subscribe_on_loop
@@ -98,6 +99,21 @@ class Database:
         return subscribe_on_loop(self.changes(), callback, failed)
 
     @public
+    def moved_ids(self) -> AsyncIterator[dict[str, dict[Any, Any]]]:
+        """Yield the ids that sync takes from rows from now on, as `{table: {old: new}}`, once the file has the change.
+
+        That happens when used devices pair, or two have chosen one id. `new` is None if the row is now hidden. Apply
+        each item at once, because one row's new id may be another's old one. Ends when the node closes.
+        """
+        return self._moved_ids_since(len(self._file.shared.moved_ids))
+
+    def on_moved_ids(
+        self, callback: Callable[[dict[str, dict[Any, Any]]], object], *, failed: ErrorCallback | None = None
+    ) -> Subscription[dict[str, dict[Any, Any]]]:
+        """Call `callback` on the event loop with each item of `moved_ids`."""
+        return subscribe_on_loop(self.moved_ids(), callback, failed)
+
+    @public
     async def query(self, sql: str, params: Params = (), *, row: type[RowT] = DICT) -> list[RowT]:
         """Run a SELECT on the file, with the rules of `Node.query`. Only a date function can take a datetime."""
         is_over = False
@@ -161,4 +177,12 @@ class Database:
             if changed := self._file.shared.written - seen:
                 seen += changed
                 yield frozenset(changed)
+            await notified.wait()
+
+    async def _moved_ids_since(self, seen: int) -> AsyncIterator[dict[str, dict[Any, Any]]]:
+        while not self._file._ended():
+            notified = self._file.storage.changed.listen()
+            for moved in self._file.shared.moved_ids[seen:]:
+                seen += 1
+                yield moved
             await notified.wait()

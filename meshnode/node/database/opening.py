@@ -64,6 +64,7 @@ async def adopt(
         # A file that was moved or deleted must be prepared before the program writes to it.
         if known and not (tables and follower.copy.session.tables):
             await follower.sign_writes()
+        await follower.note_start()
         follower.warn()
     return OwnFile(runtime, adoption, file.no, path, tables)
 

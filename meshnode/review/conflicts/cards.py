@@ -168,6 +168,8 @@ class Card:
             subject = "belongs to a missing row"
         elif self._new_key:
             subject = _SUBJECTS[Kind.DELETE].format(removed="given another key")
+        elif lead.detail.used_stale_id:
+            subject = "may have been changed by mistake"
         elif lead.is_unconverted:
             subject = f"{lead.column} was not converted"
         elif lead.detail.doubts_total:

@@ -360,6 +360,8 @@ class Causes:
         """Say in one sentence what the two devices did."""
         row, noun, (first, second) = entry.row, self.noun(entry.row), map(self.device, entry.sides)
         match entry.kind:
+            case _ if entry.detail.used_stale_id:
+                text = f"{first} changed {self.phrase(row)} by an id that sync had moved, perhaps meaning another"
             case Kind.CELL if entry.is_unconverted:
                 text = f"A migration converted {entry.column}, but missed {self.phrase(row)}"
             case Kind.CELL if entry.is_computed_total:

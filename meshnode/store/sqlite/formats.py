@@ -779,6 +779,17 @@ DROP TABLE meshnode_old_members;
 DROP INDEX meshnode_conflicts_possible;
 DELETE FROM meshnode_meta WHERE name = 'bundled_to' OR name GLOB 'blob_peer_*';
 DELETE FROM meshnode_conflicts WHERE status = 'agreed' AND derived = 0 AND detail IS NULL;
+
+CREATE TABLE meshnode_moved_ids (     -- ids that an application may still use for rows which have left them
+    table_no INTEGER NOT NULL,
+    old_id NOT NULL,
+    token INTEGER NOT NULL,           -- of the row that had it
+    new_id,                           -- null if the file does not show that row
+    until_ms INTEGER NOT NULL,
+    PRIMARY KEY (table_no, old_id, token)
+) WITHOUT ROWID;
+CREATE INDEX meshnode_moved_ids_token ON meshnode_moved_ids (table_no, token);
+CREATE INDEX meshnode_moved_ids_until ON meshnode_moved_ids (until_ms);
 """
 
 MIGRATIONS: Final = (

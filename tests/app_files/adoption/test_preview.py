@@ -59,7 +59,7 @@ def test_ids_pass_32_bits_within_20_alternating_inserts(id_block, passes, tmp_pa
 
 
 def test_ids_that_a_merge_will_change_are_named(device):
-    assert "changes those ids in notes that" in said(device, existing=Existing.MERGE)
+    assert "changes the ids in notes if" in said(device, existing=Existing.MERGE)
     assert "changes those ids" not in said(device, existing=Existing.NEW)
 
 

@@ -116,7 +116,7 @@ def test_an_unrelated_file_is_merged_with_the_rows_whose_content_is_on_its_way(t
     a, b = newcomer(tmp_path, schema, theirs, ours, existing=Existing.MERGE)
     supply(b.bench.engine, data(1))
     assert agreed((a, b), "SELECT name FROM t ORDER BY 1") == [("both",), ("ours",), ("theirs",)]
-    assert open_conflicts(a) == []
+    assert [each.kind for each in open_conflicts(a)] == ["unique"]
 
 
 def test_missing_content_does_not_delay_the_adoption_of_other_rows(tmp_path):

@@ -95,7 +95,7 @@ def _risks(db: sqlite3.Connection, proposal: Proposal, tables: Sequence[AppTable
     may_merge = proposal.is_undecided or proposal.state.existing is Existing.MERGE
     if may_merge and (used := [each.name for each in numbered if app_file.has_rows(db, each)]):
         yield (
-            f"merging a separate database changes those ids in {first_names(used)} that another device uses too, "
+            f"merging a separate database changes the ids in {first_names(used)} if another device uses any too, "
             "but not where text, file names or other databases hold them"
         )
     if profile.access is Access.LIVE and not has_wal_reset_fix(sqlite3.sqlite_version_info):

@@ -159,7 +159,8 @@ def _parent_cells(
         if is_nulled or has_substitute:  # not the application's choice, so the original parent stays
             must_repeat = known is None and reference.cell in base.values
             return {reference.cell: base.values[reference.cell]} if must_repeat else {}
-        if parent is None:  # the substitute is gone, so sign the dangling value that the file has
+        # If the substitute is gone, sign the dangling value that the file has.
+        if parent is None and not references.is_parked(row.get(reference.columns[0])):
             cells = {name: base.file_row[name] for name in reference.columns if name in change.table.app.columns}
     token = references.DANGLING if parent is None else change.workspace.token_of(reference, parent)
     cell = references.encode(reference, {**row, **cells}, token)

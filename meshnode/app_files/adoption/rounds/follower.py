@@ -25,7 +25,9 @@ from meshnode.api.views.table_warnings import SyncWarning
 from meshnode.app_files.adoption.rounds import blob_writes
 from meshnode.app_files.adoption.rounds.readings import Readings
 from meshnode.app_files.adoption.rounds.working_copy import NOTES_KEPT, Step, WorkingCopy
-from meshnode.app_files.adoption.state.left_behind import file_warnings
+from meshnode.app_files.adoption.state import moved_ids
+from meshnode.app_files.adoption.state.left_behind import developer_warnings
+from meshnode.app_files.adoption.state.moved_ids import MovedIds
 from meshnode.app_files.adoption.state.session import FileChangedError
 from meshnode.app_files.sqlite.access import Timing
 from meshnode.engine.core.context import Context
@@ -143,6 +145,7 @@ class SharedState:
 
     def __init__(self) -> None:
         self.written = Counter[str]()  # by table, how many captures and checkouts have changed it
+        self.moved_ids: list[MovedIds] = []  # by each checkout that has moved any
         self.block: object | None = None  # identifies the migration block that is running
         self.connections: set[int] = set()  # identifies the program's open connections
         self.may_stay_open = True  # until one of them asks to lock the file for itself
@@ -236,6 +239,8 @@ class Follower:
             if copy.written:
                 self._shared.written.update(copy.written)
                 copy.written.clear()
+                self._shared.moved_ids += copy.moved_ids
+                copy.moved_ids.clear()
                 self._runtime.storage.changed.notify()
         if not step.is_error:  # so it has loaded its options
             self.copy, self._must_restart = copy, False
@@ -271,10 +276,18 @@ class Follower:
         self._linger_until = 0.0
         self.copy.session.access.kept.close()
 
+    async def note_start(self) -> None:
+        """Record that the file's program has opened it. The first time, it can hold no id from an earlier start."""
+        if self._shared.warned is None:
+            file_no = self.copy.session.file_no
+            await self._runtime.storage.transact(
+                lambda context, tx: moved_ids.end_at_restart(tx, file_no, context.env.wall_ms())
+            )
+
     def warn(self) -> None:
         """Issue a Python warning for each new finding about the file's tables and rows, now and after every round."""
         self._shared.warned = self._shared.warned or set()
-        for each in file_warnings(self.path, self.copy.session.state):
+        for each in developer_warnings(self.path, self.copy.session.state):
             if (subject := (each.code, each.table, each.column)) not in self._shared.warned:
                 self._shared.warned.add(subject)
                 warnings.warn(each.text, SyncWarning, stacklevel=1)

@@ -316,7 +316,7 @@ class Preparation:
             if values := app_file.read_row(db, table.app, [key.get(name) for name in table.app.key_names]):
                 session.run(partial(_supply_content, values))
                 self._in_file.add(row)
-        # In a merge, rows also match by their unique values.
+        # A merge needs all of the mesh's ids, to choose new ones above them.
         return bool(waiting if session.state.existing is Existing.MERGE else waiting & self._in_file)
 
     def _follow_access(self, db: sqlite3.Connection, *, is_installed: bool) -> None:

@@ -25,12 +25,14 @@ from msgspec.structs import replace
 from meshnode.app_files.adoption.adopting import backups
 from meshnode.app_files.adoption.capturing import path_spellings
 from meshnode.app_files.adoption.capturing.capture import Capture, Seeds, VersionChanged
-from meshnode.app_files.adoption.first_contact import former_births, missed_deletes
+from meshnode.app_files.adoption.first_contact import dangling, former_births, missed_deletes
 from meshnode.app_files.adoption.first_contact.matching import Matcher
+from meshnode.app_files.adoption.first_contact.paired_ids import PairedIds
 from meshnode.app_files.adoption.first_contact.pairing import Pairing
 from meshnode.app_files.adoption.first_contact.replacing import REPLACED, Replacer
 from meshnode.app_files.adoption.migrations import added_columns, announce, starter_images
 from meshnode.app_files.adoption.migrations.migration import Migration
+from meshnode.app_files.adoption.rounds import stale_writes
 from meshnode.app_files.adoption.rounds.root_rows import RootRows
 from meshnode.app_files.adoption.rounds.undeclared_references import check_references
 from meshnode.app_files.adoption.rounds.undo_stack import Barrier
@@ -304,7 +306,8 @@ class FileReader:
 
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
             rows = [path_spellings.as_in_base(workspace, table, row) for row in rows]
-            return self._capture(workspace, table).read(rows, moved)
+            with stale_writes.listed(workspace, table, () if self._migrated else rows):
+                return self._capture(workspace, table).read(rows, moved)
 
         def read_later(rows: list[FileRow], workspace: Workspace, _state: FileState) -> None:
             others = read(workspace, rows)
@@ -395,8 +398,7 @@ class FileReader:
         last = session.state.note_before_match  # the number and time of the last note captured under the old base
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
         state = replace(session.state, existing=Existing.MERGE) if table.no in self._starters else session.state
-        is_separate = state.existing is Existing.MERGE
-        pairing = Pairing(table, self._starters.get(table.no), new_ids, root_id) if is_separate else None
+        pairing = self._pair(table, root_id) if state.existing is Existing.MERGE else None
         matcher = Matcher(table, state, stamp.at_ms if stamp else 0, captured, new_ids, pairing)
         moved = {each.key for each in app_file.key_changes(db, table.app, 0, until)}
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0, until)}
@@ -420,7 +422,16 @@ class FileReader:
         check_moved_ids(session.state, table.app.name, matcher.moved)
         check_references(session, self._suspects, {table.app.name: matcher.moved})
 
-    def _read_with(self, reader: Matcher | Replacer, table: BoundTable, rows: Iterable[FileRow]) -> None:
+    def _pair(self, table: BoundTable, root_id: Any) -> Pairing:
+        """Prepare to match a table of a separate database, which takes a first pass if it is numbered."""
+        session, db, starters, ids = self._session, self._db, self._starters.get(table.no), None
+        if table.is_numbered:
+            notes = {row.key: row.note for row in app_file.noted_rows(db, table.app, 0, self._part.until)}
+            ids = PairedIds(table, starters, root_id, id_blocks.largest_id(db, table.app), session.blocks)
+            self._read_with(ids, table, (row._replace(note=notes.get(row.key)) for row in self._all_rows(table)))
+        return Pairing(table, starters, ids, dangling.ids_to_park(session, db, table))
+
+    def _read_with(self, reader: Matcher | Replacer | PairedIds, table: BoundTable, rows: Iterable[FileRow]) -> None:
         """Pass all rows of a table that has no base to `reader`, in one transaction of the store per page."""
 
         def read(page: list[FileRow], workspace: Workspace) -> None:

@@ -62,7 +62,7 @@ from meshnode.app_files.adoption.showing.checkout import Plan
 from meshnode.app_files.adoption.showing.created_tables import TableWaits, waiting_problem
 from meshnode.app_files.adoption.showing.old_changes import OldChanges
 from meshnode.app_files.adoption.showing.wrong_totals import TotalsCheck
-from meshnode.app_files.adoption.state import empty_file
+from meshnode.app_files.adoption.state import empty_file, moved_ids
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.questions import QuestionError
 from meshnode.app_files.adoption.state.session import FileChangedError, Host, Session
@@ -170,6 +170,7 @@ class WorkingCopy:
         self.grouped = 0  # the commits that have been signed in groups so far
         self.checkouts = 0  # those committed so far
         self.written: set[str] = set()  # the tables that captures and checkouts have changed; the caller clears it
+        self.moved_ids: list[moved_ids.MovedIds] = []  # by each checkout; the caller clears it too
         self.undo_stack = UndoStack()
         self.departed = DepartedRows()
         self.arrivals = Arrivals()
@@ -524,6 +525,8 @@ class WorkingCopy:
                 return Plan(more=True)
         self.checkouts += 1
         self.written.update(plan.edits.tables)
+        if session.options.own and (moved := moved_ids.by_table(session.tables, plan.id_moves)):
+            self.moved_ids.append(moved)
         checkout.resolve_plan(session, committed=True)
         self._rejected.clear()
         return plan
@@ -574,6 +577,7 @@ class WorkingCopy:
                 return signed, plan, {}
             if state.former_mesh and (len(workspace.context.membership.by_site) > 1 or self._must_clear_notes()):
                 state.former_mesh = b""  # the notes no longer cover all that has changed since
+            moved_ids.record(workspace, plan.id_moves, sees_restarts=session.options.own)
             state.planned = session.next_position(workspace, state.position)
             return signed, plan, session.largest_ids(workspace)
 

@@ -36,7 +36,7 @@ from meshnode.app_files.adoption.showing.edits import EditPages, FileEdits
 from meshnode.app_files.adoption.showing.incoming import Incoming
 from meshnode.app_files.adoption.showing.old_changes import OldChanges
 from meshnode.app_files.adoption.showing.version_rows import VersionRows
-from meshnode.app_files.adoption.state import base_rows, file_conflicts, store_rows
+from meshnode.app_files.adoption.state import base_rows, file_conflicts, moved_ids, store_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden
 from meshnode.app_files.adoption.state.file_conflicts import Detail, Version
 from meshnode.app_files.adoption.state.session import Session
@@ -85,6 +85,7 @@ class Plan(msgspec.Struct):
     awaited: set[str] = set()  # the missing tables for which other rows wait
     hidden: list[RowId] = []  # the rows that it hides, and that were not hidden before
     moved: list[RowId] = []  # the rows to which it gives other keys
+    id_moves: list[moved_ids.Move] = []  # the ids that its edits take from the file's rows, for any reason
     provisional: set[RowId] = set()  # hidden rows whose parents may be in a later batch
     doubts: dict[RowId, Doubt] = {}  # the rows whose totals have to be checked
     wrong_totals: list[KnownError] = []  # from earlier checkouts
@@ -140,7 +141,8 @@ def _plan_page(
         unconverted.write_keeping_track(workspace, [each for row in changes for each in changes[row]])
         rows = list(changes)
     edits = FileEdits(workspace, affected.before, affected.after)
-    result.edits.add(edits.all())
+    result.edits.add(page := edits.all())
+    result.id_moves += moved_ids.in_edits(workspace, page)
     result.awaits_repair |= bool(repairs.postponed)
     result.awaited_deletes |= repairs.awaited_deletes
     result.moved += repairs.moved

@@ -13,12 +13,24 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from meshnode.app_files.sqlite.id_blocks import LAST_ID
 from meshnode.app_files.sqlite.limits import value_problem
 from meshnode.app_files.sqlite.tables import Reference
 from meshnode.codec import cbor
 from meshnode.errors import CodecError
 
 DANGLING: Final = "dangling"
+
+_PARKED: Final = -(2**30)  # far from placeholders such as -1, and with room for small ids within 32 bits
+
+
+def parked(row_id: int) -> int:
+    """Return the value that a dangling reference takes at pairing, which SQLite never gives to a row."""
+    return max(_PARKED - row_id, -LAST_ID)
+
+
+def is_parked(value: Any) -> bool:
+    return type(value) is int and value < _PARKED
 
 
 def encode(reference: Reference, row: Mapping[str, Any], parent: int | str | None) -> bytes | None:

@@ -1,0 +1,133 @@
+"""List each write under a stale id (`state/moved_ids.py`) as a conflict, because it may have hit the wrong row.
+
+The write itself syncs as usual. Only this device lists the conflict, since only its user knows which row was meant.
+
+| The application                                          | The conflict offers             |
+|----------------------------------------------------------|---------------------------------|
+| Updates a row that has a stale id, or refers to one      | Each value that it overwrote    |
+| Deletes such a row, or a descendant along with it        | The row                         |
+| Writes a stale id into a foreign key                     | The new id of the row that left |
+| The same, if that is part of the key, or the row is gone | To delete the child             |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from meshnode.app_files.adoption.row_identity.parents import parent_key
+from meshnode.app_files.adoption.state import base_rows, file_conflicts, moved_ids, references, store_rows
+from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden
+from meshnode.app_files.adoption.state.bindings import BoundTable
+from meshnode.app_files.adoption.state.file_conflicts import VALUE, Detail, Version
+from meshnode.app_files.adoption.state.moved_ids import Move
+from meshnode.app_files.adoption.state.workspace import Workspace
+from meshnode.app_files.sqlite import limits
+from meshnode.app_files.sqlite.app_file import FileRow, Key
+from meshnode.app_files.sqlite.tables import Reference, Values, differing
+from meshnode.model.tokens import without_internal
+from meshnode.store.tables.pending_rows import RowId
+
+_Shown = tuple[RowId, BaseRow]
+
+
+@contextmanager
+def listed(workspace: Workspace, table: BoundTable, rows: Sequence[FileRow]) -> Iterator[None]:
+    """List the stale writes among some rows, which the enclosed code captures."""
+    times = {key: note.first_ms or note.written_ms for key, _, note in rows if note and note.seq}
+    if not (times and moved_ids.any_stale(workspace.tx, min(times.values()))):
+        times = {}
+    before = {key: _shown(workspace, table, key) for key in times}
+    yield
+    for key, at_ms in times.items():
+        _Write(workspace, table, at_ms).examine(before[key], _shown(workspace, table, key))
+
+
+def _shown(workspace: Workspace, table: BoundTable, key: Key) -> _Shown | None:
+    claim = table.app.uniques[0].claim(key) if limits.is_valid_key(key) else None
+    found = base_rows.holder(workspace.tx, table.no, claim)
+    return found and (RowId(table.no, found[0]), found[1])
+
+
+class _Write:
+    """What the application did to one key of a table, at `at_ms`."""
+
+    def __init__(self, workspace: Workspace, table: BoundTable, at_ms: int) -> None:
+        self._workspace = workspace
+        self._table = table
+        self._at_ms = at_ms
+
+    def examine(self, before: _Shown | None, after: _Shown | None) -> None:
+        if before and after and before[0] == after[0]:
+            self._examine_update(before[0], before[1], after[1])
+            return
+        if before and any(self._is_stale(*each) for each in self._with_deleted_ancestors(*before)):
+            self._list(before[0], None, None, without_internal(before[1].mesh_row))
+        if after:
+            self._examine_references(*after, self._table.app.names)
+
+    def _examine_update(self, row: RowId, old: BaseRow, new: BaseRow) -> None:
+        changed = differing(old.file_row, new.file_row, self._table.app.columns)
+        if self._is_stale(self._table, old):
+            for name in changed:
+                self._list(row, name, new.file_row.get(name), old.file_row.get(name))
+        self._examine_references(row, new, changed)
+
+    def _examine_references(self, row: RowId, base: BaseRow, written: Sequence[str]) -> None:
+        values = base.file_row
+        for reference in (each for each in self._table.app.references if each.columns[0] in written):
+            name, parents = reference.columns[0], self._workspace.parent_table(reference)
+            for move in self._former_parents(reference, values, self._shown_token(reference, values)):
+                if name in self._table.app.columns and _shown(self._workspace, parents, (move.new_id,)):
+                    self._list(row, name, values[name], move.new_id)
+                else:
+                    self._list(row, None, without_internal(values), None)
+
+    def _is_stale(self, table: BoundTable, base: BaseRow) -> bool:
+        """Return whether a row had a stale id, or referred to one, before the write."""
+        values = base.file_row
+        if moved_ids.can_move(table):
+            row_id, token = (values[name] for name in table.key_names)
+            if moved_ids.former_holders(self._workspace.tx, table.no, row_id, token, self._at_ms):
+                return True
+        return any(
+            self._former_parents(each, values, references.decode(each, values) or self._shown_token(each, values))
+            for each in table.app.references
+        )
+
+    def _with_deleted_ancestors(self, row: RowId, base: BaseRow) -> Iterator[tuple[BoundTable, BaseRow]]:
+        """Yield a deleted row and the ancestors whose delete may have cascaded to it. Parents are captured first."""
+        workspace, seen, todo = self._workspace, {row}, [(self._table, base)]
+        while todo:
+            table, base = todo.pop()
+            yield table, base
+            for reference in table.app.references:
+                parents = workspace.parent_table(reference)
+                row = RowId(parents.no, parent_key(workspace, reference, base.mesh_row) or b"")
+                parent = None if row in seen else base_rows.get(workspace.tx, row)
+                seen.add(row)
+                if parent and parent.hidden is Hidden.DELETED:
+                    todo.append((parents, parent))
+
+    def _former_parents(self, reference: Reference, values: Values, token: object) -> list[Move]:
+        """Return the rows that a foreign key may have meant, other than the one with `token`."""
+        parents = self._workspace.parent_table(reference)
+        if not (reference.target.is_key and moved_ids.can_move(parents)):
+            return []
+        (row_id,) = reference.parent_values(values)
+        return moved_ids.former_holders(self._workspace.tx, parents.no, row_id, token, self._at_ms)
+
+    def _shown_token(self, reference: Reference, values: Values) -> int | None:
+        parent = self._workspace.shown_parent(reference, values)
+        return parent and self._workspace.token_of(reference, parent)
+
+    def _list(self, row: RowId, column: str | None, written: Any, offered: Any) -> None:
+        """Record a conflict. Without a column, one side is a row and the other None."""
+        workspace = self._workspace
+        ours = Version.local(workspace.context.site, self._at_ms, written)
+        stored = store_rows.load(workspace.tx, self._table, row.key)
+        earlier = Version.local(workspace.context.site, self._at_ms - 1, offered)
+        theirs = Version(stored.newest([column] if column else stored.values), offered) if stored else earlier
+        detail = Detail(VALUE, ours, theirs, column, used_stale_id=True)
+        file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, column, written, offered, theirs.rank)

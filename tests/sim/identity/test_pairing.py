@@ -1,0 +1,70 @@
+"""Pairing two used files moves rows without reordering or fusing them, and a write under an old id is listed."""
+
+import pytest
+
+from sim.identity import actions
+from sim.identity.cells import Cell, Parent
+from sim.identity.histories import pair_used_files
+from sim.identity.log import Intent
+from sim.identity.run import play
+from sim.identity.schema import Schema
+
+pytestmark = pytest.mark.slow
+
+LIST = "INSERT INTO lists (id, tag, title) VALUES ({}, {}, '{}')"
+ITEM = "INSERT INTO items (id, tag, title, list) VALUES ({}, {}, '{}', {})"
+LEFTOVER = [LIST.format(1, 102, "Mistake"), ITEM.format(1, 104, "Piano", 1), "DELETE FROM lists WHERE id = 1"]
+
+
+def check(history, *features, **options):
+    assert [f"{each.checker}: {each.text}" for each in play(history, *features, **options).findings] == []
+
+
+def test_a_devices_rows_keep_their_order():
+    async def history(mesh):
+        await pair_used_files(
+            mesh,
+            ["INSERT INTO lists (tag, title) VALUES (101, 'boil'), (102, 'steep')"],
+            ["INSERT INTO lists (tag, title) VALUES (201, 'mix'), (202, 'knead'), (203, 'bake')"],
+        )
+
+    check(history, "database")
+
+
+def test_rows_with_one_unique_value_are_not_fused():
+    async def history(mesh):
+        insert = "INSERT INTO lists (tag, title, code) VALUES ({}, '{}', 'x')"
+        await pair_used_files(mesh, [insert.format(101, "Tax return")], [insert.format(102, "Scribble")])
+
+    check(history, "database")
+
+
+@pytest.mark.parametrize("joiner_has_leftover", [True, False])
+def test_a_leftover_child_gets_no_parent_by_its_number(joiner_has_leftover):
+    async def history(mesh):
+        files = [[LIST.format(1, 101, "Ada")], LEFTOVER]
+        await pair_used_files(mesh, *(files if joiner_has_leftover else reversed(files)))
+        for device, tag in zip(mesh.devices, (105, 106), strict=True):
+            await mesh.execute(device, f"INSERT INTO lists (tag, title) VALUES ({tag}, 'Later {tag}')")
+
+    check(history, "database", "dangling", schema=Schema(autoincrement=True))
+
+
+@pytest.mark.parametrize("features", [["database"], []])
+@pytest.mark.parametrize(
+    ("statement", "intent"),
+    [
+        ("DELETE FROM lists WHERE id = 1", Intent(unseen={101, 103})),
+        ("UPDATE lists SET title = 'Doodle' WHERE id = 1", Intent(unseen={101})),
+        ("UPDATE items SET title = 'Done' WHERE list = 1", Intent(unseen={103})),
+        (ITEM.format("NULL", 104, "Sketch", 1), Intent(meant=[Cell(104, "list", Parent(102))])),
+    ],
+)
+def test_a_write_under_an_old_id_is_listed(features, statement, intent):
+    async def history(mesh):
+        theirs = [LIST.format(1, 101, "Tax return"), ITEM.format(7, 103, "Receipts", 1)]
+        await pair_used_files(mesh, theirs, [LIST.format(1, 102, "Scribble")])
+        await mesh.execute(mesh.devices[1], statement, intent=intent)
+        await actions.sync(mesh, mesh.devices[0])
+
+    check(history, *features)
