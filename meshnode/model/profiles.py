@@ -35,6 +35,13 @@ class Ids(StrEnum):
     OWN = "own"  # the application's ids mean the same row on every device
 
 
+class Identity(StrEnum):
+    """What decides whether a row that the application inserts again is the same row."""
+
+    SQL = "sql"  # the statements that it has used
+    KEY = "key"  # the key alone, because the application saves by rewriting
+
+
 class OnClash(StrEnum):
     """What happens to the later of two rows that claim one unique value."""
 
@@ -69,6 +76,7 @@ class TableProfile(_Section, frozen=True):
     local: bool | None = None  # the table does not sync
     key: tuple[str, ...] = ()
     ids: Ids | None = None
+    identity: Identity | None = None
     references: dict[str, str | tuple[str, ...]] = {}  # each column's parent, its possible parents, or "" for none
     unique: tuple[UniqueRule, ...] = ()
     merge: dict[str, MergeRule] = {}
@@ -77,6 +85,11 @@ class TableProfile(_Section, frozen=True):
     stock_rows: dict[str, tuple[str | int, ...]] = {}  # from a column to the values that it has in a new file
     local_columns: tuple[str, ...] = ()
     paths: dict[str, str] = {}  # from a column to the name of its root
+
+    @property
+    def is_identified_by_key(self) -> bool:
+        """Whether replacing a row, or deleting and inserting it, is an ordinary edit."""
+        return self.identity is Identity.KEY if self.identity else bool(self.key) or self.ids is Ids.OWN
 
 
 class Profile(_Section, frozen=True, dict=True):

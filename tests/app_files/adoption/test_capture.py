@@ -52,13 +52,13 @@ CASES = {
     "blob": (["UPDATE t SET a = x'31' WHERE id = 'r'"], [("r", {"a": b"1"})]),
     "delete": (["DELETE FROM t WHERE id = 'r'"], [("r", None)]),
     "everything": (["DELETE FROM t"], [("r", None)]),
-    "replace": (["REPLACE INTO t (id, a) VALUES ('r', 1)"], [("r", {"b": None})]),
+    "replace": (["REPLACE INTO t (id, a) VALUES ('r', 1)"], [("r", {"a": 1, "b": None})]),
     "ignored": (["INSERT OR IGNORE INTO t VALUES ('r', 9, 9)"], []),
     "upsert": (
         ["INSERT INTO t VALUES ('r', 9, 9) ON CONFLICT (id) DO UPDATE SET a = excluded.a"],
         [("r", {"a": 9})],
     ),
-    "again": (["DELETE FROM t", "INSERT INTO t VALUES ('r', 1, NULL)"], [("r", {"b": None})]),
+    "again": (["DELETE FROM t", "INSERT INTO t VALUES ('r', 1, NULL)"], [("r", {"a": 1, "b": None})]),
     "fleeting": (["INSERT INTO t VALUES ('x', 1, 1)", "DELETE FROM t WHERE id = 'x'"], []),
     "key": (["UPDATE t SET id = 's' WHERE id = 'r'"], [("r", None), ("s", {"a": 1, "b": "b"}), ("r", None)]),
     "key-over": (

@@ -26,21 +26,6 @@ CREATE TABLE c (id INTEGER PRIMARY KEY, t {0} NOT NULL REFERENCES t)"""
 ITEMS = "(1, 'milk', '', 0), (2, 'eggs', '', 0)"
 
 
-@pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
-def test_a_save_changes_only_the_cells_that_differ(key, tmp_path):
-    members = a, b = adopted(tmp_path, LISTS.format(key), f"INSERT INTO t VALUES {ITEMS}")
-    b.do("UPDATE t SET note = 'fresh'; INSERT INTO c (t) VALUES (1)")
-    before = len(a.own_log())
-    save(a, "(1, 'milk', '', 1), (2, 'eggs', '', 0)")
-    assert agreed(members, "SELECT title, note, done FROM t ORDER BY id") == [
-        ("milk", "fresh", 1),
-        ("eggs", "fresh", 0),
-    ]
-    assert agreed(members, "SELECT title FROM c JOIN t ON t.id = c.t") == [("milk",)]
-    assert [each[2] for each in a.signed(before)] == [{"done": 1}]
-    assert kinds(*members) == []
-
-
 @pytest.mark.parametrize(
     "rows",
     ["(1, 'eggs', '', 0)", "(1, 'bread', '', 0), (2, 'eggs', '', 0)", "(1, 'eggs', '', 0), (2, 'milk', '', 0)"],
@@ -53,33 +38,6 @@ def test_an_edit_does_not_land_on_the_row_that_has_taken_the_id(rows, tmp_path):
     b.do("UPDATE t SET note = 'about milk' WHERE id = 1")
     assert agreed(members, "SELECT * FROM t") == saved
     assert [each.detail.first.value["note"] for each in a.conflicts()] == ["about milk"]
-
-
-@pytest.mark.parametrize(("title", "is_same"), [("Eggs, a dozen", True), ("item 3", False), ("bread", False)])
-def test_an_edited_text_still_identifies_its_row(title, is_same, tmp_path):
-    rows = f"(1, 'item 1', '', 0), (2, '{'eggs' if is_same else 'item 2'}', '', 0)"
-    members = a, b = adopted(tmp_path, LISTS.format("INTEGER"), f"INSERT INTO t VALUES {rows}")
-    save(a, f"(1, 'item 1', '', 0), (2, '{title}', '', 0)")
-    b.do("UPDATE t SET done = 1 WHERE id = 2")
-    assert agreed(members, "SELECT title, done FROM t WHERE id = 2") == [(title, is_same)]
-    assert kinds(a) == ([] if is_same else ["incomplete"])
-
-
-def test_a_position_that_has_gone_to_another_entry_is_a_new_row(tmp_path):
-    schema = "CREATE TABLE t (list TEXT, place INT, track INT, PRIMARY KEY (list, place))"
-    (device,) = adopted(tmp_path, schema, "INSERT INTO t VALUES ('l', 1, 10), ('l', 2, 20)", count=1)
-    save(device, "('l', 1, 20)")
-    device.settle()
-    assert [each[-1] for each in device.signed(2)] == [None, {"track": 20}, None]
-
-
-def test_a_value_that_other_rows_share_does_not_identify_one(tmp_path):
-    members = a, b = adopted(
-        tmp_path, LISTS.format("INTEGER"), "INSERT INTO t VALUES (1, 'x', 'ann', 0), (2, 'y', 'ann', 0)"
-    )
-    a.do("BEGIN; DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (2, 'z', 'ann', 0); COMMIT")
-    b.do("UPDATE t SET done = 1 WHERE id = 2")
-    assert agreed(members, "SELECT title, done FROM t WHERE id = 2") == [("z", 0)]
 
 
 def test_a_row_that_moves_to_another_id_is_not_the_one_that_takes_its_place(tmp_path):

@@ -71,22 +71,40 @@ def test_a_migration_of_a_released_file_counts_once(tmp_path):
     assert (agreed(members, "SELECT price FROM t"), listed(members)) == ([(500,)], [])
 
 
-@pytest.mark.parametrize(
-    ("change", "title"),
-    [
-        ("DELETE FROM album; INSERT INTO album (title) VALUES ('New')", []),
-        ("UPDATE album SET title = 'Old, live'", [1]),
-    ],
-)
-def test_a_row_that_takes_a_deleted_id_does_not_get_its_children(tmp_path, change, title):
-    schema = """CREATE TABLE album (id INTEGER PRIMARY KEY, title);
+@pytest.mark.parametrize("is_last", [False, True])
+@pytest.mark.parametrize("key", ["", "AUTOINCREMENT"])
+def test_a_changed_row_gets_no_new_child_if_its_id_may_have_been_reused(tmp_path, key, is_last):
+    schema = f"""CREATE TABLE album (id INTEGER PRIMARY KEY {key}, title);
         CREATE TABLE track (id INTEGER PRIMARY KEY, album REFERENCES album ON DELETE CASCADE)"""
-    a, b = members = with_profile(tmp_path, schema, None, "INSERT INTO album VALUES (1, 'Old')")
+    a, b = members = with_profile(tmp_path, schema, None, "INSERT INTO album VALUES (1, 'Old'), (2, 'Old')")
     a.release()
-    a.do(change)
-    b.do("INSERT INTO track (album) VALUES (1)")
+    a.do(f"UPDATE album SET title = 'Old, live' WHERE id = {1 + is_last}")
+    b.do(f"INSERT INTO track (album) VALUES ({1 + is_last})")
     adopt_again(a, b)
-    assert [album for (album,) in agreed(members, "SELECT album FROM track")] == title
+    is_in_doubt = is_last and not key
+    assert (len(agreed(members, "SELECT * FROM track")), bool(b.listed())) == (not is_in_doubt, is_in_doubt)
+
+
+def test_a_changed_last_row_conflicts_only_with_edits_that_no_rule_merges(tmp_path):
+    a, b = members = tasks(tmp_path)
+    a.release()
+    a.do("UPDATE task SET views = views + 1 WHERE id = 4")
+    b.do("UPDATE task SET views = views + 2, state = 'urgent' WHERE id = 4")
+    adopt_again(a, b)
+    assert [each.column for each in listed(members)] == ["state"]
+
+
+@pytest.mark.parametrize("has_arrived", [False, True])
+def test_a_changed_last_row_conflicts_with_its_delete(tmp_path, has_arrived):
+    schema = "CREATE TABLE item (id INTEGER PRIMARY KEY, name)"
+    a, b = members = with_profile(tmp_path, schema, None, "INSERT INTO item VALUES (1, 'Lamp')")
+    a.release()
+    a.do("UPDATE item SET name = 'Red lamp'")
+    b.do("DELETE FROM item")
+    adopt_again(a, *[b] * has_arrived)
+    assert agreed(members, "SELECT name FROM item") == [("Red lamp",)]
+    (a if has_arrived else b).choose(None)
+    assert agreed(members, "SELECT name FROM item") == []
 
 
 @pytest.mark.parametrize(

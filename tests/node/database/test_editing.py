@@ -118,16 +118,16 @@ def test_typing_in_a_deleted_row_is_kept(mesh, desk, files, deleter):
     assert [sql(db, READ) for db in files] == [[("Summer trip", "Bus to town at 9:30", 1, 0)]] * 2
 
 
-@pytest.mark.parametrize(("title", "conflicts"), [("Summer trips", []), ("Dentist", ["done"])])
-def test_an_edit_conflicts_with_a_reinserted_row_that_may_be_another(mesh, files, title, conflicts):
+@pytest.mark.parametrize(("save", "column"), [(["DELETE FROM cards", "INSERT"], None), (["REPLACE"], "done")])
+def test_an_edit_conflicts_with_a_row_that_was_inserted_again(mesh, files, save, column):
     here, there = files
     mesh.partition()
-    sql(here, "DELETE FROM cards", f"INSERT INTO cards VALUES (1, '{title}', 'Bus to town', 1, 0)")
+    sql(here, *save[:-1], f"{save[-1]} INTO cards VALUES (1, 'Summer trips', 'Bus to town', 1, 0)")
     sql(there, "UPDATE cards SET done = 1")
     mesh.heal()
     mesh.wait_synced()
-    assert sql(here, "SELECT title FROM cards") == [(title,)]
-    assert [[each.column for each in node.conflicts()] for node in mesh] == [conflicts] * 2
+    assert sql(here, "SELECT title FROM cards") == [("Summer trips",)]
+    assert [[each.column for each in node.conflicts()] for node in mesh] == [[column]] * 2
 
 
 def test_a_save_follows_a_row_that_pairing_has_renumbered(mesh, desk, tmp_path):

@@ -36,7 +36,8 @@ from meshnode.app_files.sqlite.tables import Values, differing
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import is_writer, may_write, write_captured, write_changesets
 from meshnode.limits import MIB
-from meshnode.model.hlc import Span
+from meshnode.model.hlc import Rank, Span
+from meshnode.model.tokens import without_internal
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
@@ -202,6 +203,8 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
     if is_plain_delete and stored is not None and not stored.whole and stored.state.tombstone:
         own_delete = Version.local(workspace.context.site, at_ms, None)
         missed_writes.list_missed_delete(workspace, row, own_delete, stored.state.tombstone)
+    if unsigned.new_key is not None and not changes and stored is not None and stored.state.tombstone:
+        _list_delete_of_moved_row(workspace, page, row, unsigned.new_key, stored.state.tombstone, at_ms)
     if changes and unsigned.new_key is not None:
         # The delete is half of a key change. Sign the new key now, because the two must be adjacent.
         delete, *duplicate_deletes = changes
@@ -210,6 +213,16 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
         move = key_changes.mark(workspace, moved, delete, writes)
         return key_changes.with_duplicates(workspace, table, move, duplicate_deletes)
     return changes
+
+
+def _list_delete_of_moved_row(
+    workspace: Workspace, page: SigningPage, row: RowId, new_key: bytes, delete: Rank, at_ms: int
+) -> None:
+    """Record a conflict if the file has given a row another key without having seen the store's delete of it."""
+    table, moved = workspace.tables[row.table_no], RowId(row.table_no, new_key)
+    if key_changes.trace(workspace, table, row.key) is key_changes.Fate.DELETED and (base := page.base(moved)):
+        ours = Version.local(workspace.context.site, at_ms, without_internal(base.mesh_row))
+        file_conflicts.keep_value(workspace.tx, moved, None, ours, Version(delete, None), workspace.now_ms)
 
 
 def _may_be_moving(workspace: Workspace, row: RowId) -> bool:

@@ -4,12 +4,11 @@ Reading a row twice changes nothing, so capture can be repeated after a crash.
 
 A note names only a key, so the change is inferred from what the file and the base have there:
 
-| In the file | In the base | Captured as                                                                        |
-|-------------|-------------|------------------------------------------------------------------------------------|
-| A row       | Nothing     | An insert                                                                          |
-| Nothing     | A row       | A delete                                                                           |
-| A row       | That row    | An update of the cells that differ, even if the row was deleted and inserted again |
-| A row       | Another row | A delete and an insert; `likeness` tells this case from the last                   |
+| In the file | In the base | Captured as                                                                    |
+|-------------|-------------|--------------------------------------------------------------------------------|
+| A row       | Nothing     | An insert                                                                      |
+| Nothing     | A row       | A delete                                                                       |
+| A row       | A row       | An update. If the key was inserted again, `rewrites` says which row it now has |
 
 The new values go into `BaseRow.kept`. The rest of the base stays as the file last showed it, so that signing can tell
 which of the store's writes the application has never seen.
@@ -20,13 +19,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, groupby
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.app_files.adoption.row_identity import id_clashes, unwatched_rows
-from meshnode.app_files.adoption.row_identity.likeness import Likeness
+from meshnode.app_files.adoption.row_identity import id_clashes, key_changes, rewrites, unwatched_rows
 from meshnode.app_files.adoption.row_identity.new_rows import insert_token, keys_without_base, mesh_key, new_base
+from meshnode.app_files.adoption.row_identity.rewrites import Write
 from meshnode.app_files.adoption.starters.capturing import NewRows
 from meshnode.app_files.adoption.state import base_rows, exemptions, store_rows
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Hidden, Role, Unsigned
@@ -34,11 +33,10 @@ from meshnode.app_files.adoption.state.bindings import BoundTable, Scan
 from meshnode.app_files.adoption.state.shown_parents import ShownParents, holders
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
-from meshnode.app_files.sqlite.app_file import FileRow, Key, Note
+from meshnode.app_files.sqlite.app_file import FileRow, Key, KeyChange, Note
 from meshnode.app_files.sqlite.tables import Values, differing, same_value
 from meshnode.codec.digest import blake3_256
 from meshnode.codec.encoders import msgpack_encoder
-from meshnode.engine.apply.local_writes import is_writer
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.tables import migration_marks, pending_rows, skipped_versions, whole_rows
 from meshnode.store.tables.adopted_files import Queue
@@ -71,7 +69,7 @@ class Capture:
     """Captures rows of one table.
 
     `migration` is given if the snapshot has one, which may explain any change. `at_ms` dates a released file's writes.
-    With `starters`, the inserted rows are starter rows. `is_own` says that the file is from `node.database`.
+    With `starters`, the inserted rows are starter rows.
     """
 
     def __init__(
@@ -81,11 +79,8 @@ class Capture:
         migration: VersionChanged | None = None,
         at_ms: int | None = None,
         starters: NewRows | None = None,
-        is_own: bool = False,
     ) -> None:
-        self._is_own = is_own
         self._is_released = at_ms is not None
-        self._in_doubt: set[Key] = set()  # the keys that pass for edits, but may be other rows
         self._starters = starters
         self._unnoted = Note(at_ms or workspace.now_ms)
         self._workspace = workspace
@@ -109,14 +104,15 @@ class Capture:
         displaced = self._displaced(rows)
         if self._starters is not None:
             self._starters.survey(self._workspace, rows)
-        replaced = self._reused_keys(rows, moved, displaced)
-        if (unwatched := self._unwatched(rows)) and is_writer(self._workspace.context):
-            self._in_doubt |= unwatched_rows.keys_in_doubt(self._workspace, self._table, unwatched)
+        rows = sorted((_with_delete(row) if row.key in displaced else row for row in rows), key=_reinsertion_order)
+        in_doubt = unwatched_rows.keys_in_doubt(self._workspace, self._table, self._unwatched(rows))
         for is_new, group in groupby(rows, _is_noted_as_new):
             run = list(group)
             if not (is_new and len(run) < len(rows) and self._try_insert_all(run)):
                 for row in run:
-                    self._capture_key(row.key, row.values, row.note or self._unnoted, is_replaced=row.key in replaced)
+                    found = self._holder(row.key)
+                    write = self._write_of(row, found, is_moved=row.key in moved, is_in_doubt=row.key in in_doubt)
+                    self._capture_key(row, found, write)
         for row in rows:
             displaced.pop(row.key, None)
         return [*displaced.values()]
@@ -174,35 +170,20 @@ class Capture:
         return key
 
     def read_reused_ids(self, last_rows: Sequence[FileRow]) -> bool:
-        """Capture the rows of a released file that have taken a deleted row's id. Return whether more may follow.
+        """Capture the rows of a released file that may have taken a deleted row's id. Return whether more may follow.
 
-        SQLite reuses only the highest ids, so the search ends at the first row that may still be the same one. It
-        passes over a row that is just as safe to capture as an edit.
+        SQLite reuses only the highest ids, so the search ends at the first unchanged row.
         """
-        table, columns = self._table, self._table.app.columns
-        references = (each for other in self._workspace.tables.values() for each in other.app.references)
-        has_children = any(each.parent == table.app.name for each in references)
-        for key, values, _ in last_rows:
-            if values and (found := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))):
-                # Without children or an unchanged cell, no other device's write can land on the wrong row.
-                is_harmless = not has_children and len(differing(found[1].file_row, values, columns)) == len(columns)
-                if is_harmless:
-                    continue
-                if self._may_be_same_row(found, values):
+        workspace, table = self._workspace, self._table
+        write = rewrites.released_write(workspace, table)
+        for row in last_rows:
+            if row.values and (found := self._holder(row.key)):
+                if rewrites.is_unchanged(workspace, table, found[1], row.values):
                     return False
-                self._capture_key(key, values, self._unnoted, is_replaced=True)
+                self._capture_key(row, found, write)
+                # It may also be the same row. Marking it as moved makes another device's delete a conflict.
+                key_changes.record(workspace, table, [KeyChange(row.key, [row.key], was_taken=False)])
         return True
-
-    def _may_be_same_row(self, found: tuple[bytes, BaseRow], values: Values) -> bool:
-        """Judge a row of a released file by its own values, or else by whether its parents are the same rows."""
-        old, likeness = found[1].file_row, Likeness(self._tx, self._table, [found])
-        unchanged = [each for each in self._table.app.references if not differing(old, values, each.columns)]
-        # An equal foreign key proves nothing, because the new row may be a sibling, or the parent's id reused too.
-        blank = dict.fromkeys(name for each in unchanged for name in each.columns if name not in self._table.key_names)
-        if likeness.is_identified(old | blank):
-            return likeness.is_same_row(old | blank, values | blank)
-        parents = (self._workspace.shown_parent(each, values) for each in unchanged)
-        return not any(each and each.unsigned and each.unsigned.action is Action.INSERT for each in parents)
 
     def forget(self, keys: Iterable[bytes]) -> None:
         """Drop the base of rows that left the file without a note, so that the next checkout puts them back."""
@@ -210,31 +191,26 @@ class Capture:
             base_rows.replace(self._tx, row, base_rows.get(self._tx, row), None)
             self._tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", row)
 
-    def _reused_keys(self, rows: Sequence[FileRow], moved: Collection[Key], displaced: Collection[Key]) -> set[Key]:
-        """Return the keys that were deleted and now belong to a different row, rather than to the same one again."""
-        table = self._table
-        deleted = [  # a key that lost a unique value and was then inserted has been deleted by REPLACE
-            row
-            for row in rows
-            if row.note and (row.note.deleted_ms is not None or (row.note.inserted_ms and row.key in displaced))
-        ]
-        deleted = [row for row in deleted if row.note and not self._may_be_copied(row.note)]
-        if not any(row.values for row in deleted):
-            return set()
-        former_rows = []
-        changed = []  # the key, old values and new values of each row that came back different
-        for row in deleted:
-            if holder := base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(row.key)):
-                former_rows.append(holder)
-                _, base = holder
-                if row.values and differing(row.values, base.file_row, table.app.columns):
-                    changed.append((row.key, base.file_row, row.values))
-        reused = {row.key for row in deleted if row.key in moved}  # an UPDATE of the key leaves no doubt
-        if changed:
-            likeness = Likeness(self._tx, table, former_rows)
-            reused.update(key for key, old, new in changed if not likeness.is_same_row(old, new))
-            self._in_doubt = {key for key, old, new in changed if self._is_own and likeness.is_in_doubt(old, new)}
-        return reused
+    def _holder(self, key: Key) -> tuple[bytes, BaseRow] | None:
+        return base_rows.holder(self._tx, self._table.no, self._table.app.uniques[0].claim(key))
+
+    def _write_of(
+        self, row: FileRow, found: tuple[bytes, BaseRow] | None, *, is_moved: bool, is_in_doubt: bool
+    ) -> Write:
+        """Return how a row of the file relates to the base that is `found` under its key."""
+        workspace, table, (_, values, note) = self._workspace, self._table, row
+        if values is None or found is None:
+            return Write.NEW_ROW
+        _, base = found
+        if note is None:  # a scan has read it
+            references = table.app.key_references if self._is_released and not self._snapshot_migration else ()
+            is_in_doubt = is_in_doubt or rewrites.has_new_parent(workspace, references, base, values)
+        elif not self._may_be_copied(note):
+            if is_moved and note.deleted_ms is not None:  # an UPDATE of the key leaves no doubt
+                return Write.NEW_ROW
+            if (write := rewrites.noted_write(workspace, table, base, values, note)) is not Write.EDIT:
+                return write
+        return Write.EVERY_CELL if is_in_doubt else Write.EDIT
 
     def _may_be_copied(self, note: Note) -> bool:
         """Return whether a migration may have deleted a row only to insert it again.
@@ -251,12 +227,11 @@ class Capture:
             return rows if self._binding.scan is Scan.REBUILT and not self._is_released else ()
         if migration.is_declared:
             return ()
-        return [row for row in rows if self._binding.scan is Scan.REBUILT or (row.note and row.note.deleted_ms)]
+        return [row for row in rows if self._binding.scan is Scan.REBUILT or (row.note and row.note.inserted_ms)]
 
-    def _capture_key(self, key: Sequence[Any], values: Values | None, note: Note, *, is_replaced: bool) -> None:
-        """Capture one key as an update, or as a delete, an insert or both. `values` is None if the row is gone."""
-        table = self._table
-        found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
+    def _capture_key(self, file_row: FileRow, found: tuple[bytes, BaseRow] | None, write: Write) -> None:
+        """Capture one key as an update, or as a delete, an insert or both. `found` is the row that had the key."""
+        table, key, values, note = self._table, file_row.key, file_row.values, file_row.note or self._unnoted
         self._migration = self._migration_of(note, is_insert=found is None)
         if found is not None:
             stored_key, base = found
@@ -270,9 +245,8 @@ class Capture:
             same_key = table.app.key_of(base.file_row) == tuple(key)  # not so if NOCASE equates two keys
             if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
                 note = Note(note.written_ms, seq=note.seq)  # so forget the delete and the insert
-            # Another row under a reused id needs a new birth token, so it is a delete and an insert.
-            if values is not None and same_key and not (is_replaced and table.is_numbered):
-                self._update(stored_key, base, values, note, is_replaced=is_replaced)
+            if values is not None and same_key and write is not Write.NEW_ROW:
+                self._update(stored_key, base, values, note, write)
                 return
             if values is not None or same_key:  # a missing key 'A' must not delete the row 'a'
                 self._delete(row, base, note.deleted_ms or note.written_ms)
@@ -301,7 +275,7 @@ class Capture:
         values = dict.fromkeys(table.app.columns) | base.file_row
         if set(columns).isdisjoint(table.app.key_names):
             unmapped = replace(base, mapped={name: each for name, each in base.mapped.items() if name not in columns})
-            self._update(row.key, unmapped, values, Note(at_ms), is_replaced=False)
+            self._update(row.key, unmapped, values, Note(at_ms), Write.EDIT)
             return
         children = set(base_rows.linked_to_any(self._tx, table.no, base.claims, Role.CHILD, Role.CHILD))
         self._delete(row, base, at_ms)
@@ -358,7 +332,7 @@ class Capture:
             after.set_clocks(before.clocks)  # the application saw those writes, so replacing them is no conflict
         self._save(row, before, after, note.written_ms)
 
-    def _update(self, key: bytes, before: BaseRow, values: Values, note: Note, *, is_replaced: bool) -> None:
+    def _update(self, key: bytes, before: BaseRow, values: Values, note: Note, write: Write) -> None:
         table, binding = self._table, self._binding
         changed = differing(values, before.file_row, table.app.columns)
         # An editor has changed its stale cells, even if it has arrived at the number that the file had by then.
@@ -379,21 +353,19 @@ class Capture:
         if binding.shared:  # columns that have just stopped being local count as written, if they were ever set
             unset = self._never_set(key, values)
             written = [name for name in (*written, *binding.shared) if name not in unset]
-        if is_in_doubt := not is_replaced and table.app.key_of(values) in self._in_doubt:
+        if write is Write.EVERY_CELL:
             # Signing a new column's default, or a value that a migration has missed, would pass it off as a user's.
             left_out = {*unproven, *binding.added, *before.unconverted, *before.outdated}
+            left_out.update(self._workspace.merge_rules(table))  # they have no conflict to gain, only an edit to lose
             written = [name for name in table.app.columns if name in written or name not in left_out]
         earlier = before.unsigned or Unsigned(Action.UPDATE)
-        recreated = is_replaced and earlier.action is Action.UPDATE
         has_new_rule = any(each.claim_in(after.claims) != each.claim_in(before.claims) for each in table.app.undeclared)
         # Even without a changed value, signing may have to exempt the row from a unique rule, or name another parent.
-        if written or unproven or recreated or has_new_rule or set(after.parents) != set(before.parents):
+        if written or unproven or has_new_rule or set(after.parents) != set(before.parents):
             after.unsigned = self._combine(earlier, changed, written, unproven)
             nulled = (name for name in unproven if values[name] is None and self._had_value(before, name))
             after.unsigned.cleared = list(dict.fromkeys([*earlier.cleared, *nulled]))
-            after.unsigned.may_be_other_row = is_in_doubt or earlier.may_be_other_row
-            if recreated:
-                after.unsigned.action = Action.RECREATE
+            after.unsigned.may_be_other_row = write is Write.EVERY_CELL or earlier.may_be_other_row
         if changed or after != before:
             self._save(RowId(table.no, key), before, after, note.written_ms)
 
@@ -516,6 +488,17 @@ class Capture:
 
 def _is_noted_as_new(row: FileRow) -> bool:
     return bool(row.values and row.note and row.note.inserted_ms and row.note.deleted_ms is None)
+
+
+def _with_delete(row: FileRow) -> FileRow:
+    """Note a delete of a displaced row whose key was inserted, since REPLACE removes a row without a note."""
+    note = row.note
+    return row._replace(note=note._replace(deleted_ms=note.deleted_ms or note.inserted_ms)) if note else row
+
+
+def _reinsertion_order(row: FileRow) -> int:
+    """Put the rows that were deleted and inserted again last, each after a parent that was inserted before it."""
+    return row.note.seq if row.values and row.note and row.note.deleted_ms else 0
 
 
 def _as_read_by_editor(base: BaseRow, stale: Values) -> BaseRow:

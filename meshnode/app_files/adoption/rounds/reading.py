@@ -298,8 +298,7 @@ class FileReader:
                     raise questions.about_missing_rows(table.app.name, missing, shown)
 
     def _capture(self, workspace: Workspace, table: BoundTable) -> Capture:
-        starters, is_own = self._starters.get(table.no), self._session.options.own
-        return Capture(workspace, table, self._migrated, self._released_edits_ms, starters, is_own)
+        return Capture(workspace, table, self._migrated, self._released_edits_ms, self._starters.get(table.no))
 
     def capture_rows(self, table: BoundTable, rows: Iterable[FileRow], moved: Collection[Key] = ()) -> None:
         """Capture rows, and then the deletion of those that REPLACE has removed to make room for them."""

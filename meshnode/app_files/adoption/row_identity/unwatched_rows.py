@@ -7,7 +7,7 @@ its cells are signed, so that another device's edit of the mixer is a conflict.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -18,11 +18,15 @@ from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.app_file import FileRow, Key
 from meshnode.app_files.sqlite.tables import Values, differing
+from meshnode.engine.apply.local_writes import is_writer
 from meshnode.store.tables import whole_rows
+from meshnode.store.tables.affinity import Affinity
 
 
-def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Iterable[FileRow]) -> set[Key]:
+def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Sequence[FileRow]) -> set[Key]:
     """Return the keys of the rows that have lost a distinctive value, and have kept none that identifies them."""
+    if not (rows and _has_integer_key(table) and is_writer(workspace.context)):
+        return set()
     binding, bases, current = workspace.bindings[table.no], dict[bytes, BaseRow](), dict[bytes, Values]()
     renamed = {name: former for name, former in binding.renamed.items() if name in binding.added}
     for key, values, _ in rows:
@@ -33,14 +37,19 @@ def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Iterable[FileRo
     likeness, in_doubt = Likeness(workspace.tx, table, bases.items()), set[Key]()
     for stored_key, new in current.items():
         old = bases[stored_key].file_row
-        is_unlike = not likeness.shared(old, new) and likeness.is_in_doubt(old, new)
-        if is_unlike and not _is_known_result(workspace, table, stored_key, old, new):
+        lost = [name for name in differing(old, new, table.app.columns) if may_identify(table, name, old.get(name))]
+        if lost and not likeness.shared(old, new) and not _is_known_result(workspace, table, stored_key, lost, new):
             in_doubt.add(table.app.key_of(new))
     return in_doubt
 
 
-def _is_known_result(workspace: Workspace, table: BoundTable, key: bytes, old: Values, new: Values) -> bool:
-    """Return whether another device's migration has replaced the row's distinctive values in the same way."""
+def _has_integer_key(table: BoundTable) -> bool:
+    """Return whether the key has a number that the application may use again, as opposed to a name or a reference."""
+    referring = {name for each in table.app.references for name in each.columns}
+    return any(each.affinity is not Affinity.TEXT and each.name not in referring for each in table.app.key)
+
+
+def _is_known_result(workspace: Workspace, table: BoundTable, key: bytes, columns: list[str], new: Values) -> bool:
+    """Return whether another device's migration has given these columns the same values."""
     history, provenance = whole_rows.history(workspace.tx, table.no, key), workspace.provenance(table)
-    replaced = (name for name in differing(old, new, table.app.columns) if may_identify(table, name, old.get(name)))
-    return all(provenance.is_peers_result(history, name, new[name], workspace.context.site) for name in replaced)
+    return all(provenance.is_peers_result(history, name, new[name], workspace.context.site) for name in columns)

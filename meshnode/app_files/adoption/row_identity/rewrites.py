@@ -1,0 +1,60 @@
+"""Decide which row a key stands for after the application has inserted it again.
+
+The statements decide that, and never a resemblance of the values. docs/internals/working-copies.md has the rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from enum import Enum, auto
+
+from meshnode.app_files.adoption.state.base_rows import Action, BaseRow
+from meshnode.app_files.adoption.state.bindings import BoundTable
+from meshnode.app_files.adoption.state.workspace import Workspace
+from meshnode.app_files.sqlite.app_file import Note
+from meshnode.app_files.sqlite.tables import Reference, Values, differing
+
+
+class Write(Enum):
+    """How to capture a row whose key has a base."""
+
+    EDIT = auto()  # sign the changed cells
+    EVERY_CELL = auto()  # it may be another row, so that any concurrent edit must be a conflict
+    NEW_ROW = auto()  # sign a delete and an insert
+
+
+def noted_write(workspace: Workspace, table: BoundTable, base: BaseRow, values: Values, note: Note) -> Write:
+    """Return what the statements in a note have made of a row."""
+    is_updated = note.inserted_ms is None and note.deleted_ms is None
+    if is_updated or table.profile.is_identified_by_key or is_unchanged(workspace, table, base, values):
+        return Write.EDIT
+    if note.deleted_ms is None:  # REPLACE fires no trigger for the row that it removes
+        return Write.EVERY_CELL
+    is_new = table.is_numbered or has_new_parent(workspace, table.app.key_references, base, values)
+    return Write.NEW_ROW if is_new else Write.EVERY_CELL
+
+
+def released_write(workspace: Workspace, table: BoundTable) -> Write:
+    """Return how to capture a released file's row that may have taken a deleted row's id.
+
+    Only a new row keeps another device's new children away, but no rule can merge that device's edits into it.
+    """
+    references = (each for other in workspace.tables.values() for each in other.app.references)
+    has_children = any(each.parent == table.app.name for each in references)
+    return Write.EVERY_CELL if workspace.merge_rules(table) and not has_children else Write.NEW_ROW
+
+
+def is_unchanged(workspace: Workspace, table: BoundTable, base: BaseRow, values: Values) -> bool:
+    """Return whether a row has the values and the parents of its base."""
+    is_equal = not differing(values, base.file_row, table.app.columns)
+    return is_equal and not has_new_parent(workspace, table.app.references, base, values)
+
+
+def has_new_parent(workspace: Workspace, references: Iterable[Reference], base: BaseRow, values: Values) -> bool:
+    """Return whether one of these references leads to a row that is newer than the base."""
+    parents = (workspace.shown_parent(each, values) for each in references)
+    return not _is_new(base) and any(map(_is_new, parents))
+
+
+def _is_new(base: BaseRow | None) -> bool:
+    return bool(base and base.unsigned and base.unsigned.action in (Action.INSERT, Action.RECREATE))

@@ -1,0 +1,40 @@
+"""Histories in which the application gives a deleted row's id to another row."""
+
+import pytest
+
+from sim.identity import actions
+from sim.identity.histories import apart
+from sim.identity.run import play
+
+pytestmark = pytest.mark.slow
+
+INVOICE = "INSERT INTO lists (id, tag, title) VALUES (1, {0}, 'Invoice 2031-0{0}')".format
+REUSE = ("DELETE FROM lists", INVOICE(418))
+CONCURRENT = {
+    "edit": "UPDATE lists SET note = 'paid'",
+    "child": "INSERT INTO items (tag, title, list) VALUES (500, 'Piano', 1)",
+    "delete": "DELETE FROM lists",
+}
+
+
+@pytest.mark.parametrize("concurrent", CONCURRENT.values(), ids=CONCURRENT)
+def test_a_reused_id_takes_nothing_from_the_deleted_row(concurrent):
+    async def history(mesh):
+        a, b = await apart(mesh, INVOICE(417))
+        await mesh.execute(a, *REUSE)
+        await mesh.execute(b, concurrent)
+
+    assert play(history, "database").findings == []
+
+
+@pytest.mark.parametrize("concurrent", CONCURRENT.values(), ids=CONCURRENT)
+@pytest.mark.parametrize("change", [REUSE, ["UPDATE lists SET title = 'Rent'"]], ids=["reuse", "edit"])
+def test_the_changed_last_row_of_a_released_file_may_be_another(change, concurrent):
+    async def history(mesh):
+        a, b = await apart(mesh, INVOICE(417))
+        await actions.release(mesh, a, None)
+        assert a.is_released
+        await mesh.execute(a, *change)
+        await mesh.execute(b, concurrent)
+
+    assert play(history, "release").findings == []
