@@ -341,11 +341,11 @@ def test_a_reference_that_lost_before_it_was_signed_keeps_its_parent():
 def test_an_equal_reference_to_another_row_is_a_conflict(accident):
     async def script(mesh):
         a, b = mesh.members
-        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (1, 'v1')")
+        await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (1, 'v1'), (2, 'v4')")
         await act(mesh, b, "sync", accident)
-        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v2')", "UPDATE t1 SET r0 = 3")
+        await mesh.execute(a, "INSERT INTO t0 (id, tag) VALUES (3, 'v2')", "UPDATE t1 SET r0 = 3 WHERE id = 1")
         await asyncio.sleep(1)
-        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (3, 'v3')", "UPDATE t1 SET r0 = 3")
+        await mesh.execute(b, "INSERT INTO t0 (id, tag) VALUES (3, 'v3')", "UPDATE t1 SET r0 = 3 WHERE id = 1")
         await asyncio.sleep(1)
         await heal(mesh)
         await act(mesh, b, "sync")

@@ -5,6 +5,7 @@ import pytest
 from sim.identity import actions
 from sim.identity.histories import apart
 from sim.identity.run import play
+from sim.identity.schema import ON_DELETE, Schema
 
 pytestmark = pytest.mark.slow
 
@@ -38,3 +39,16 @@ def test_the_changed_last_row_of_a_released_file_may_be_another(change, concurre
         await mesh.execute(b, concurrent)
 
     assert play(history, "release").findings == []
+
+
+@pytest.mark.parametrize("on_delete", ON_DELETE)
+def test_a_new_child_of_a_rewritten_row_is_a_conflict(on_delete):
+    async def history(mesh):
+        a, b = await apart(mesh, INVOICE(417))
+        await mesh.execute(a, *REUSE)
+        await mesh.execute(b, CONCURRENT["child"])
+        await actions.sync(mesh, a)
+        assert [row for row in mesh.rows(b)["items"] if row["list"] is None] == []
+        assert await mesh.conflicts(b)
+
+    assert play(history, "database", schema=Schema(on_delete=(on_delete, "", ""))).findings == []

@@ -34,6 +34,7 @@ from meshnode.app_files.adoption.profiles import catalog
 from meshnode.app_files.adoption.repairing import equal_rows, moves, renumbering, separating, starter_folding
 from meshnode.app_files.adoption.row_identity import id_clashes
 from meshnode.app_files.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
+from meshnode.app_files.adoption.row_identity.rewrites import was_reinserted
 from meshnode.app_files.adoption.row_identity.starter_lists import StarterRows
 from meshnode.app_files.adoption.starters import conflicts, withdrawing
 from meshnode.app_files.adoption.state import base_rows, dropped_columns, file_conflicts, initial_values, store_rows
@@ -141,6 +142,8 @@ class Repairs:
             base = verdict.base
             if base.hidden is Hidden.ORPHAN:
                 self._restore_parents(row, base, verdict.missing)
+            if not base.hidden:  # SET NULL is meant for a parent that is gone, not for one that was only saved
+                self._restore_parents(row, base, [each for each in verdict.unmet if self._was_rewritten(each, base)])
             if base.hidden is Hidden.INCOMPLETE and row not in self._repaired:
                 self._changes.update(merged_rows.delete_remainder(self._workspace, row))
             if base.hidden is Hidden.DUPLICATE:
@@ -358,7 +361,8 @@ class Repairs:
                 continue  # had the delete arrived in time, the migration would not have inserted the row
             if moved_parent(workspace, reference, base):  # the row could not follow; the old key would be a second copy
                 continue
-            if not self._can_repair(row, (table.no, tombstone)):
+            # Only a hidden row is decided again, so a shown one cannot wait for the deleter's earlier events.
+            if not self._can_repair(row, (table.no, tombstone) if base.hidden else None):
                 continue
             if not (changes := self._restore_if_known(parent_row)):
                 self.postponed.add(row)
@@ -366,6 +370,10 @@ class Repairs:
                 if reference.parent not in self._lookup_tables:  # otherwise the user has nothing to decide
                     changes = self._conflict_with_delete(parent_row, parent, tombstone, changes)
                 self._changes[parent_row] = changes
+
+    def _was_rewritten(self, reference: Reference, child: BaseRow) -> bool:
+        key = parent_key(self._workspace, reference, child.mesh_row)
+        return key is not None and was_reinserted(self._workspace, self._workspace.parent_table(reference), key)
 
     @cached_property
     def _lookup_tables(self) -> tuple[str, ...]:

@@ -13,6 +13,10 @@ from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.app_file import Note
 from meshnode.app_files.sqlite.tables import Reference, Values, differing
+from meshnode.model.changeset import mark_of_rank
+from meshnode.store.log import event_log
+from meshnode.store.tables import row_states
+from meshnode.store.tables.queries import key_of
 
 
 class Write(Enum):
@@ -54,6 +58,19 @@ def has_new_parent(workspace: Workspace, references: Iterable[Reference], base: 
     """Return whether one of these references leads to a row that is newer than the base."""
     parents = (workspace.shown_parent(each, values) for each in references)
     return not _is_new(base) and any(map(_is_new, parents))
+
+
+def was_reinserted(workspace: Workspace, table: BoundTable, key: bytes) -> bool:
+    """Return whether the changeset that deleted a row gave its id to a new row, which may be a save of the same one."""
+    tx = workspace.tx
+    state = row_states.get(tx, table.no, key)
+    if state is None or state.tombstone is None or (delete := mark_of_rank(state.tombstone)) is None:
+        return False
+    # The key may have been rewritten again since, so look at every row that has had it.
+    others = (each for each in map(table.encode_key, table.keys_like(tx, key_of(key))) if each != key)
+    inserts = (event_log.first_of_row(tx, table.no, each) for each in others)
+    marks = (mark_of_rank(each.rank) for each in inserts if each is not None)
+    return any(each is not None and each.changeset == delete.changeset for each in marks)
 
 
 def _is_new(base: BaseRow | None) -> bool:

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from functools import cached_property
 from typing import Any, Final
 
-from meshnode.app_files.adoption.row_identity import key_changes
+from meshnode.app_files.adoption.row_identity import key_changes, rewrites
 from meshnode.app_files.adoption.row_identity.key_changes import Fate
 from meshnode.app_files.adoption.state import base_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden
@@ -20,9 +20,6 @@ from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.tables import AppTable, Values, differing
 from meshnode.app_files.sqlite.writer import Edit
 from meshnode.codec import cbor
-from meshnode.model.changeset import mark_of_rank
-from meshnode.store.log import event_log
-from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
 
 _UNUSED_IDS: Final = 2**61
@@ -183,19 +180,9 @@ class FileEdits:
         return edit
 
     def _is_reinserted(self, row: RowId, old: BaseRow) -> bool:
-        """Return whether a deleted row's key is in use again, and the changeset that deleted it also inserted that key.
-
-        Its author has only guessed that the new row is another one: the application may save by rewriting its rows.
-        """
-        tx, table = self._workspace.tx, self._workspace.tables[row.table_no]
-        state = row_states.get(tx, *row) if self._file_key(row, old) in self._taken_keys else None
-        if state is None or state.tombstone is None or (delete := mark_of_rank(state.tombstone)) is None:
-            return False
-        # The key may have been rewritten again since, so look at every row that has had it.
-        others = (key for key in map(table.encode_key, table.keys_like(tx, old.values)) if key != row.key)
-        inserts = (event_log.first_of_row(tx, table.no, key) for key in others)
-        marks = (mark_of_rank(each.rank) for each in inserts if each is not None)
-        return any(each is not None and each.changeset == delete.changeset for each in marks)
+        table = self._workspace.tables[row.table_no]
+        is_taken = self._file_key(row, old) in self._taken_keys
+        return is_taken and rewrites.was_reinserted(self._workspace, table, row.key)
 
     @cached_property
     def _taken_keys(self) -> set[tuple[int, tuple[Any, ...]]]:
