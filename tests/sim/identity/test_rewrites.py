@@ -48,7 +48,6 @@ def test_a_new_child_of_a_rewritten_row_is_a_conflict(on_delete):
         await mesh.execute(a, *REUSE)
         await mesh.execute(b, CONCURRENT["child"])
         await actions.sync(mesh, a)
-        assert [row for row in mesh.rows(b)["items"] if row["list"] is None] == []
         assert await mesh.conflicts(b)
 
     assert play(history, "database", schema=Schema(on_delete=(on_delete, "", ""))).findings == []

@@ -20,17 +20,18 @@ from meshnode.app_files.sqlite.app_file import FileRow, Key
 from meshnode.app_files.sqlite.tables import Values, differing
 from meshnode.engine.apply.local_writes import is_writer
 from meshnode.store.tables import whole_rows
-from meshnode.store.tables.affinity import Affinity
 
 
 def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Sequence[FileRow]) -> set[Key]:
     """Return the keys of the rows that have lost a distinctive value, and have kept none that identifies them."""
-    if not (rows and _has_integer_key(table) and is_writer(workspace.context)):
+    if not (rows and is_writer(workspace.context)):
         return set()
     binding, bases, current = workspace.bindings[table.no], dict[bytes, BaseRow](), dict[bytes, Values]()
     renamed = {name: former for name, former in binding.renamed.items() if name in binding.added}
     for key, values, _ in rows:
-        if values and (found := base_rows.holder(workspace.tx, table.no, table.app.uniques[0].claim(key))):
+        if not (values and _has_integer_key(table, values)):
+            continue
+        if found := base_rows.holder(workspace.tx, table.no, table.app.uniques[0].claim(key)):
             stored_key, base = found
             carried = {name: base.file_row.get(former) for name, former in renamed.items()}
             bases[stored_key], current[stored_key] = replace(base, kept=carried | base.kept), values
@@ -43,10 +44,10 @@ def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Sequence[FileRo
     return in_doubt
 
 
-def _has_integer_key(table: BoundTable) -> bool:
+def _has_integer_key(table: BoundTable, row: Values) -> bool:
     """Return whether the key has a number that the application may use again, as opposed to a name or a reference."""
     referring = {name for each in table.app.references for name in each.columns}
-    return any(each.affinity is not Affinity.TEXT and each.name not in referring for each in table.app.key)
+    return any(type(row[name]) is int for name in table.app.key_names if name not in referring)
 
 
 def _is_known_result(workspace: Workspace, table: BoundTable, key: bytes, columns: list[str], new: Values) -> bool:
