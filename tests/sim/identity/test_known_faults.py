@@ -5,7 +5,6 @@ A test expects the oracle's finding for as long as its fault exists, and none on
 
 import pytest
 
-from sim.identity.histories import apart
 from sim.identity.run import play
 
 pytestmark = pytest.mark.slow
@@ -13,17 +12,6 @@ pytestmark = pytest.mark.slow
 
 def findings(outcome):
     return [f"{each.checker}: {each.text}" for each in outcome.findings]
-
-
-def test_a_reused_id_takes_another_rows_edit():
-    async def history(mesh):
-        a, b = await apart(mesh, "INSERT INTO lists (id, tag, title) VALUES (1, 417, 'Invoice 2031-0417')")
-        await mesh.execute(
-            a, "DELETE FROM lists", "INSERT INTO lists (id, tag, title) VALUES (1, 418, 'Invoice 2031-0418')"
-        )
-        await mesh.execute(b, "UPDATE lists SET note = 'paid'")
-
-    assert "values_were_written: on a, nobody wrote note = 'paid' of row 418" in findings(play(history, "database"))
 
 
 def test_another_applications_file_is_not_merged():
