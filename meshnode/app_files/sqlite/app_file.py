@@ -265,6 +265,12 @@ def has_repeated_notes(db: sqlite3.Connection, table: AppTable, after: int, unti
     return bool(db.execute(sql, (after, until, table.number)).fetchall())
 
 
+def count_deleted_keys(db: sqlite3.Connection, table: AppTable, after: int, until: int) -> int:
+    key = ", ".join(f"k{at}" for at in range(len(table.key)))
+    sql = f"SELECT count(*) FROM (SELECT DISTINCT {key} FROM {_RANGE} AND tbl = ? AND {_KIND} = {DELETED})"  # noqa: S608
+    return int(db.execute(sql, (after, until, table.number)).fetchall()[0][0])
+
+
 def noted_rows(db: sqlite3.Connection, table: AppTable, after: int, until: int = NO_END) -> Iterator[FileRow]:
     """Yield each row that has notes after this one, once, in the order of their first notes."""
     key = ", ".join(f"k{at}" for at in range(len(table.key)))

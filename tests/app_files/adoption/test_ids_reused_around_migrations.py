@@ -34,12 +34,23 @@ def test_a_row_that_was_deleted_before_a_rebuild_is_not_the_one_that_has_its_id(
     assert "whisk is broken" in [each.write.value.get("note") for each in listed(devices)]
 
 
+@pytest.mark.parametrize("migration", [rebuild(), "ALTER TABLE item ADD due", "SELECT 1"])
+def test_a_noted_reuse_of_an_id_is_not_taken_for_a_migrations_copy(migration, tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
+    a.do(f"{DELETE}; INSERT INTO item VALUES (4, 'Mixer', 45, NULL)")
+    b.do("UPDATE item SET note = 'whisk is broken' WHERE id = 4")
+    migrate(a, migration, stopped=True)
+    migrate(b, migration)
+    assert agreed(devices, "SELECT note FROM item WHERE price = 45") == [(None,)]
+    assert "whisk is broken" in [each.write.value.get("note") for each in listed(devices)]
+
+
 @pytest.mark.parametrize("edits_first", [True, False])
 @pytest.mark.parametrize("column", ["note", "price"])
 @pytest.mark.parametrize(
     ("migration", "version"),
-    [(rebuild(), 1), (rebuild(), 0), (rebuild(name="title"), 1), (refill("*"), 1), ("SELECT 1", 1)],
-    ids=["rebuild", "same version", "rename", "refill", "only the version"],
+    [(rebuild(), 1), (rebuild(), 0), (rebuild(name="title"), 1), (refill("*"), 1)],
+    ids=["rebuild", "same version", "rename", "refill"],
 )
 def test_an_edit_conflicts_with_a_row_that_may_have_taken_the_id(migration, version, column, edits_first, tmp_path):
     devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)

@@ -55,6 +55,7 @@ class VersionChanged(NamedTuple):
     converts: bool = True  # otherwise only the inserts are its own
     edits: dict[RowId, int] | None = None  # if it is declared, this collects the other changes, with their times
     computed: Collection[tuple[int, str]] = ()  # by table number, new columns that it has updated without notes
+    emptied: Collection[int] = ()  # if it is not declared, the tables in which every row's delete is noted
 
     @property
     def is_declared(self) -> bool:
@@ -215,10 +216,14 @@ class Capture:
     def _may_be_copied(self, note: Note) -> bool:
         """Return whether a migration may have deleted a row only to insert it again.
 
-        If only the delete is noted, the row was gone before an undeclared migration rebuilt the table.
+        An undeclared one must have emptied a numbered table, or else a user may have reused the id. If only the delete
+        is noted, the row was gone before the migration rebuilt the table.
         """
-        migration = self._migration_of(note)
-        return migration is not None and (migration.is_declared or note.inserted_ms is not None)
+        migration, table = self._migration_of(note), self._table
+        if migration is None or migration.is_declared:
+            return migration is not None
+        is_reused = table.is_numbered and note.deleted_ms is not None and table.no not in migration.emptied
+        return note.inserted_ms is not None and not is_reused
 
     def _unwatched(self, rows: Sequence[FileRow]) -> Sequence[FileRow]:
         """Return the rows whose keys a user may have reused, although no note proves it."""

@@ -127,7 +127,8 @@ class FileReader:
                     computed=migration.computed,
                 )
             elif migration.changes_version:
-                self._migrated = VersionChanged(migration.version_id, migration.is_watched, Seeds())
+                emptied = {table.no for table in session.tables if self._was_emptied(table)}
+                self._migrated = VersionChanged(migration.version_id, migration.is_watched, Seeds(), emptied=emptied)
         starters = self._expect_starter_rows(migration) if migration and session.options.own else None
         extended = _only_extended(session, db) if scans else []
         for table in extended:
@@ -177,6 +178,12 @@ class FileReader:
         if scans:
             session.host.progress("signing", 0, rows)
         return True
+
+    def _was_emptied(self, table: BoundTable) -> bool:
+        """Return whether the part has deleted as many keys as a table had rows."""
+        session = self._session
+        deleted = app_file.count_deleted_keys(self._db, table.app, session.state.captured_to, self._part.until)
+        return bool(deleted) and deleted >= session.run(lambda workspace: file_rows.count_shown(workspace.tx, table.no))
 
     def _expect_starter_rows(self, migration: Migration) -> StarterCapture:
         session, data = self._session, migration.users_data
