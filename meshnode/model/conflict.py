@@ -122,6 +122,12 @@ class Detail(msgspec.Struct, frozen=True):
     refusal: str = ""  # why the database refuses an invalid row
     is_left_out: bool = False  # the row was hidden when a migration changed the primary key, and was not copied
     used_stale_id: bool = False  # the first side was written under an id that sync had moved
+    reference_cells: dict[str, Any] | None = None  # of a row that is listed whole, to tell which parents it means
+
+    @property
+    def is_rival_child(self) -> bool:
+        """Whether its first side is a row whose key a child of another parent has got too."""
+        return self.reference_cells is not None
 
     @property
     def doubts_total(self) -> bool:

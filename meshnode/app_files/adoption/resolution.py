@@ -17,7 +17,7 @@ from meshnode.app_files.adoption.repairing.repairs import (
     require_migrated,
     restore_row,
 )
-from meshnode.app_files.adoption.row_identity import id_clashes
+from meshnode.app_files.adoption.row_identity import id_clashes, rival_children
 from meshnode.app_files.adoption.row_identity.key_changes import mark as mark_key_change
 from meshnode.app_files.adoption.row_identity.key_changes import trace as trace_key
 from meshnode.app_files.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
@@ -38,7 +38,7 @@ from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import MembershipError, UsageError
-from meshnode.model.conflict import Kind, Status
+from meshnode.model.conflict import Detail, Kind, Status
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
@@ -80,6 +80,8 @@ def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool)
     """Return the changes that make one side of a conflict current, and write nothing. Raises UsageError."""
     detail, row = conflict.detail, conflict.row
     table, base = workspace.tables[row.table_no], base_rows.get(workspace.tx, row)
+    if detail.is_rival_child:
+        return _add_rival_child(workspace, table, detail) if prefer_first else []
     if detail.kind == file_conflicts.VALUE:
         value = (detail.first if prefer_first else detail.second).value
         cells = value if detail.column is None else {detail.column: value}
@@ -98,6 +100,20 @@ def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool)
     if detail.kind == Hidden.INVALID:
         return _make_valid(workspace, table, row, base, prefer_first=False)
     return [table.change(base.values, None)]  # accept the delete of the row itself, or of its parent
+
+
+def _add_rival_child(workspace: Workspace, table: BoundTable, detail: Detail) -> list[LocalChange]:
+    """Return the changes that insert a listed row under its own parents. Raises UsageError if its key is taken."""
+    values = rival_children.listed_row(workspace, table, detail)
+    stored = store_rows.load(workspace.tx, table, table.encode_key(values))
+    if stored is not None and stored.whole:
+        raise UsageError(
+            f"another row of table {table.app.name!r} has this key now: first change or delete it in your application, "
+            "or resolve the conflict that hides it"
+        )
+    cells = _in_present_columns(workspace, table, values)
+    cells |= {name: values[name] for name in workspace.missing_columns(table) & values.keys()}
+    return create_row(workspace, table, stored, values, cells)
 
 
 def _show_hidden_row(workspace: Workspace, table: BoundTable, conflict: Conflict, base: BaseRow) -> list[LocalChange]:
@@ -225,10 +241,7 @@ def write_version(
         return []
     if cells is None:
         return [table.change(stored.values, None)] if stored.state.exists else []
-    renamed = workspace.former_names(table)
-    # The chosen version may predate a migration: follow renamed columns, and leave out dropped ones.
-    carried = {name: cells[former] for name, former in renamed.items() if former in cells.keys() - table.app.columns}
-    cells = {name: value for name, value in {**carried, **cells}.items() if name in table.cells}
+    cells = _in_present_columns(workspace, table, cells)
     if not stored.whole:
         if deleted_row is not None and (base is None or base.values.keys() <= stored.values.keys()):
             base = BaseRow(deleted_row)  # the file has not shown the row since
@@ -242,6 +255,13 @@ def write_version(
     for _, duplicate in base_rows.rows_with(workspace.tx, *row, Role.DUPLICATE):  # so that they stay one row
         writes.append((duplicate.values, merged_rows.shared_cells(table.app, duplicate, changed)))
     return [table.change(key, part) for key, each in writes for part in limits.payloads(each, len(row.key)) if part]
+
+
+def _in_present_columns(workspace: Workspace, table: BoundTable, cells: Values) -> Values:
+    """Return chosen cells that may predate a migration: with renamed columns followed, and without dropped ones."""
+    renamed = workspace.former_names(table)
+    carried = {name: cells[former] for name, former in renamed.items() if former in cells.keys() - table.app.columns}
+    return {name: value for name, value in {**carried, **cells}.items() if name in table.cells}
 
 
 def _give_way(workspace: Workspace, table: BoundTable, row: RowId) -> list[LocalChange]:

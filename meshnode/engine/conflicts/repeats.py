@@ -51,7 +51,8 @@ def join(tx: Tx, row: RowId) -> None:
         found, shown_keys = _with_merged_rows(tx, row)
         by_subject = defaultdict(list)
         for each in found:
-            if each.kind in (Kind.CELL, Kind.DELETE) and each.is_undecided:
+            # Rival children are different rows, however equal their values.
+            if each.kind in (Kind.CELL, Kind.DELETE) and each.is_undecided and not each.detail.is_rival_child:
                 by_subject[each.column].append(each)
         joined = dict[bytes, bytes]()
         for conflicts in by_subject.values():

@@ -22,6 +22,7 @@ from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.model.blobs import reference_in
 from meshnode.model.conflict import Kind, Side, Status
 from meshnode.model.formatting import key_text, pluralize, quoted
+from meshnode.model.row_names import row_name
 from meshnode.model.tokens import without_internal
 from meshnode.review.conflicts import counting, moved_edits, resolution
 from meshnode.review.conflicts.causes import DELETED, Group
@@ -164,6 +165,9 @@ class Card:
         subject = (
             _SUBJECTS.get(lead.kind, "").format(removed=self._removal.state) or f"different values for {lead.column}"
         )
+        if lead.detail.is_rival_child:
+            name = row_name(queries.key_of(row.key), lead.detail.first.value)
+            return f"{self._noun.capitalize()} {name}: same key as another"
         if self._lacks_parent:
             subject = "belongs to a missing row"
         elif self._new_key:
@@ -190,6 +194,8 @@ class Card:
         yield from dict.fromkeys(map(self._causes.summary, entries[:_SENTENCES]))
         if len(entries) > _SENTENCES:
             yield f"The same cause led to {pluralize(len(entries) - _SENTENCES, 'more conflict')}."
+        if self._lead.detail.is_rival_child:
+            return  # what has since become of the key concerns another row
         if self._new_key:
             yield f"It now has the key {self._new_key}."
         elif self._removal.new_key:
@@ -313,6 +319,8 @@ class Card:
             yield Option(DISMISS, "Dismiss", effect, dismisses=self._group.entries, is_current=True)
 
     def _choices(self) -> Iterator[Option]:
+        if self._lead.detail.is_rival_child:
+            return self._for_rival_child()
         return {
             Kind.CELL: self._for_cell,
             Kind.DELETE: self._for_delete,
@@ -395,6 +403,12 @@ class Card:
         delete += f" on every device, and discards {affected}." if affected else " on every device."
         picks, sites = [Pick(each, each.delete) for each in ordered], {each.delete.site for each in entries}
         yield Option("delete", delete_label, delete, picks, sites=sites, is_current=gone, cascades=True)
+
+    def _for_rival_child(self) -> Iterator[Option]:
+        """Offer to add a row again that was removed because a child of another parent had its key."""
+        lead, noun = self._lead, self._noun
+        effect = f"Adds the {noun} under its own parent, on every device."
+        yield Option("keep", f"Keep this {noun}", effect, [Pick(lead, lead.write)], sites=[lead.write.site])
 
     def _for_unique(self) -> Iterator[Option]:
         """Offer to show both rows, by giving the hidden one another value, or only one of them."""
@@ -491,6 +505,8 @@ class Card:
         lead = self._lead
         if lead.kind is Kind.CYCLE:
             return "each stays inside the other"
+        if lead.detail.is_rival_child:
+            return f"the {self._noun} stays hidden"
         is_moved = self._new_key or self._removal is not DELETED
         if lead.kind is Kind.CELL or is_moved or not is_gone(self._causes, self._group):
             return "what is shown now stays"

@@ -114,8 +114,8 @@ class Causes:
         return text_id(self.cause(entry))
 
     def cause(self, entry: Conflict) -> Hashable:
-        cause: Hashable = entry.id  # a decided conflict or a cycle is a group of its own
-        if entry.is_undecided and entry.kind is not Kind.CYCLE:
+        cause: Hashable = entry.id  # a decided conflict, a cycle or a rival child is a group of its own
+        if entry.is_undecided and entry.kind is not Kind.CYCLE and not entry.detail.is_rival_child:
             kind = (self.hiding_cause(entry) or entry).kind
             # The id is a hash of this text, so a plain tuple keeps it the same in every release.
             cause = (tuple(self.root(entry)), entry.column, Kind.DELETE if kind is Kind.ORPHAN else kind)
@@ -221,7 +221,7 @@ class Causes:
     def root(self, entry: Conflict) -> RowId:
         """Return the topmost of the missing ancestors that explain a conflict, or else its own row."""
         path = [entry.row]
-        if entry.kind not in (Kind.DELETE, Kind.ORPHAN) or not entry.is_undecided:
+        if entry.kind not in (Kind.DELETE, Kind.ORPHAN) or not entry.is_undecided or entry.detail.is_rival_child:
             return entry.row
         while (parent := self._missing_parent(path[-1])) is not None:
             if parent in path:  # a cycle, whose rows must all get the same root
@@ -377,6 +377,8 @@ class Causes:
                 text = self._cell_summary(entry)
             case Kind.DELETE if entry.is_suspected_delete:
                 text = f"{first}'s file lacked {self.phrase(row)}"
+            case Kind.DELETE if entry.detail.is_rival_child:
+                text = f"{first}'s {noun} got the same key as another, because their parents had one id"
             case Kind.DELETE if entry.detail.is_left_out:
                 text = f"A migration changed the primary key while {self.phrase(row)} was hidden, and left it out"
             case Kind.DELETE:

@@ -314,6 +314,8 @@ def shown_side(tx: Tx, found: Conflict, ours: Side, theirs: Side) -> tuple[str, 
     # In a cycle both moves have happened, and no origin counts until one is chosen.
     if found.kind is Kind.CYCLE or (found.kind is Kind.ORIGIN and found.is_open):
         return "neither", None
+    if found.detail.is_rival_child:  # the row under its key is never this one, until a user adds it again
+        return "neither" if found.status is Status.RESOLVED else "theirs" if ours.is_write else "ours", None
     # The first side is the chosen origin, or what the file does not show while the conflict is `active`.
     if found.active or found.detail.kind not in (WRITE, VALUE):
         return "ours" if ours is (found.theirs if found.active else found.ours) else "theirs", None

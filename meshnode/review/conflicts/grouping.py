@@ -113,6 +113,8 @@ def links(causes: Causes, entries: Sequence[Conflict]) -> list[Link]:
 
 
 def _link(causes: Causes, entry: Conflict, deleted: Container[RowId]) -> Link:
+    if entry.detail.is_rival_child:
+        return None
     if batch := causes.batch([entry]):
         return batch
     if not _is_between_devices(entry) or (entry.kind is Kind.CELL and entry.row in deleted):

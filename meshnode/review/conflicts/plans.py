@@ -56,7 +56,7 @@ from meshnode.model.ancestry import Ranges
 from meshnode.model.conflict import Kind, Side, Status, same_value
 from meshnode.model.event import Event
 from meshnode.model.hlc import CLOCK_BYTES, Rank
-from meshnode.model.tokens import is_reference_of
+from meshnode.model.tokens import before_token, is_reference_of
 from meshnode.review.conflicts import moved_edits, resolution, reused_keys, ruled_cell, versions
 from meshnode.review.conflicts.causes import Causes
 from meshnode.review.conflicts.side_effects import SideEffects
@@ -475,7 +475,9 @@ class Plan:
     def _check_key(self, pick: Pick) -> None:
         """Raise UsageError if a pick would write to a row that has only taken over the key of the conflict's row."""
         (entry, choice), (context, causes, workspace, _) = pick, self._scope
-        if not self._writes(entry) or (pick.is_delete and self._discarding_cells(entry.row) is not None):
+        if not self._writes(entry) or entry.detail.is_rival_child:  # that is only added under a free key
+            return
+        if pick.is_delete and self._discarding_cells(entry.row) is not None:
             return  # discarding an edit takes its values out of the new row
         former_names = workspace.former_names(workspace.tables[entry.row.table_no]) if workspace else {}
         # The user's own value is meant for the row of the later side.
@@ -521,7 +523,10 @@ class Plan:
         return not isinstance(file_resolution.trace_key(workspace, table, row.key), bytes)
 
     def _restore_child(self, workspace: Workspace, row: RowId) -> bool:
-        """Plan to bring back a row. Return False if a parent that it needs stays deleted, or its values are gone."""
+        """Plan to bring back a row. Return False if its key is needed, a parent stays deleted, or values are gone."""
+        others = (each.entry.row for each in self._picks if each.entry.row != row)
+        if any((no, before_token(key)) == (row.table_no, before_token(row.key)) for no, key in others):
+            return False  # it could be shown instead of the chosen row
         required_parents = (
             parent for reference, parent in self._scope.causes.family.parents(row) if reference.on_delete != "SET NULL"
         )

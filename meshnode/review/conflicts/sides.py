@@ -107,6 +107,10 @@ def card_sides(causes: Causes, group: Group) -> list[CardSide]:
     lead = group.lead
     if lead.detail.is_unchecked_row:
         return []
+    if lead.detail.is_rival_child:
+        side = CardSide(heading=f"{causes.device(lead.write)}'s {causes.noun(lead.row)}", written_ms=_time(lead.write))
+        cells = {**lead.detail.first.value, **(lead.detail.reference_cells or {})}
+        return [_with_fields(side, causes, lead.row, cells, {}, clashing=())]
     if lead.kind in (Kind.DELETE, Kind.ORPHAN):
         return _format_delete_sides(causes, group)
     # A side without a value is NULL in a cell. Otherwise it is no version, as when a refused row has no valid one.

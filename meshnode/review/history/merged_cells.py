@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import cached_property, partial
+from functools import partial
 from typing import NamedTuple
 
 from meshnode.engine.conflicts import conflict_store
@@ -12,16 +12,14 @@ from meshnode.merge.edits import NOT_IN_LOG
 from meshnode.merge.heads import Kind, RowHeads, Write
 from meshnode.merge.inverses import InvertibleCell
 from meshnode.merge.rows import RowState
-from meshnode.model.ancestry import PREVIOUS_WRITE, UNKNOWN_WRITE, Periods, Ranges, reading
+from meshnode.model.ancestry import PREVIOUS_WRITE, UNKNOWN_WRITE, Ranges, reading
 from meshnode.model.blobs import LargeValue
 from meshnode.model.conflict import Status
 from meshnode.model.event import Cell, Event
 from meshnode.model.hlc import CLOCK_BYTES
 from meshnode.review.history.table_history import Cutoff, PastRow, TableHistory, time_of
 from meshnode.store.blobs import large_values
-from meshnode.store.log import event_log, schema_records
-from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.store.tables.row_heads import HeadReader
+from meshnode.store.log import event_log
 
 
 class CellReverts(NamedTuple):
@@ -40,12 +38,12 @@ class MergedCells:
         self._columns = history.table.merged_columns
 
     def is_write_back(self, event: Event) -> bool:
-        write = self._reader.write_of(event) if self._columns else None
+        write = self._history.reader.write_of(event) if self._columns else None
         return write is not None and any(map(write.is_write_back, write.cells))
 
     def builds_on_revoked(self, event: Event) -> bool:
         """Return whether an event changed a value whose write is revoked, so that its old value is unknown."""
-        claims = self._reader.claims(event.rank, event.ancestry) if self._columns else None
+        claims = self._history.reader.claims(event.rank, event.ancestry) if self._columns else None
         parents = (clock for claim in (claims or {}).values() for clock in claim.parents or ())
         return any(map(self._history.membership.is_revoked, parents))
 
@@ -106,15 +104,10 @@ class MergedCells:
         """Yield a row's writes after a time, and earlier ones as far as their parents. Stop at a delete."""
         oldest_parent = UNKNOWN_WRITE
         for _, event in event_log.newest_of_row(self._history.tx, self._history.table.no, key, annotations=True):
-            write, is_recent = self._reader.write_of(event), event.hlc.physical > at_ms
+            write, is_recent = self._history.reader.write_of(event), event.hlc.physical > at_ms
             if write.kind is Kind.DELETE or not (is_recent or write.rank >= oldest_parent):
                 return
             claims = filter(None, (write.claim(name) for name in columns if is_recent and name in write.cells))
             parents = (clock for claim in claims for clock in claim.parents or () if clock != PREVIOUS_WRITE)
             oldest_parent = min([oldest_parent, *parents])
             yield write
-
-    @cached_property
-    def _reader(self) -> HeadReader:
-        tx = self._history.tx
-        return HeadReader(tx, SiteNumbers(), self._history.table, Periods(schema_records.announcements(tx)))

@@ -34,7 +34,7 @@ from meshnode.engine.conflicts.records import Conflict
 from meshnode.errors import BusyError, UsageError
 from meshnode.merge.rows import RowState, merge_events
 from meshnode.model.ancestry import Ranges
-from meshnode.model.conflict import same_value
+from meshnode.model.conflict import SITE_OF_RANK, same_value
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.origin_keys import may_sign
 from meshnode.model.row_names import row_name
@@ -49,7 +49,8 @@ from meshnode.review.history.unwritten import UnwrittenCells
 from meshnode.store.blobs import large_values
 from meshnode.store.log import gaps
 from meshnode.store.sqlite import meta
-from meshnode.store.tables import pending_rows, queries
+from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.tables import pending_rows, queries, shared_keys
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import presentable
 from meshnode.tables.definitions.mesh_schema import MeshSchema
@@ -64,6 +65,7 @@ _CHANGED_AGAIN: Final = "it has changed again since; undo the later change first
 _OTHER_ORIGIN: Final = "only the device that its key names can change it"
 _HIDDEN: Final = "the adopted file does not show it, and another row has had its id"
 _MIGRATED: Final = "a migration has changed its columns since"
+_TWO_PARENTS: Final = "children of different parents had its key at the same time"
 _MERGED: Final = "the change cannot be taken out of a merged value, because {}; edit the row, or revert to a time"
 _IN_USE: Final = "the application may have changed it again; close the application first"
 
@@ -268,7 +270,17 @@ class RevertPlan:
             return _EDITED_BY_OTHERS
         if self.history.whole_rows.is_incomplete(key_bytes, past.state):
             return _REMAINDER
+        if self._mixes_children(past):
+            return _TWO_PARENTS
         return _MIGRATED if self._undoes_migration(past, cells) else ""
+
+    def _mixes_children(self, past: PastRow) -> bool:
+        """Return whether a past row has values of several rows, which only shared their key (`shared_keys`)."""
+        tx, table, ranks = self.history.tx, self.history.table, set(past.state.columns.values())
+        if len({rank[SITE_OF_RANK] for rank in ranks}) < 2:
+            return False
+        heads = self.history.reader.of_history(past.key_bytes, past.state)
+        return shared_keys.are_mixed(shared_keys.children(tx, SiteNumbers(), heads, table.key_names), ranks)
 
     def _undoes_migration(self, past: PastRow, cells: Values) -> bool:
         """Return whether writing `cells` could discard or unconvert values that an application's migration wrote."""

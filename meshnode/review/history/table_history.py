@@ -9,6 +9,7 @@ The events of a row that waits for content are part of its history, so the state
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import cached_property
 from heapq import merge
 from itertools import takewhile
 from operator import itemgetter
@@ -19,6 +20,7 @@ from meshnode.api.views.common import Key, Values, parse_table
 from meshnode.codec import cbor
 from meshnode.errors import NotFoundError
 from meshnode.merge.rows import RowMerge, RowState, merge_events
+from meshnode.model.ancestry import Periods
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
 from meshnode.model.formatting import key_text
@@ -31,8 +33,10 @@ from meshnode.review.history.transactions import LoggedTransaction
 from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log, held, schema_records
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables import queries, row_states, skipped_versions, token_keys, whole_files
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.row_heads import HeadReader
 from meshnode.store.tables.whole_rows import WholeRows
 from meshnode.tables.typed.where import named_key, stored_key
 
@@ -106,6 +110,10 @@ class TableHistory:
         self.waiting = waiting_rows.keys(tx, self.table.no)  # the rows whose large values have yet to arrive
         self._doubts: set[str] = set()  # the warnings that `past` has collected
         self._has_skipped_versions = skipped_versions.exist(tx, self.table.no)
+
+    @cached_property
+    def reader(self) -> HeadReader:
+        return HeadReader(self.tx, SiteNumbers(), self.table, Periods(schema_records.announcements(self.tx)))
 
     def states(self, after: bytes = b"") -> Iterator[tuple[bytes, RowState]]:
         """Yield the encoded key and state of every live, deleted or waiting row after a key."""

@@ -27,14 +27,15 @@ for_each_cause = pytest.mark.parametrize("unable_to_write", [paused, as_reader])
 
 
 @for_each_cause
-def test_a_delete_follows_a_row_that_was_renumbered_during_the_pause(tmp_path, unable_to_write):
+def test_a_delete_is_listed_if_its_row_was_renumbered_during_the_pause(tmp_path, unable_to_write):
     schema, dense = "CREATE TABLE run (id INTEGER PRIMARY KEY, name TEXT)", 'tables.run.ids = "dense"'
     three = a, b, c = with_profile(tmp_path, schema, dense, "INSERT INTO run (name) VALUES ('first')", count=3)
     a.do("INSERT INTO run (name) VALUES ('a')"), b.do("INSERT INTO run (name) VALUES ('b')"), sync(b, c), sync(a, b)
     c.do("DELETE FROM run WHERE id = 2"), c.settle()
     with unable_to_write(c):
         sync(*three, strict=False)
-    assert agreed(three, "SELECT name FROM run ORDER BY id") == [("first",), ("a",)]
+    assert agreed(three, "SELECT name FROM run ORDER BY id") == [("first",), ("a",), ("b",)]
+    assert c.choices() == [(None, None), (None, {"id": 3, "name": "b"})]
 
 
 @for_each_cause

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 from support.damage import execute
 from support.nodes import loopback
-from support.working_copies import agreed, devices, open_conflicts, sync, used_separately, with_profile
+from support.working_copies import agreed, contested, devices, open_conflicts, sync, used_separately, with_profile
 
 from meshnode import Node
 from meshnode.app_files.adoption.authoring import signing
@@ -220,9 +220,15 @@ def test_number_that_a_check_refuses_leaves_the_row_hidden(tmp_path):
     assert [each.detail.first.value["text"] for each in open_conflicts(a, b)] == ["b", "b"]
 
 
+def choose_all(device, *, prefer_row):
+    """Decide each of a device's conflicts between a row and a delete."""
+    while listed := device.listed():
+        device.resolve(listed[0], first=listed[0].ours.is_write is prefer_row)
+
+
 @pytest.mark.parametrize("when", ["before the move", "after the move", "after the move has arrived"])
 @pytest.mark.parametrize("deletes", [False, True], ids=["edit", "delete"])
-def test_write_that_the_move_missed_follows_the_row(three, when, deletes):
+def test_write_that_the_move_missed_is_a_conflict_whose_choice_reaches_the_row(three, when, deletes):
     a, b, c = three
     a.do(start("a")), b.do(start("b")), sync(b, c)
     if when != "before the move":
@@ -234,10 +240,13 @@ def test_write_that_the_move_missed_follows_the_row(three, when, deletes):
     else:
         c.do("UPDATE run SET name = 'c' WHERE id = 2; UPDATE line SET text = 'c' WHERE run = 2")
     c.settle(), b.do("DELETE FROM window"), sync(a, b)
+    assert agreed(three, "SELECT name FROM run ORDER BY id") == [("first",), ("a",), ("b",)]
+    assert len(c.listed()) == 2
+    choose_all(c, prefer_row=not deletes)
     assert runs(three) == ["first", "a", *([] if deletes else ["c"])]
 
 
-def test_missed_write_follows_the_row_after_compaction(three):
+def test_missed_edit_can_be_applied_to_the_row_after_compaction(three):
     a, b, c = three
     a.do(start("a")), b.do(start("b")), sync(b, c), sync(a, b)
     c.do("UPDATE run SET name = 'c' WHERE id = 2"), c.settle()
@@ -246,35 +255,15 @@ def test_missed_write_follows_the_row_after_compaction(three):
     first_delete = next(event for _, event in b.own_log() if event.columns is None)
     positions = [at for (at,) in c.bench.sql("SELECT position FROM meshnode_log")]
     c.transact(lambda _, tx: event_log.remove(tx, [x for x in positions if event_log.read_row(tx, x) == first_delete]))
+    sync(*three), choose_all(c, prefer_row=True)
     assert agreed(three, "SELECT name FROM run ORDER BY id") == [("first",), ("a",), ("c",)]
 
 
-@pytest.mark.parametrize("sql", ["UPDATE run SET remark = 'c'", "DELETE FROM run"])
-def test_missed_write_conflicts_with_an_edit_of_the_moved_row(three, sql):
+def test_applying_a_missed_edit_conflicts_with_an_edit_of_the_moved_row(three):
     a, b, c = three
     a.do(start("a")), b.do("INSERT INTO run (name) VALUES ('b')"), sync(b, c), sync(a, b)
-    a.do("UPDATE run SET remark = 'a' WHERE id = 3"), c.do(f"{sql} WHERE id = 2")
-    assert agreed(three, "SELECT remark FROM run WHERE id > 2") == ([] if "DELETE" in sql else [("c",)])
-    assert [len(open_conflicts(each)) for each in three] == [1, 1, 1]
-
-
-@pytest.mark.parametrize("sql", ["UPDATE run SET name = 'c'", "DELETE FROM run"])
-def test_missed_write_conflicts_with_an_edit_back_to_the_value_that_it_saw(three, sql):
-    a, b, c = three
-    a.do(start("a")), b.do("INSERT INTO run (name) VALUES ('b')"), sync(b, c), sync(a, b)
-    for name in ("other", "b"):
-        a.do(f"UPDATE run SET name = '{name}' WHERE id = 3"), a.settle()
-    c.do(f"{sql} WHERE id = 2")
-    sync(*three)
-    assert [len(open_conflicts(each)) for each in three] == [1, 1, 1]
-
-
-@pytest.mark.parametrize("order", [("wing", "room"), ("room", "wing")], ids="-".join)
-def test_missed_edits_of_a_composite_reference_keep_the_latest_reference_cell(tmp_path, order):
-    schema = """CREATE TABLE place (wing INT, room INT, PRIMARY KEY (wing, room));
-    CREATE TABLE run (id INTEGER PRIMARY KEY, name, wing INT, room INT, FOREIGN KEY (wing, room) REFERENCES place)"""
-    members = a, b, c = with_profile(tmp_path, schema, 'tables.run.ids = "dense"', "INSERT INTO place VALUES (1, 1)", 3)
-    a.do("INSERT INTO run VALUES (1, 'a', 1, 1)"), b.do("INSERT INTO run VALUES (1, 'b', 1, 1)"), sync(b, c), sync(a, b)
-    for column in order:  # each leaves the reference dangling, which its cell records with both values
-        c.do(f"UPDATE run SET {column} = 2", foreign_keys=False), c.settle()
-    assert agreed(members, "SELECT name, wing, room FROM run ORDER BY id") == [("a", 1, 1), ("b", 2, 2)]
+    a.do("UPDATE run SET remark = 'a' WHERE id = 3"), c.do("UPDATE run SET remark = 'c' WHERE id = 2"), sync(*three)
+    (missed,) = c.listed()
+    c.resolve(missed, first=missed.ours.is_write)
+    assert agreed(three, "SELECT remark FROM run WHERE id > 2") == [("c",)]
+    assert contested(three) == {"a", "c"}

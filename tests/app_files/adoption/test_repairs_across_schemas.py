@@ -224,7 +224,7 @@ def test_deleted_row_can_be_restored_if_each_file_lacks_one_of_its_columns(tmp_p
     assert [each.query("SELECT * FROM p") for each in two] == [[("k", "edited", "A")], [("k", "edited", "B")]]
 
 
-def test_renumbered_row_keeps_a_column_that_only_its_author_has_dropped(tmp_path):
+def test_renumbering_lists_a_value_in_a_column_that_only_its_author_has_dropped(tmp_path):
     schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, name, extra)"
     three = a, b, c = with_profile(tmp_path, schema, DENSE, "INSERT INTO t VALUES (1, 'first', '')", count=3)
     migrate(b, "ALTER TABLE t DROP extra", 0)
@@ -233,6 +233,7 @@ def test_renumbered_row_keeps_a_column_that_only_its_author_has_dropped(tmp_path
     b.do("INSERT INTO t (name) VALUES ('B')"), pull(c, b)
     c.do("UPDATE t SET extra = 'typed' WHERE name = 'B'"), pull(b, c)
     sync(*three, strict=False)
+    c.choose({"extra": "typed"})
     assert c.query("SELECT * FROM t WHERE name = 'B'") == [(3, "B", "typed")]
 
 

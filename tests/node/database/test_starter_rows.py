@@ -229,6 +229,11 @@ def test_three_devices_number_a_lookup_table_differently(mesh, desk):
         app.run(f"INSERT INTO card (owner) VALUES {owners}")
         app.migrate(PEOPLE)
     mesh.heal()
+    # One device may fold its row into a twin that another is moving, which counts as an edit of the old key.
+    for _ in range(3):
+        mesh.wait_synced()
+    for each in desk.conflicts("person"):
+        desk.settle_conflicts([each.id], choice="delete")
     assert_synced(mesh, apps, {OWNERS: [(each, each) for each in "abbcde"], "SELECT name FROM person": [*"abcde"]})
 
 
@@ -253,6 +258,8 @@ def test_a_third_device_writes_to_a_row_that_is_folded_meanwhile(mesh, desk):
     third.run(add_note("Plan", "Work"), "UPDATE folder SET name = 'Office' WHERE name = 'Work'")
     assert_synced(mesh, [here, there], {NAMES: ["Inbox", "Old", "Samples", "Work"]})
     mesh.heal()
+    assert_synced(mesh, [here, there, third], {NAMES: ["Inbox", "Old", "Samples", "Work"]}, conflicts=1)
+    desk.resolve_conflict(desk.conflicts()[0].id, prefer="phone")
     notes = [("Example", "Samples"), ("Hint", "Old"), ("Plan", "Office"), ("Welcome", "Inbox")]
     assert_synced(mesh, [here, there, third], {NAMES: ["Inbox", "Office", "Old", "Samples"], NOTES: notes})
 

@@ -193,38 +193,6 @@ def test_a_null_stays_listed_when_its_row_moves_and_another_takes_the_key():
     assert play(script, schema=TEXT_KEYS).findings == []
 
 
-def test_edits_that_equal_an_absent_devices_are_not_repeated_on_the_renumbered_row_for_ever():
-    async def send(mesh, sender, receiver):
-        await sender.flush()
-        await send_bundle(mesh, sender, receiver)
-        await asyncio.sleep(2)
-
-    async def script(mesh):
-        a, b, c, d, e = mesh.members
-        await act(mesh, a, "sync")
-        for device in mesh.members:
-            await act(mesh, device, "cut")
-        for device, tag in ((b, "v1"), (c, "v2")):
-            await mesh.execute(device, f"INSERT INTO t0 (id, tag) VALUES (1, '{tag}')")
-            await asyncio.sleep(1)
-        for editor in (a, d, e):
-            await send(mesh, c, editor)
-            await mesh.execute(editor, "UPDATE t0 SET w = 3")
-        await send(mesh, a, d)
-        await send(mesh, b, c)  # which renumbers its row
-        await send(mesh, c, d)
-        await send(mesh, d, e)
-        await send(mesh, e, d)
-        events = (await d.node.status()).events
-        await send(mesh, d, e)
-        await send(mesh, e, d)
-        assert (await d.node.status()).events == events
-        assert ("v2", 3) in [(row["tag"], row["w"]) for row in mesh.rows(d)["t0"]]
-
-    schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [], profile=Profile(dense=("t0",)))
-    assert play(script, "profile", devices=5, schema=schema).findings == []
-
-
 async def send_all_but(mesh, sender, receiver, events):
     """Deliver the sender's log without its last `events`, as a cut connection does, and without the last member's."""
     begin, last_site = exporter.begin, bytes.fromhex((await mesh.members[-1].node.status()).site)
@@ -261,7 +229,7 @@ def test_a_delete_is_in_conflict_with_a_key_change_that_has_arrived_in_part(miss
 
 
 @cut_moves
-def test_a_delete_follows_a_renumbering_that_has_arrived_in_part(missing):
+def test_a_delete_is_in_conflict_with_a_renumbering_that_has_arrived_in_part(missing):
     async def script(mesh):
         a, b, c = mesh.members
         await act(mesh, a, "sync")
@@ -277,7 +245,8 @@ def test_a_delete_follows_a_renumbering_that_has_arrived_in_part(missing):
         await mesh.execute(b, "DELETE FROM t0 WHERE id = 1")
         await asyncio.sleep(2)
         await act(mesh, a, "sync")
-        assert rows(mesh) == [(1, "v9", None, None)]
+        assert rows(mesh) == [(1, "v9", None, None), (2, "v1", "v2", None)]
+        assert [(each.ours.value, each.theirs.value["id"]) for each in await b.node.conflicts()] == [(None, 2)]
 
     schema = Schema([Table("rowid", ("t0", "t0"))] * 2, [], profile=Profile(dense=("t0",)))
     assert play(script, "profile", devices=3, schema=schema).findings == []

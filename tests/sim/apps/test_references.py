@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from meshnode.engine.apply import early_edits
-from sim.apps.actions import heal, send_bundle
+from sim.apps.actions import heal
 from sim.apps.commands import choose
 from sim.apps.profiles import Profile, Rule
 from sim.apps.scenarios import SCHEMA, act, play
@@ -200,7 +200,7 @@ def test_a_row_that_replaces_a_parent_within_one_transaction_gets_its_children()
     assert play(script, schema=Schema([deferred] * 2, [])).findings == []
 
 
-def test_a_link_that_replaces_a_hidden_one_with_another_parent_keeps_it_as_a_conflict():
+def test_a_link_with_the_key_of_a_hidden_one_of_another_parent_is_listed_beside_it():
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(a, "INSERT INTO t1 (id, tag) VALUES (5, 'v1')", "INSERT INTO t0 (id, tag) VALUES (1, 'v2')")
@@ -213,7 +213,8 @@ def test_a_link_that_replaces_a_hidden_one_with_another_parent_keeps_it_as_a_con
         await act(mesh, a, "sync")
         await mesh.execute(a, "INSERT INTO j (x, y, tag) VALUES (1, 5, 'v5')")
         await act(mesh, a, "sync")
-        assert ("j", "x") in [(each.table, each.column) for each in await a.node.conflicts()]
+        listed = {(each.kind, each.ours.value["tag"]) for each in await a.node.conflicts("j")}
+        assert listed == {("orphan", "v3"), ("value", "v5")}
 
     assert play(script).findings == []
 
@@ -233,28 +234,6 @@ def test_a_put_writes_the_row_that_the_file_shows_under_an_id():
             assert [(row["tag"], row["b"]) for row in mesh.rows(a)["t1"]] == [("v3", "v4")]
 
     assert play(script).findings == []
-
-
-def test_the_oracle_knows_an_orphans_parent_under_an_id_that_no_user_saw():
-    async def script(mesh):
-        a, b, c, d = mesh.members
-        await act(mesh, c, "sync", "cut")
-        for device, tag in ((c, "v1"), (a, "v2")):
-            await mesh.execute(device, f"INSERT INTO t0 (id, tag) VALUES (1, '{tag}')")
-            await asyncio.sleep(2)
-        for device in (a, b):
-            mesh.cut(device)
-        await mesh.execute(b, "INSERT INTO t1 (id, tag, r0) VALUES (1, 'v3', 1)")
-        await mesh.execute(d, "DELETE FROM t0")
-        for sender, receiver in ((c, a), (a, b)):  # a renumbers its row, and b's child follows
-            await send_bundle(mesh, sender, receiver)
-            await asyncio.sleep(2)
-        await act(mesh, a, "sync")
-        assert [(each.kind, each.ours.value["r0"]) for each in await b.node.conflicts()] == [("orphan", 2)]
-
-    cascading = Table("rowid", ("t0", "t1"), ("ON DELETE CASCADE", ""))
-    schema = Schema([cascading] * 2, [], profile=Profile(dense=("t0",)))
-    assert play(script, devices=4, schema=schema).findings == []
 
 
 def test_an_edit_that_is_chosen_over_a_reinsert_keeps_its_parent():

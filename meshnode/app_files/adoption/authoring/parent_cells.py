@@ -83,22 +83,6 @@ def add_to_edit(
             known = change.base.values if unsigned.action is Action.UPDATE else stored.values
             payload.update(_parent_cells(change, reference, parent, row, known))
             payload.update(_contest_parent(change, unsigned, stored, reference, payload.get(reference.cell)))
-    if unsigned.action is Action.INSERT and change.table.app.key_references:
-        _contest_key(change, stored, parents, values, payload)
-
-
-def _contest_key(change: CapturedChange, stored: StoreRow, parents: Parents, values: Values, payload: Values) -> None:
-    """Record a conflict if an insert has the key of another parent's child (`shared_keys`). No event can say that."""
-    table, whole = change.table, {**values, **payload}
-    add_to_insert(change, parents, values, whole)
-    for reference in table.app.key_references:
-        name, ours, theirs = reference.columns[0], whole.get(reference.cell), stored.values.get(reference.cell)
-        if name not in table.key_names or None in (ours, theirs) or ours == theirs:
-            continue
-        change.comparison.record(name, stored.values[name], stored.newest([reference.cell]))
-        if reference.cell in payload:  # to separate the rows, the log must also have the values that they share
-            omitted = {*differing(whole, stored.values, table.cells), *change.workspace.merge_rules(table)}
-            payload.update({each: whole[each] for each in table.cells if each in whole and each not in omitted})
 
 
 def _may_change_parent(

@@ -8,10 +8,12 @@ from meshnode.app_files.adoption.authoring import current_rows, merged_rows, par
 from meshnode.app_files.adoption.authoring.captured_change import CapturedChange, Decision
 from meshnode.app_files.adoption.authoring.parent_cells import Parents, in_mesh_form
 from meshnode.app_files.adoption.authoring.payloads import changed_cells, inserted_sums, whole_row
+from meshnode.app_files.adoption.row_identity import rival_children
 from meshnode.app_files.adoption.row_identity.starter_lists import listed_keys
 from meshnode.app_files.adoption.state import base_rows, exemptions
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.app_files.adoption.state.bindings import BoundTable
+from meshnode.app_files.adoption.state.file_conflicts import Version
 from meshnode.app_files.adoption.state.shown_parents import FindParent
 from meshnode.app_files.adoption.state.store_rows import StoreRow
 from meshnode.app_files.adoption.state.workspace import Workspace
@@ -91,6 +93,8 @@ def _write(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> None
     stored = change.stored
     if stored is None and _try_simple_insert(change, unsigned, parents):
         return
+    if stored is not None and stored.whole and _try_listing_as_rival(change, unsigned, stored, parents):
+        return
     if stored is None or not stored.whole or unsigned.action is Action.RECREATE:
         _create(change, unsigned, parents)
     else:
@@ -124,6 +128,23 @@ def _try_simple_insert(change: CapturedChange, unsigned: Unsigned, parents: Pare
     decision.base = replace(base, values={**base.values, **cells}, kept={}, unsigned=None)
     decision.is_plain_insert = True
     decision.is_current = current_rows.is_undisturbed(decision.base, parents)
+    return True
+
+
+def _try_listing_as_rival(change: CapturedChange, unsigned: Unsigned, stored: StoreRow, parents: Parents) -> bool:
+    """List the file's row instead of signing it, if the store has another parent's child under its key."""
+    workspace, table, base = change.workspace, change.table, change.base
+    if not rival_children.can_share_keys(table):
+        return False
+    own = in_mesh_form(change, parents, table.app.columns)
+    parent_cells.add_to_insert(change, parents, own, own)
+    # The application may itself have given the row another parent.
+    versions = [own] if unsigned.action is Action.INSERT else [own, base.values]
+    is_other = all(rival_children.have_other_parents(workspace, table, each, stored.values) for each in versions)
+    if not (is_other or rival_children.is_shared(workspace, change.row)):
+        return False
+    rival_children.record(workspace, change.row, Version.local(workspace.context.site, change.at_ms, own))
+    _set_next_base(change, unsigned, own, [name for name in table.app.columns if name in own])
     return True
 
 

@@ -21,18 +21,17 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.app_files.adoption.authoring import cycles, missed_writes, parent_cells, row_changes
+from meshnode.app_files.adoption.authoring import cycles, moved_deletes, parent_cells, row_changes
 from meshnode.app_files.adoption.authoring.captured_change import CapturedChange
 from meshnode.app_files.adoption.authoring.signed_rows import SignedRows
 from meshnode.app_files.adoption.authoring.signing_queue import SigningPage
 from meshnode.app_files.adoption.row_identity import id_clashes, key_changes, starter_lists
 from meshnode.app_files.adoption.state import file_conflicts
-from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Unsigned
-from meshnode.app_files.adoption.state.bindings import BoundTable
+from meshnode.app_files.adoption.state.base_rows import Action, Unsigned
 from meshnode.app_files.adoption.state.file_conflicts import Version
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.commits import NotedRow
-from meshnode.app_files.sqlite.tables import Values, differing
+from meshnode.app_files.sqlite.tables import differing
 from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import is_writer, may_write, write_captured, write_changesets
 from meshnode.limits import MIB
@@ -160,18 +159,10 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
     unsigned = base.unsigned
     if not may_sign and unsigned.action is Action.UPDATE:  # setting a value back withdraws a reader's edit
         unsigned = replace(unsigned, written=differing(base.mesh_row, base.values, unsigned.written))
-    if renumbered := key_changes.load_renumbered(workspace, table, stored):
-        # The mesh has given the row a key that the file has yet to show. Sign against that, and keep the base's key.
-        target, stored = RowId(table.no, table.encode_key(renumbered.values)), renumbered
-        change = CapturedChange(workspace, target, _with_key(table, base, stored.values), stored, at_ms)
-        decision = row_changes.decide(change, unsigned, page.parents.find)
-        decision.base = decision.base and _with_key(table, decision.base, base.values)
-        decision.is_current = False
-    else:
-        decision = row_changes.decide(CapturedChange(workspace, row, base, stored, at_ms), unsigned, page.parents.find)
-        # If no column was written, dropping the change loses nothing.
-        if not may_sign and unsigned == Unsigned(Action.UPDATE, parents=unsigned.parents):
-            decision.changes.clear()
+    decision = row_changes.decide(CapturedChange(workspace, row, base, stored, at_ms), unsigned, page.parents.find)
+    # If no column was written, dropping the change loses nothing.
+    if not may_sign and unsigned == Unsigned(Action.UPDATE, parents=unsigned.parents):
+        decision.changes.clear()
 
     # A reader keeps its conflicts to itself. A pause is temporary, so they wait until they can be shared.
     comparison, is_paused = decision.comparison, not may_sign and workspace.context.env.writes_paused()
@@ -202,7 +193,7 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
     # Another device has deleted the key too. If that was a key change, the row lives on, in conflict with our delete.
     if is_plain_delete and stored is not None and not stored.whole and stored.state.tombstone:
         own_delete = Version.local(workspace.context.site, at_ms, None)
-        missed_writes.list_missed_delete(workspace, row, own_delete, stored.state.tombstone)
+        moved_deletes.list_missed_delete(workspace, row, own_delete, stored.state.tombstone)
     if unsigned.new_key is not None and not changes and stored is not None and stored.state.tombstone:
         _list_delete_of_moved_row(workspace, page, row, unsigned.new_key, stored.state.tombstone, at_ms)
     if changes and unsigned.new_key is not None:
@@ -226,14 +217,6 @@ def _list_delete_of_moved_row(
 
 
 def _may_be_moving(workspace: Workspace, row: RowId) -> bool:
-    """Return whether the store's delete of a row may turn out to be a key change, which our delete must then follow."""
+    """Return whether the store's delete of a row may turn out to be a key change, which conflicts with our delete."""
     fate = key_changes.trace(workspace, workspace.tables[row.table_no], row.key)
     return fate is key_changes.Fate.PENDING and is_writer(workspace.context)  # a reader's queue is not retried
-
-
-def _with_key(table: BoundTable, base: BaseRow, row: Values) -> BaseRow:
-    """Return a base with the key of another row of the store, which has other writes. Its key in the file stays."""
-    view, key = base.file_row, {name: row[name] for name in table.key_names}
-    mapped = {name: value for name, value in base.mapped.items() if name not in key}
-    mapped.update({name: view[name] for name in differing(view, key, table.app.key_names)})
-    return replace(base, values={**base.values, **key}, mapped=mapped, usual_clock=b"", other_clocks={})

@@ -15,7 +15,7 @@ from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 
 from meshnode.app_files.adoption.authoring.row_changes import create_row
-from meshnode.app_files.adoption.row_identity import key_changes, shared_keys, starter_lists
+from meshnode.app_files.adoption.row_identity import key_changes, starter_lists
 from meshnode.app_files.adoption.row_identity.parents import pointing_to
 from meshnode.app_files.adoption.state import base_rows, dropped_columns, references, store_rows
 from meshnode.app_files.adoption.state.base_rows import Hidden, Role
@@ -106,8 +106,6 @@ class _Mover:
                 continue
             values = {**stored.values, **self._cells[row]}
             for child, reference in _children(workspace, row, stored.values, values):
-                if shared_keys.contenders(workspace, child):  # `separating` takes out this parent's row afterwards
-                    continue
                 self.causes.setdefault(child, self.causes[row])
                 if self._unshown(child) & {*reference.columns, reference.cell}:  # it has been given another parent
                     continue
@@ -148,8 +146,6 @@ class _Mover:
             self._refuse(row, "it has values for a newer version of the application")
         elif base is not None and any(map(limits.value_problem, base.kept.values())):
             self._refuse(row, "it has a value that cannot sync")
-        elif shared_keys.contenders(workspace, row):
-            self._refuse(row, "rows of two parents share it")
         elif present is None or not present.state.exists:
             # The copy also needs the values that the row has only under its columns' former names.
             cells = cells_of(table, workspace.current_values(table, stored, None) | values)

@@ -7,8 +7,6 @@
 | Is a starter row with a twin          | Its author              | Makes them one row (`starters/`)      |
 | Has the id of an older row            | Its author              | Gives it a new id (`id_clashes.py`)   |
 | Has lost a dense id or a number       | Its author              | Renumbers it (`renumbering.py`)       |
-| Has the key of another parent's child | Its author              | Takes it out (`separating.py`)        |
-| Was renumbered without a write        | The write's author      | Repeats it (`missed_writes.py`)       |
 | Is merged into a row that differs     | Each value's author     | Carries it over (`merged_rows.py`)    |
 | Equals its rival but for an edit      | The edit's author       | Copies the edit (`equal_rows.py`)     |
 | Is a duplicate that no longer clashes | The edit's author       | Moves it onto its former survivor     |
@@ -26,13 +24,13 @@ from collections.abc import Iterator, Mapping
 from functools import cached_property
 from itertools import pairwise
 
-from meshnode.app_files.adoption.authoring import merged_rows, missed_writes
+from meshnode.app_files.adoption.authoring import merged_rows
 from meshnode.app_files.adoption.authoring.comparison import Comparison
 from meshnode.app_files.adoption.authoring.migration_results import Results
 from meshnode.app_files.adoption.authoring.row_changes import create_row
 from meshnode.app_files.adoption.profiles import catalog
-from meshnode.app_files.adoption.repairing import equal_rows, moves, renumbering, separating, starter_folding
-from meshnode.app_files.adoption.row_identity import id_clashes
+from meshnode.app_files.adoption.repairing import equal_rows, moves, renumbering, starter_folding
+from meshnode.app_files.adoption.row_identity import id_clashes, rival_children
 from meshnode.app_files.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
 from meshnode.app_files.adoption.row_identity.rewrites import was_reinserted
 from meshnode.app_files.adoption.row_identity.starter_lists import StarterRows
@@ -56,7 +54,7 @@ from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.model.tokens import plain_column, without_internal
 from meshnode.store.log import event_log, history_gaps, watermarks
-from meshnode.store.tables import adopted_files, row_heads, row_states, whole_rows
+from meshnode.store.tables import adopted_files, row_states, whole_rows
 from meshnode.store.tables.deleted_values import DeletedValues
 from meshnode.store.tables.pending_rows import RowId, by_table
 from meshnode.tables.definitions.versions import Order
@@ -76,6 +74,7 @@ class Repairs:
         self.awaited_deletes: set[Rank] = set()  # deletes to undo once their authors' watermarks cover them
         self.expected: set[RowId] = set()  # hidden rows that another device is about to repair
         self.moved: list[RowId] = []  # the rows that have lost their keys
+        self.shared: set[RowId] = set()  # the keys that children of different parents have, which stay out of the file
         self._workspace = workspace
         self._before = before
         self._verdicts = verdicts
@@ -93,9 +92,8 @@ class Repairs:
         verdicts = {row: self._verdicts[row] for row in self._unexamined if row in self._verdicts}
         # Each of these is signed on its own, because other repairs might write to the old keys.
         changes = (
-            self._repeat_missed(decided)
+            self._separate_children(decided)
             or self._unite_starter_rows()
-            or separating.repair(self._workspace, {row: self._before[row] for row in self._unexamined}, verdicts)
             or self._move(verdicts)
             or self._renumber(verdicts)
             or self._merge(verdicts)
@@ -153,23 +151,16 @@ class Repairs:
                 self._make_valid(row, base)
             self._finish_rename(row)
             self._overrule_defaults(row)
+        for table_no in {row.table_no for row in verdicts}:
+            rival_children.end_added(self._workspace, self._workspace.tables[table_no])
         changes, self._changes = self._changes, {}
         self._unexamined = []
         self._repaired.update(changes)
         return changes
 
-    def _repeat_missed(self, decided: list[RowId]) -> dict[RowId, list[LocalChange]]:
-        workspace, changes = self._workspace, dict[RowId, list[LocalChange]]()
-        # A deleted row has no verdict, unless a concurrent edit has left it incomplete.
-        verdicts = self._verdicts
-        gone = (row for row in decided if row not in verdicts or verdicts[row].base.hidden is Hidden.INCOMPLETE)
-        for table_no, keys in by_table(row for row in gone if row not in self._repaired).items():
-            with_concurrent_writes = row_heads.load(workspace.tx, table_no, keys)
-            for key in keys if may_write(workspace.context) else ():
-                # If a rule can renumber the table's keys, every deleted row is checked for a move.
-                if key in with_concurrent_writes or workspace.tables[table_no].app.has_moving_key:
-                    changes.update(missed_writes.repeat(workspace, RowId(table_no, key)))
-        self._repaired.update(row for row in changes if changes[row])  # the new keys have empty entries
+    def _separate_children(self, decided: list[RowId]) -> dict[RowId, list[LocalChange]]:
+        changes = rival_children.separate(self._workspace, (row for row in decided if row not in self.shared))
+        self.shared.update(changes)
         return changes
 
     def _move(self, verdicts: Mapping[RowId, Verdict]) -> dict[RowId, list[LocalChange]]:
@@ -590,7 +581,13 @@ def restore_row(
         return []
     events = whole_rows.history(tx, table.no, key)
     logged = {**whole_rows.undeleted(events), **stored.values}
-    require_migrated(workspace, table, {name: event.rank for event in events for name in event.columns or ()})
+    ranks = {name: event.rank for event in events for name in event.columns or ()}
+    require_migrated(workspace, table, ranks)
+    if rival_children.are_mixed(workspace, RowId(table.no, key), (ranks[name] for name in logged if name in ranks)):
+        raise MissingValuesError(
+            f"children of different parents have had this key in table {table.app.name!r}: enter the values that you "
+            "need in your application, and dismiss the conflict"
+        )
     renamed = workspace.known_renames(table)
     carried = store_rows.carry_over(tx, table, stored, renamed)
     carried |= corrected_copies(workspace, RowId(table.no, key), logged)

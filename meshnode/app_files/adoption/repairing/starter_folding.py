@@ -1,7 +1,7 @@
 """Replace this device's starter rows with the twins that other devices signed while apart from it.
 
 Of two live twins the younger is folded, so that concurrent repairs cannot remove both. That is signed as a key change,
-which late edits and children follow. A row whose twin is deleted yields whatever its age.
+which late children follow. A row whose twin is deleted yields whatever its age.
 """
 
 from __future__ import annotations

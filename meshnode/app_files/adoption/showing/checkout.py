@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from meshnode.app_files.adoption.authoring import cycles, merged_rows
+from meshnode.app_files.adoption.authoring import cycles, merged_rows, moved_deletes
 from meshnode.app_files.adoption.first_contact import former_keys, missed_deletes
 from meshnode.app_files.adoption.repairing.repairs import Repairs, corrected_copies
 from meshnode.app_files.adoption.row_identity import id_clashes
@@ -109,6 +109,7 @@ def plan(
     batch = next_batch(workspace, tables, old, queue)
     arrivals.observe(workspace, batch)
     former_keys.correct_copies(workspace, batch.rows)
+    moved_deletes.list_missed_deletes(workspace, batch.rows)
     incoming = Incoming(workspace, rejected, old, VersionRows(workspace, tables.missing_elsewhere))
     postponed = [row for row in file_conflicts.awaiting_repair(tx) if row.table_no in workspace.tables]
     # A row that is hidden over its id can be renumbered once a neighboring id shows that the ids are a counter.
@@ -132,7 +133,7 @@ def _plan_page(
     tx, rows, affected = workspace.tx, remaining.pop(0), AffectedRows(workspace)
     repairs = Repairs(workspace, affected.before, affected.verdicts)
     while True:  # a repair writes events, so its rows are decided again until no repair is left
-        decided = affected.update(incoming.take(rows))
+        decided = affected.update(incoming.take(rows, absent=repairs.shared))
         if remaining and not affected.only_adds_rows():
             decided = list(dict.fromkeys(decided + affected.update(incoming.take(chain(*remaining)))))
             remaining.clear()

@@ -5,7 +5,7 @@ This is the first step of a checkout, and looks at each row alone. `visibility` 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -43,10 +43,10 @@ class Incoming:
         self._versions = versions
         self._conversions = old.conversions
 
-    def take(self, rows: Iterable[RowId]) -> dict[RowId, Change]:
+    def take(self, rows: Iterable[RowId], absent: Container[RowId] = ()) -> dict[RowId, Change]:
         """Return each row's present and next base, leaving out what the application cannot read.
 
-        The tables with writes of a newer version are added to `unmigrated`.
+        The `absent` rows count as deleted. The tables with writes of a newer version are added to `unmigrated`.
         """
         workspace, changes = self._workspace, {}
         for table_no, keys in by_table(rows).items():
@@ -54,7 +54,7 @@ class Incoming:
             bases = base_rows.load(workspace.tx, table_no, keys)
             versions = store_rows.load_all(workspace.tx, table, keys)
             for key in keys:
-                base, stored = bases.get(key), versions.get(key)
+                base, stored = bases.get(key), None if (table_no, key) in absent else versions.get(key)
                 if self._old.may_exist:
                     stored, authors, _ = self._old.readable(workspace, RowId(table_no, key), stored)
                     if authors and stored is None:

@@ -1,0 +1,54 @@
+"""List a delete that has missed its row, because another device has changed the row's key meanwhile.
+
+Both devices have deleted the old key, so their events do not conflict. Yet the row lives on under the new one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import permutations
+
+from meshnode.app_files.adoption.row_identity import key_changes
+from meshnode.app_files.adoption.row_identity.key_changes import Fate
+from meshnode.app_files.adoption.state import file_conflicts, store_rows
+from meshnode.app_files.adoption.state.base_rows import Hidden
+from meshnode.app_files.adoption.state.file_conflicts import Version
+from meshnode.app_files.adoption.state.workspace import Workspace
+from meshnode.engine.conflicts import conflict_store
+from meshnode.merge.heads import Write
+from meshnode.model.hlc import Rank
+from meshnode.model.tokens import without_internal
+from meshnode.store.tables import row_heads
+from meshnode.store.tables.pending_rows import RowId, by_table
+
+
+def list_missed_deletes(workspace: Workspace, rows: Iterable[RowId]) -> None:
+    """Record the conflicts of this device's deletes with the key changes that have arrived for these rows."""
+    for table_no, keys in by_table(rows).items():
+        contested = list(row_heads.load(workspace.tx, table_no, keys))  # the others have no concurrent writes
+        for key, stored in store_rows.load_all(workspace.tx, workspace.tables[table_no], contested).items():
+            if not stored.whole and (heads := workspace.heads(RowId(table_no, key), stored.state)):
+                _list_among(workspace, RowId(table_no, key), heads.heads(None))
+
+
+def _list_among(workspace: Workspace, row: RowId, deletes: list[Write]) -> None:
+    """Record a conflict if a row's concurrent deletes are a plain one by this device, and another's key change."""
+    if len(deletes) < 2:
+        return
+    site, table = workspace.context.site, workspace.tables[row.table_no]
+    merges = (each.detail for each in conflict_store.of_file_row(workspace.tx, row))
+    survivors = (each.rival for each in merges if each.kind == Hidden.DUPLICATE and each.rival)
+    if any(isinstance(key_changes.trace(workspace, table, key), bytes) for key in survivors):
+        return  # changing a row's key also deletes its hidden duplicates
+    for own, other in permutations(deletes, 2):
+        if own.site == site != other.site and key_changes.trace(workspace, table, row.key, own.rank) is Fate.DELETED:
+            list_missed_delete(workspace, row, Version(own.rank, None), other.rank)
+
+
+def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: Rank) -> None:
+    """Record a conflict with this device's delete of a row, if the unseen delete `theirs` has moved it to a new key."""
+    table = workspace.tables[row.table_no]
+    key = key_changes.trace(workspace, table, row.key, theirs)
+    if isinstance(key, bytes) and (new := store_rows.load(workspace.tx, table, key)) and new.whole:
+        moved = Version(theirs, without_internal(new.values))
+        file_conflicts.keep_value(workspace.tx, RowId(table.no, key), None, ours, moved, workspace.now_ms)

@@ -1,0 +1,54 @@
+"""Histories in which a write races with a key change, or with a renumbering."""
+
+import asyncio
+
+import pytest
+
+from sim.apps.disruptions import send_bundle
+from sim.identity import actions
+from sim.identity.histories import apart
+from sim.identity.run import play
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_key_change_that_is_captured_after_the_rows_delete_has_arrived_is_a_conflict():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('work', 101)")
+        await a.stop()
+        with a.connect() as db:
+            db.execute("PRAGMA journal_mode = DELETE")
+        await a.start()
+        await mesh.execute(b, "DELETE FROM labels")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "UPDATE labels SET name = 'job'")
+        with a.connect() as db:
+            db.execute("BEGIN EXCLUSIVE")  # so that the node cannot read that write yet
+            await send_bundle(mesh, b, a)
+        await actions.sync(mesh, a)
+        (conflict,) = await a.node.conflicts()
+        async with a.isolated():
+            await mesh.choose(a, conflict, conflict.theirs)
+        assert mesh.rows(a)["labels"] == []
+
+    assert play(history).findings == []
+
+
+def test_a_chosen_child_is_not_displaced_by_one_that_returns_with_its_parent():
+    async def history(mesh):
+        insert = "INSERT INTO lines (list, no, tag, title) VALUES (1, 1, {}, '{}')"
+        a, b = await apart(mesh, "INSERT INTO lists (id, tag) VALUES (1, 101)")
+        await mesh.execute(a, insert.format(201, "Milk"))
+        await actions.sync(mesh, a)
+        mesh.cut(b)
+        for statement in ("DELETE FROM lines", insert.format(202, "Tea"), "DELETE FROM lists"):
+            await mesh.execute(a, statement)
+            await asyncio.sleep(2)
+        await mesh.execute(b, "UPDATE lines SET title = 'Oat milk'")
+        await actions.sync(mesh, a)
+        (conflict,) = await b.node.conflicts()
+        async with b.isolated():
+            await mesh.choose(b, conflict, conflict.ours)
+        assert [(row["tag"], row["title"]) for row in mesh.rows(b)["lines"]] == [(201, "Oat milk")]
+
+    assert play(history, "dense_ids").findings == []
