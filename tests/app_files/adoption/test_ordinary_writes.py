@@ -187,8 +187,8 @@ def test_a_write_to_the_former_id_does_not_silently_replace_the_other_row(write,
     a.do("INSERT INTO t VALUES (2, 'from a', 1)")
     b.do("INSERT INTO t VALUES (2, 'from b', 1)")
     sync(*members)
-    b.do(write)
-    a.resolve(*listed(members), first=True)
+    b.do(write), sync(*members)
+    b.resolve(*b.listed(), first=False)
     assert agreed(members, "SELECT title, up FROM t WHERE id > 1") == [("from a", 1), ("from b", 1)]
 
 

@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from meshnode.app_files.adoption.row_identity import id_clashes, key_changes, rewrites, unwatched_rows
+from meshnode.app_files.adoption.row_identity import key_changes, rewrites, unwatched_rows
 from meshnode.app_files.adoption.row_identity.new_rows import insert_token, keys_without_base, mesh_key, new_base
 from meshnode.app_files.adoption.row_identity.rewrites import Write
 from meshnode.app_files.adoption.starters.capturing import NewRows
@@ -37,7 +37,6 @@ from meshnode.app_files.sqlite.app_file import FileRow, Key, KeyChange, Note
 from meshnode.app_files.sqlite.tables import Values, differing, same_value
 from meshnode.codec.digest import blake3_256
 from meshnode.codec.encoders import msgpack_encoder
-from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.store.tables import migration_marks, pending_rows, skipped_versions, whole_rows
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
@@ -242,9 +241,6 @@ class Capture:
             stored_key, base = found
             row = RowId(table.no, stored_key)
             self._record_write_span(row, note)
-            # `seq` is 0 if no trigger noted the write, as in a scan.
-            if note.seq and table.is_numbered and id_clashes.has_just_taken_id(self._workspace, table, base):
-                base = self._as_unseen(stored_key, base)
             if note.stale:
                 base = _as_read_by_editor(base, note.stale)
             same_key = table.app.key_of(base.file_row) == tuple(key)  # not so if NOCASE equates two keys
@@ -299,20 +295,6 @@ class Capture:
     def _migration_of(self, note: Note, *, is_insert: bool = False) -> VersionChanged | None:
         migration = self._snapshot_migration
         return migration if migration and migration.explains(note, is_insert=is_insert) else None
-
-    def _as_unseen(self, key: bytes, base: BaseRow) -> BaseRow:
-        """Return a base in which other devices' values count as unseen, so that overwriting them is a conflict.
-
-        This is for an id that sync has just given to another row: the application may still have meant the former one.
-        """
-        stored = store_rows.load(self._tx, self._table, key)
-        site = self._workspace.context.site
-        ranks = stored.state.columns if stored else {}
-        theirs = {name for name in self._table.app.columns if name in ranks and ranks[name][SITE_OF_RANK] != site}
-        values = {name: value for name, value in base.values.items() if name not in theirs}
-        unseen = replace(base, values=values, kept={**{name: base.mesh_row.get(name) for name in theirs}, **base.kept})
-        unseen.set_clocks({name: clock for name, clock in base.clocks.items() if name not in theirs})
-        return unseen
 
     def _insert(self, values: Values, note: Note) -> None:
         workspace, table, starters = self._workspace, self._table, self._starters

@@ -19,8 +19,7 @@ from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.id_blocks import LAST_ID, IdBlocks, slot_of
 from meshnode.engine.conflicts import conflict_store
-from meshnode.model.conflict import SITE_OF_RANK, Status
-from meshnode.model.hlc import hlc_of_rank
+from meshnode.model.conflict import Status
 from meshnode.store.tables import adopted_files, token_keys
 from meshnode.store.tables.pending_rows import RowId, by_table
 from meshnode.store.tables.queries import key_of
@@ -29,7 +28,6 @@ RENUMBERED: Final = "renumbered"
 """The notice kind for a row that got a new id, because another device had used its own."""
 
 _TOGETHER_MS: Final = 2000  # rows of two tables that got one id within this time may be parts of one record
-_REMEMBERED_MS: Final = 24 * 3_600_000  # how long an application may go on using a row's former id
 
 
 def renumberable(workspace: Workspace, table: BoundTable, hidden: Mapping[bytes, BaseRow]) -> list[bytes]:
@@ -85,22 +83,6 @@ def unused_ids(workspace: Workspace, table: BoundTable) -> Iterator[int]:
     start = blocks.next_block(table.largest_id(workspace.tx))
     while (start := blocks.next_block(start)) + size <= LAST_ID:
         yield from range(start, start + size)
-
-
-def has_just_taken_id(workspace: Workspace, table: BoundTable, base: BaseRow) -> bool:
-    """Return whether a shown row has the id that a younger row had in this file, until it was lately renumbered.
-
-    The application may still use the id for the renumbered row, so its write may be meant for that one.
-    """
-    column, token = table.key_names
-    # Tokens grow with time, and renumbering deletes the old key on the device that inserted the row.
-    for other, state in token_keys.rows_with_id(workspace.tx, table.no, column, base.values[column]):
-        if other > base.values[token] and state.tombstone and state.tombstone[SITE_OF_RANK] == workspace.context.site:
-            younger = table.encode_key({**base.values, token: other})
-            if starter_lists.successor(workspace, table, younger) == table.encode_key(base.values):
-                continue  # a starter row that was folded into this one, so both mean the same
-            return workspace.now_ms - hlc_of_rank(state.tombstone).physical < _REMEMBERED_MS
-    return False
 
 
 def _neighbors(row_id: int) -> list[int]:
