@@ -636,8 +636,8 @@ class Operations:
         stays as it is, and its receipt says why.
 
         One ID stands for its whole card. If a user has seen the card, pass its `conflicts` with `exact=True`, which
-        refuses a card that has gained a conflict since. `exact` does not apply to `keep-all`, `count-all` or a whole
-        file.
+        refuses a card that has gained a conflict since. `exact` does not apply to `keep-all`, `count-all`,
+        `file-all` or a whole file.
 
         Use this rather than `resolve_conflict` or `acknowledge_conflict`, which act on a single conflict.
         """

@@ -30,7 +30,8 @@ from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Queryable, Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.adopted_files import Accident
+from meshnode.store.tables.pending_rows import OF_FILE, RowId
 from meshnode.store.tables.renames import with_current_names
 
 OVERWRITTEN: Final = "a later write had seen both sides"
@@ -192,6 +193,15 @@ def open_ranks(tx: Queryable) -> list[tuple[bytes, int, Rank, Rank]]:
         JOIN meshnode_conflicts AS listed ON listed.id = coalesce(own.joined, own.id)
         WHERE own.status = 'open' AND listed.status = 'open' AND listed.joined IS NULL"""
     return list(tx.execute(sql))
+
+
+def of_accident(tx: Queryable, file_no: int, site: bytes, accident: Accident, limit: int = -1) -> list[bytes]:
+    """Return the IDs of the open conflicts over a value or a delete that an accident has caused on this `site`."""
+    sql = f"""
+        SELECT id FROM meshnode_conflicts WHERE {_OPEN} AND {OF_FILE} AND NOT active
+        AND ? IN (substr(ours, 17, 16), substr(theirs, 17, 16))
+        AND recorded_ms >= ? AND recorded_ms <= coalesce(nullif(?, 0), recorded_ms) LIMIT ?"""  # noqa: S608
+    return [each for (each,) in tx.execute(sql, (file_no, site, accident.since_ms, accident.until_ms, limit))]
 
 
 def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:

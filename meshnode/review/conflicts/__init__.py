@@ -11,7 +11,7 @@ adopted files.
   origins are computed from the rows. A *content ID* is a row's key as text, without its origin.
 - A *card* presents a *group* of conflicts with one cause, and *settling* it resolves them all. The first, its *lead*,
   determines the choices. A *joint card* has several groups, which lie between the same transactions. The groups
-  of one *batch*, such as a migration, share a card too (`batch_card`).
+  of one *batch*, such as a migration or an accident, share a card too (`batch_card`).
 - A choice *picks* a side or the user's own cells in some conflicts, and *dismisses* others without a write.
 - A side is `kept` if its value is at hand. Otherwise it must be read from the log, which may no longer have it.
 - The *workspace* gives access to the adopted file that shows the table, and is None if there is no usable one.

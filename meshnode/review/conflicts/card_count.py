@@ -26,7 +26,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import changes, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import adopted_files, pending_rows
 from meshnode.store.tables.pending_rows import RowId
 
 _MANY: Final = 1000  # grouping more conflicts than this would hold up other reads
@@ -68,8 +68,9 @@ class CardCounter:
             return conflicts
         # Besides a conflict's own rows, these decide its card.
         tables = meta.read_bytes(tx, meta.MESH_ID), schema_records.generation(tx), pending_rows.adopted_tables(tx)
-        if tables != self._tally.tables:
-            self._tally = _Tally(tables)
+        accidents = [file.state.accidents for file in adopted_files.read_all(tx)]
+        if (tables, accidents) != self._tally.tables:
+            self._tally = _Tally((tables, accidents))
         return self._tally.cards(Causes(tx, self._runtime.membership(tx)), conflicts)
 
 

@@ -33,6 +33,8 @@ from meshnode.store.tables import queries
 
 CURRENT: Final = "current"
 """Stands for the choice that keeps what the application sees."""
+OF_FILE: Final = "file"
+"""Stands for the choice that takes what a file had before its accident."""
 VALUE: Final = "value"
 DISMISS: Final = "dismiss"
 COUNT: Final = "count"
@@ -252,6 +254,11 @@ class Card:
         if isinstance(choice, bytes):
             matching = [each for each in options if choice in each.sites]
             problem = "that device wrote more than one side" if matching else "no choice takes that device's side"
+        elif choice == OF_FILE:
+            entries = (each for each in self._group.entries if each.id in self._causes.accidents)
+            wanted = [Pick(each, self._causes.file_side(each)) for each in entries]
+            matching = [each for each in options if any(pick in each.picks for pick in wanted)][:1]
+            problem = "no choice takes the file's side"
         else:
             matching = [each for each in options if each.name == choice or (choice == CURRENT and each.is_current)][:1]
             problem = f"it has no choice {quoted(choice)}, only {', '.join(each.name for each in options)}"

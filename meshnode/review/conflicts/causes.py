@@ -32,9 +32,10 @@ from meshnode.review.conflicts.rows_behind import RowsBehind
 from meshnode.review.conflicts.value_display import brief
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.log import event_log, key_marks, schema_records
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
-from meshnode.store.tables import declared_rules, pending_rows, queries, row_states
+from meshnode.store.tables import adopted_files, declared_rules, pending_rows, queries, row_states
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
@@ -48,12 +49,13 @@ _UNREADABLE: Final = (NotFoundError, CorruptStateError, EnvelopeError)  # none o
 
 
 class Batch(NamedTuple):
-    """A source of many similar conflicts: a migration to one version, on any device, or one column's equal counts."""
+    """A source of many conflicts: a migration to one version, one column's equal counts, or one file's accident."""
 
     schema: str
     version: AppVersion | None = None
     table: str = ""  # these two are set for equal counts
     column: str = ""
+    copy: str = ""  # for an accident, the name of the file's copy
 
 
 class Removal(NamedTuple):
@@ -148,6 +150,9 @@ class Causes:
     def batch(self, entries: Iterable[Conflict]) -> Batch | None:
         """Return the batch to which one of a group's open conflicts belongs, or None."""
         listed = [each for each in entries if each.is_open]
+        for each in listed:
+            if each.id in self.accidents:
+                return self.accidents[each.id]
         for each in filter(self.is_equal_count, listed):
             return Batch(self.schema(each.row), table=self.table(each.row), column=each.column or "")
         # A file that holds an edit back has no event for its own value. The repeat of that conflict has.
@@ -176,6 +181,24 @@ class Causes:
             if table and (period := table.period(rank)) and period.starts_with(hlc_of_rank(rank)):
                 return Batch(entry.schema, period.version)
         return None
+
+    @cached_property
+    def accidents(self) -> dict[bytes, Batch]:
+        """The batch of each open conflict that an accident of a file has caused, by its ID."""
+        return {
+            conflict_id: Batch(file.options.schema, copy=accident.copy)
+            for file in adopted_files.read_all(self.tx)
+            for accident in file.state.accidents
+            for conflict_id in conflict_store.of_accident(self.tx, file.no, self._site, accident)
+        }
+
+    def file_side(self, entry: Conflict) -> Side:
+        """Return what the file had in an accident's conflict: a value without an event, or else this device's last."""
+        return max(entry.sides, key=lambda side: (side.site == self._site, not any(side.event_id), side.rank))
+
+    @cached_property
+    def _site(self) -> bytes:
+        return meta.read_bytes(self.tx, meta.SITE)
 
     @cached_property
     def adopted_tables(self) -> Container[int]:

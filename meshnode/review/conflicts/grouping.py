@@ -56,7 +56,7 @@ def _lowest_causes(keys: Mapping[str, object]) -> dict[str, str]:
     names: dict[object, str] = {}
     for cause_id, key in sorted(keys.items()):
         if isinstance(key, Batch) and key not in names:
-            names[key] = text_id((key.schema, key.version and key.version.id, key.table, key.column))
+            names[key] = text_id(key.copy or (key.schema, key.version and key.version.id, key.table, key.column))
         names.setdefault(key, cause_id)
     return {cause_id: names[key] for cause_id, key in keys.items()}
 
@@ -142,7 +142,7 @@ def card_keys(tx: Tx, linked: Iterable[tuple[Cause, Link]]) -> dict[Cause, objec
 def _combined(of_cause: Sequence[Link]) -> Link:
     """Return the link of a cause. One conflict puts it in a batch, but all must agree to join it by transactions."""
     if batches := [each for each in of_cause if isinstance(each, Batch)]:
-        return max(batches, key=lambda each: bool(each.column))  # as in `Causes.batch`, equal counts come first
+        return max(batches, key=lambda each: (bool(each.copy), bool(each.column)))  # in the order of `Causes.batch`
     betweens = [each for each in of_cause if isinstance(each, Between)]
     if len(betweens) < len(of_cause):
         return None

@@ -13,7 +13,7 @@ from meshnode.api.views.common import Value
 from meshnode.api.views.conflicts import CardSide, SettleReceipt
 from meshnode.model.conflict import Kind, Side
 from meshnode.model.formatting import pluralize
-from meshnode.review.conflicts.cards import COUNT, CURRENT, VALUE, Card, Option, version_name
+from meshnode.review.conflicts.cards import COUNT, CURRENT, OF_FILE, VALUE, Card, Option, version_name
 from meshnode.review.conflicts.causes import Group
 from meshnode.review.conflicts.plans import Scope
 from meshnode.review.conflicts.sides import transaction_side
@@ -49,7 +49,7 @@ class JointCard(Card):
         return super().settle(choice)
 
     def _find_option(self, choice: str | bytes, value: Value) -> Option:
-        if choice == CURRENT and self._causes.batch(self._group.entries):  # no one device wrote all that is shown
+        if choice in (CURRENT, OF_FILE) and self._causes.batch(self._group.entries):  # no one device wrote it all
             return self._joined([each._find_option(choice, value) for each in self._parts], [*self._authors])
         if choice == COUNT:
             return self._counted([each._find_option(choice, value) for each in self._parts])

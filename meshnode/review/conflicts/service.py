@@ -165,7 +165,7 @@ class ConflictService:
         receipts = await self._for_each_card(rest, settle, writes=True)
         still_open = {each.hex() for each in await self._read(partial(batch_card.open_ids, batch=batch))}
         refusals = [each.text for each in receipts if not each.settled and still_open.intersection(each.conflicts)]
-        text = f"{len(refusals):,} stay open: {refusals[0]}" if refusals else batch_card.LABELS[choice]
+        text = f"{len(refusals):,} stay open: {refusals[0]}" if refusals else batch_card.labels(batch)[choice]
         return SettleReceipt(conflicts=ids, title=batch_card.title(batch, len(ids)), settled=not refusals, text=text)
 
     async def _batches(self, cards: Sequence[list[Group]]) -> list[Batch | None]:

@@ -158,6 +158,14 @@ class CaptureGap(msgspec.Struct, frozen=True):
     noticed_ms: int
 
 
+class Accident(msgspec.Struct, frozen=True):
+    """One time that a file or its store was restored or replaced. The conflicts recorded in this period are its own."""
+
+    copy: str  # the name of the file's copy in the home's `before-adopt`
+    since_ms: int
+    until_ms: int = 0  # 0 until the file is up to date
+
+
 class Finding(NamedTuple):
     """The stored form of a `TableWarning`."""
 
@@ -200,6 +208,7 @@ class FileState(msgspec.Struct, kw_only=True):
     modified_ms: int = 0  # when the existing rows were last written, at the latest
     pristine: bool = False  # the file had never been adopted when its rows were found
     gap: CaptureGap | None = None  # the one before the rows were last matched
+    accidents: list[Accident] = []  # those that have open conflicts
     recount: list[int] = []  # tables from which REPLACE may have removed rows unnoticed
     erase: bool = False  # the file may have traces of a forgotten row
     remnants: dict[int, list[str]] = {}  # by table with forgotten rows: the file's other tables that may hold them

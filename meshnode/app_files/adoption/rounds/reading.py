@@ -32,7 +32,7 @@ from meshnode.app_files.adoption.first_contact.pairing import Pairing
 from meshnode.app_files.adoption.first_contact.replacing import REPLACED, Replacer
 from meshnode.app_files.adoption.migrations import added_columns, announce, starter_images
 from meshnode.app_files.adoption.migrations.migration import Migration
-from meshnode.app_files.adoption.rounds import stale_writes
+from meshnode.app_files.adoption.rounds import accidents, stale_writes
 from meshnode.app_files.adoption.rounds.root_rows import RootRows
 from meshnode.app_files.adoption.rounds.undeclared_references import check_references
 from meshnode.app_files.adoption.rounds.undo_stack import Barrier
@@ -137,7 +137,9 @@ class FileReader:
         rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
         if scans:
             session.host.progress("reading", 0, rows)
+        started_ms = session.now_ms
         recount = self._read_tables(scans)
+        accident = accidents.copy_aside(session, db, started_ms) if scans else None
         self.changed += extended
         if not session.state.has_listed_unsynced:
             self._list_unsynced([table for table in session.tables if table.no not in scans])
@@ -156,6 +158,8 @@ class FileReader:
                 state.missing = Missing.ASK  # the user's answer about missing rows applies only once
                 bindings.finish_scans(workspace.tx, session.file_no, scans, {table.no for table in extended})
             state.note, state.recount = newest, recount
+            if accident:
+                state.accidents = [*state.accidents, accident]
             if self._released_edits_ms and state.gap:  # a kept base has shown the deletes
                 compared = {table.app.name for table in session.tables if scans.get(table.no) is Scan.REBUILT}
                 state.gap = replace(state.gap, tables=[name for name in state.gap.tables if name not in compared])

@@ -40,7 +40,13 @@ from meshnode.app_files.adoption.authoring.signing import Signed
 from meshnode.app_files.adoption.migrations import announce, blocks, follow_up, late_versions, renames
 from meshnode.app_files.adoption.migrations.migration import RECENT_MS, version_delay_s
 from meshnode.app_files.adoption.profiles import companion
-from meshnode.app_files.adoption.rounds import commit_groups, file_only_values, undeclared_references, unsyncable_tables
+from meshnode.app_files.adoption.rounds import (
+    accidents,
+    commit_groups,
+    file_only_values,
+    undeclared_references,
+    unsyncable_tables,
+)
 from meshnode.app_files.adoption.rounds.actions import (
     Action,
     Checkout,
@@ -314,6 +320,8 @@ class WorkingCopy:
             self._reader_edits_as_of = inputs
         if session.state.erase and not (plan.more or plan.delayed):
             self._erase(db)  # only after the last checkout, when the forgotten rows have left the file
+        if session.state.accidents and not plan.more:
+            accidents.follow(session)
         if plan.delayed:  # some rows wait for the rest of their changeset
             return Step.waiting(Wait.CHANGESET, more=plan.more)
         # A table that another member dropped can go only after its rows have.
