@@ -93,14 +93,14 @@ def test_an_insert_without_a_base_leaves_an_unseen_row_with_its_id_alone(schema)
 DELETE = "DELETE FROM t1 WHERE id = 2"
 REWRITES = {
     "id reused": ([DELETE, "INSERT INTO t1 (id, tag) VALUES (2, 'v5')"], ["v1", "v2", "v5"]),
-    "saved again": ([DELETE, "INSERT INTO t1 (id, tag, a) VALUES (2, 'v' || 2, 'v5')"], ["v1", "v2"]),
-    "replaced in part": (["REPLACE INTO t1 (id, tag, a) VALUES (2, 'v' || 2, 'v5')"], ["v1", "v2"]),
+    "saved again": ([DELETE, "INSERT INTO t1 (id, tag, a) VALUES (2, 'v' || 2, 'v5')"], ["v1", "v2", "v2"]),
+    "replaced in part": (["REPLACE INTO t1 (id, tag, a) VALUES (2, 'v' || 2, 'v5')"], ["v1", "v2", "v2"]),
     "replaced entirely": (["REPLACE INTO t1 (id, tag) VALUES (2, 'v5')"], ["v1", "v2", "v5"]),
 }
 
 
 @pytest.mark.parametrize(("statements", "expected"), REWRITES.values(), ids=REWRITES)
-def test_an_insert_without_a_base_continues_only_a_row_that_it_resembles(statements, expected):
+def test_a_changed_insert_without_a_base_is_a_new_row(statements, expected):
     async def script(mesh):
         a, b = mesh.members
         await mesh.execute(b, "INSERT INTO t1 (id, tag, a) VALUES (1, 'v1', NULL), (2, 'v2', 'v3')")

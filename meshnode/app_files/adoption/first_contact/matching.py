@@ -49,6 +49,7 @@ from meshnode.store.log import gaps, history_gaps, removed_ranges
 from meshnode.store.tables import row_states, whole_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.token_keys import born_ms
 
 
 class Matcher:
@@ -192,8 +193,9 @@ class Matcher:
             if self._state.existing in (Existing.ASK, Existing.UNIDENTIFIED):  # this may be another database
                 raise self._question(own, "differs from the mesh's row with that id")
             self._list_if_deleted(workspace, keys, key, own)
-        elif note and note.deleted_ms and note.seq > self._captured:
-            self._list_returning(workspace, keys, note.deleted_ms)
+        elif note and note.seq > self._captured:  # the insert may have replaced a row that the file had
+            had = [each for each in keys if note.deleted_ms or born_ms(each[table.key_names[-1]]) <= self._synced_ms]
+            self._list_returning(workspace, had, note.written_ms)
         return key
 
     def _list_if_deleted(self, workspace: Workspace, keys: Sequence[Values], new_key: Values, own: Values) -> None:
@@ -206,7 +208,7 @@ class Matcher:
             file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, kept.rank)
 
     def _list_returning(self, workspace: Workspace, keys: Sequence[Values], deleted_ms: int) -> None:
-        """Record a conflict for each live row that a noted delete of their common key may have meant."""
+        """Record a conflict for each live row that a noted write to their common key may have removed."""
         for stored in store_rows.load_all(workspace.tx, self._table, [*map(self._table.encode_key, keys)]).values():
             if stored.whole:
                 missed_deletes.add_conflict(workspace, self._table, stored, deleted_ms)
