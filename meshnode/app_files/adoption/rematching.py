@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from meshnode.app_files.adoption.first_contact import former_births
 from meshnode.app_files.adoption.state import base_rows, bindings
 from meshnode.app_files.adoption.state.bindings import Scan
@@ -90,7 +92,7 @@ def start_over(context: Context, tx: Tx, table_nos: Collection[int], mesh_id: by
         for number in numbers:
             # Forget how the file's rows correspond to the store's, so that the next scan matches them again.
             file_rows.clear_base(tx, number)
-            bindings.set_scan(tx, file.no, Scan.MATCH, only=number)
+            bindings.save(tx, number, file.no, replace(bound[number], scan=Scan.MATCH, only_grew=False, replaced_ms=0))
             former_births.save(tx, number, _later_inserts(context, tx, number))
             _empty_table(context, tx, number, keep_deletes=not is_copy)  # a copy's notes have its deletes
         if numbers:

@@ -77,6 +77,7 @@ def test_fillers_from_the_clock_converge_without_conflicts(online, tmp_path):
 def test_a_row_from_the_old_version_shows_the_filler_or_the_renamed_value(bump, tmp_path):
     a, b = notes(tmp_path)
     migration = rebuild("TEXT", "content NOT NULL, state NOT NULL", "id, body, 'draft' FROM t")
+    a.adopt(renames={"t.body": "content"})
     run(a, migration, bump)
     run(b, "INSERT INTO t VALUES (4, 'four')")
     sync(a, b)
@@ -286,6 +287,8 @@ def test_the_scratch_table_of_a_rebuild_is_not_adopted(tmp_path):
 )
 def test_a_renamed_table_keeps_syncing_with_its_old_name(key, bump, rename, tmp_path):
     a, b = notes(tmp_path, key)
+    if "DROP" in rename:  # a copy leaves no trace
+        a.adopt(renames={"t": "u"})
     run(a, rename.format(key), bump)
     assert len(a.signed()) == 3
     run(a, "UPDATE u SET body = 'new app' WHERE id = 1")

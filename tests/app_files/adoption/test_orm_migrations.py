@@ -1,7 +1,8 @@
 """Real `manage.py migrate` and real Alembic take three devices through three versions, at different times.
 
 Version 2 adds `stock`, renames `name` to `title` and multiplies prices by 100. Version 3 renames the vendors' table,
-adds reviews, makes `sku` unique and removes `note`.
+adds reviews, makes `sku` unique and removes `note`. Both tools rebuild the products' table, so the column's rename
+leaves no trace.
 """
 
 import shutil
@@ -34,6 +35,7 @@ def assert_converged(shops):
 async def test_devices_that_upgrade_at_different_times_keep_every_edit(tmp_path, tool):
     async with shop_mesh(tmp_path, tool) as shops:
         a, b, c = shops
+        await a.node.adopt_file(a.file, renames={"shop_product.name": "title"})  # the others learn it from a
 
         # a upgrades with its node running. Its changes wait on the others, and theirs still reach it.
         await a.upgrade(2)
@@ -120,10 +122,12 @@ async def test_devices_that_upgrade_at_different_times_keep_every_edit(tmp_path,
         assert a.sql(REVIEWS) == [("gum", "by a"), ("ink", "by b"), ("jam", "by c")]
         makers = [name for (name,) in a.sql("SELECT name FROM {makers} ORDER BY name")]
         assert makers == ["Acme", "Apex", "Best", "Bolt Ltd", "Core"]
-        assert {frozenset(each[2:]) for each in await open_conflicts(a, c)} == {frozenset((400, 4400))}
+        # Under Alembic, c's stock of 1 is a default that no device had signed, and may be a copy of the dropped `note`.
+        everywhere = {frozenset((400, 4400)), *([frozenset((1, 9))] if tool == "alembic" else [])}
+        assert {frozenset(each[2:]) for each in await open_conflicts(a, c)} == everywhere
         # b's table was rebuilt while its node was stopped, so its user may have set back what c's upgrade has changed.
         on_b = {frozenset(each[2:]) for each in await open_conflicts(b)}
-        assert on_b == {frozenset((400, 4400)), frozenset((8, 800)), frozenset(("Cup", "Cup, by c"))}
+        assert on_b == {*everywhere, frozenset((8, 800)), frozenset(("Cup", "Cup, by c"))}
         if tool == "django":
             models = a.sql(
                 "SELECT model, count(*) FROM django_content_type t JOIN auth_permission ON t.id = content_type_id"
@@ -131,6 +135,33 @@ async def test_devices_that_upgrade_at_different_times_keep_every_edit(tmp_path,
             )
             renamed = 4 if django.VERSION >= (6, 1) else 8  # older versions keep the permissions of the old name
             assert models == [("product", 4), ("review", 4), ("supplier", renamed)]
+
+
+@pytest.mark.parametrize("tool", ["django", pytest.param("alembic", marks=pytest.mark.full("variants"))])
+async def test_changes_under_a_name_that_went_without_a_trace_are_shown_or_listed(tmp_path, tool):
+    async with shop_mesh(tmp_path, tool) as shops:
+        a, b, c = shops
+        for shop, edited, deleted, added in (a, "axe", "bag", "fan"), (c, "cup", "dye", "gum"):
+            await shop.stop()
+            shop.edit(edited, "title", "Edited")
+            shop.sql("DELETE FROM shop_product WHERE sku = ?", deleted)
+            shop.add_product(added, "New", 6, "Acme")
+
+        # One editor upgrades before the device that has edited nothing, and one after it.
+        for shop in shops:
+            await shop.upgrade(2)
+            if shop is not b:
+                await shop.start()
+        await sync(shops)
+
+        assert_converged(shops)
+        titles = {sku: title for sku, (title, *_) in a.products().items()}
+        conflicts = [each for shop in shops for each in await shop.node.conflicts() if each.column == "title"]
+        for sku in ("axe", "cup"):
+            ((row_id,),) = a.sql("SELECT id FROM shop_product WHERE sku = ?", sku)
+            listed = [x.value for each in conflicts if each.key["id"] == row_id for x in (each.ours, each.theirs)]
+            assert {"Edited"} <= {titles.pop(sku), *listed} <= {"Edited", sku.title()}
+        assert titles == {"egg": "Egg", "fan": "New", "gum": "New"}
 
 
 @pytest.mark.parametrize("tool", ["alembic", pytest.param("django", marks=pytest.mark.full("variants"))])

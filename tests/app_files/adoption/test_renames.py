@@ -1,4 +1,4 @@
-"""A column or table counts as renamed only on evidence, or on the user's word."""
+"""A column or table counts as renamed only on proof, or on the user's word."""
 
 import pytest
 from support.working_copies import adopted, agreed, contested, devices, migrate, open_conflicts, sync
@@ -32,10 +32,6 @@ def rebuild(value="starred"):
 
 COLUMNS = {
     "replaced": (FEW, REPLACE, False),
-    "replaced-in-a-rebuild": (FEW, rebuild("0"), False),
-    "computed-alike": (FEW, f"{REPLACE}; UPDATE note SET marked = title = 'd'", False),
-    "computed-similarly": (MANY, rebuild("id % 8 = 0"), False),
-    "from-another-column": ("INSERT INTO note VALUES (1, 'same', 'same'), (2, 'too', 'too')", rebuild("title"), False),
     "renamed-and-converted": (FEW, f"{RENAME}; UPDATE note SET marked = marked * 100", False),
     "renamed": (FEW, RENAME, True),
     "renamed-while-empty": ("", RENAME, True),
@@ -44,13 +40,7 @@ COLUMNS = {
         """ALTER TABLE note RENAME starred TO "it's"; ALTER TABLE note RENAME "it's" TO marked""",
         True,
     ),
-    "many-flags-copied": (MANY, rebuild(), True),
-    "copied-and-edited": (
-        "INSERT INTO note VALUES (1, 'a', 'one'), (2, 'b', 'two'), (3, 'c', 'three')",
-        f"{rebuild()}; UPDATE note SET marked = 'typed' WHERE id = 1",
-        True,
-    ),
-    "one-word-copied": ("INSERT INTO note VALUES (1, 'a', 'Tuesday')", rebuild(), True),
+    "copied": ("INSERT INTO note VALUES (1, 'a', 'Monday'), (2, 'b', 'Tuesday')", rebuild(), False),
 }
 
 
@@ -70,6 +60,17 @@ def test_a_column_is_traced_through_the_rename_of_its_table(tmp_path):
     b.do(NEW_ROW)
     sync(a, b)
     assert a.query("SELECT marked FROM memo") == [(1,)]
+
+
+@pytest.mark.parametrize(("value", "shown"), [("starred", 1), ("starred * 100", 0)], ids=["copied", "converted"])
+def test_a_members_rename_proves_one_that_left_no_trace(value, shown, tmp_path):
+    a, b, c = adopted(tmp_path, NOTE, FEW, count=3)
+    migrate(c, RENAME)
+    sync(a, b, c)
+    migrate(a, rebuild(value))
+    b.do(NEW_ROW)
+    sync(a, b, c)
+    assert a.query(MARK) == [(shown,)]
 
 
 @pytest.mark.parametrize("in_advance", [False, True])
@@ -108,9 +109,22 @@ def test_a_missed_rename_loses_no_edit_between_devices_that_migrate_apart(tmp_pa
     assert agreed([a, b], "SELECT id FROM note WHERE marked") == []
 
 
-@pytest.mark.parametrize("rows", [FEW, "INSERT INTO note VALUES (1, 'General', 0)"], ids=["flags", "first-row"])
-def test_a_new_table_with_similar_rows_is_not_the_dropped_one(rows, tmp_path):
-    a, b = adopted(tmp_path, NOTE, rows)
+@pytest.mark.parametrize("version", [0, 1])
+@pytest.mark.parametrize("online", [True, False])
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_default_that_was_typed_while_the_node_was_stopped_survives_a_copy(is_first, online, version, tmp_path):
+    a, b = adopted(tmp_path, NOTE, FEW)
+    b.do("UPDATE note SET starred = 0")
+    for device in (b, a) if is_first else (a, b):
+        migrate(device, rebuild(), version, stopped=True)
+        if online:
+            a.receive(b)
+            b.receive(a)
+    assert agreed([a, b], "SELECT id FROM note WHERE marked") == [] or contested([a, b]) == {0, 1}
+
+
+def test_a_new_table_with_the_same_rows_is_not_the_dropped_one(tmp_path):
+    a, b = adopted(tmp_path, NOTE, MANY)
     migrate(a, copy(column="starred"))
     b.do(f"{NEW_ROW}; DELETE FROM note WHERE id = 1")
     sync(a, b)

@@ -386,18 +386,21 @@ class Comparison:
         return own.change if own is not None and own.change.declared else None
 
     def _is_computed_default(self, unsigned: Unsigned, name: str, value: Any, rank: Rank) -> bool:
-        """Return whether two declared migrations have given a new column different values, one of them a default.
+        """Return whether two migrations have given a new column different results, one of them a default or filler.
 
-        A migration may add `position DEFAULT 0` and then number the rows. A 0 is then a result like any other, so it
-        conflicts with `lap`'s 1 instead of yielding as a filler.
+        A declared one may add `position DEFAULT 0` and then number the rows. A 0 is then a result like any other, so it
+        conflicts with `lap`'s 1 instead of yielding as a filler. So does what may be copied from a dropped column.
         """
-        theirs, is_new = self._stored.values.get(name), name in unsigned.unproven and name not in self._base.values
-        is_from_peer = rank[SITE_OF_RANK] != self._site
-        if not (self.declared_migration and is_new and is_from_peer and self._results.migrated_ms(rank)):
+        provenance, theirs = self._provenance, self._stored.values.get(name)
+        is_new = unsigned.action is Action.UPDATE and name in unsigned.unproven and name not in self._base.values
+        if not is_new or rank[SITE_OF_RANK] == self._site or self._repeats_migration(name, value):
             return False
-        if unsigned.action is not Action.UPDATE or None in (value, theirs) or self._repeats_migration(name, value):
+        may_be_copies = self._workspace.may_be_edited_copies(self._table, name, value, theirs)
+        if may_be_copies and provenance.came_with_migration(rank):
+            return True
+        if not (self.declared_migration and self._results.migrated_ms(rank)) or None in (value, theirs):
             return False
-        return any(self._provenance.is_default(name, each) for each in (value, theirs))
+        return any(provenance.is_default(name, each) for each in (value, theirs))
 
     def _shows_input(self, rank: Rank) -> bool:
         """Return whether a write is a declared migration's, and the file has shown every edit of the row before it.

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, groupby
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -350,20 +350,27 @@ class Capture:
         # Even without a changed value, signing may have to exempt the row from a unique rule, or name another parent.
         if written or unproven or has_new_rule or set(after.parents) != set(before.parents):
             after.unsigned = self._combine(earlier, changed, written, unproven)
-            nulled = (name for name in unproven if values[name] is None and self._had_value(before, name))
+            nulled = (name for name in unproven if self._may_be_cleared(before, name, values[name]))
             after.unsigned.cleared = list(dict.fromkeys([*earlier.cleared, *nulled]))
             after.unsigned.may_be_other_row = write is Write.EVERY_CELL or earlier.may_be_other_row
         if changed or after != before:
             self._save(RowId(table.no, key), before, after, note.written_ms)
 
-    def _had_value(self, before: BaseRow, name: str) -> bool:
-        """Return whether a null has replaced a value, although `before.values` has none in that column.
+    def _may_be_cleared(self, before: BaseRow, name: str, value: Any) -> bool:
+        """Return whether a null or default may have replaced a value, although `before.values` has none in that column.
 
-        That happens after renumbering, and if a renamed column counts as new because most of its values have changed.
-        The null must then be signed, unlike that of a column that is really new.
+        That happens after renumbering, and if a new column has taken a dropped one's place. A user may have cleared the
+        dropped one unseen, so the cell must be signed, unlike that of a column that is really new.
         """
-        former = None if name in self._binding.renamed else self._binding.traced.get(name)
-        return before.kept.get(name) is not None or (former is not None and before.mesh_row.get(former) is not None)
+        binding = self._binding
+        if value is None and before.kept.get(name) is not None:
+            return True
+        if name not in binding.added or name in binding.renamed:
+            return False
+        is_watched = self._migration is not None and self._migration.watched  # then earlier edits are signed already
+        sources = [each for each in binding.lost_columns if not is_watched or each == binding.traced.get(name)]
+        is_blank = value is None or same_value(value, self._table.checks.defaults.get(name))
+        return is_blank and any(not same_value(before.mesh_row.get(each), value) for each in sources)
 
     def _combine(self, earlier: Unsigned, changed: list[str], written: list[str], unproven: list[str]) -> Unsigned:
         """Add an update to a change that is not signed yet. A user wrote `written`, and perhaps `unproven`."""

@@ -3,6 +3,9 @@
 Events under one key mean nothing under the other. So each device signs a *copy* of the rows that its own migration has
 made, and that copy lacks whatever the other devices did in the meantime. The log still has each row's events under its
 former key, which show what another device's copy has missed. Where they prove nothing, there is a conflict.
+
+A table that a migration adds while it drops another may be a copy too. No log proves anything there, so each null and
+each missing row in which two devices' copies differ is a conflict.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from typing import Any
 
 from meshnode.app_files.adoption.first_contact import missed_deletes
 from meshnode.app_files.adoption.state import base_rows, store_rows
-from meshnode.app_files.adoption.state.bindings import BoundTable, FormerKey
+from meshnode.app_files.adoption.state.bindings import Binding, BoundTable, FormerKey
 from meshnode.app_files.adoption.state.file_conflicts import Version
 from meshnode.app_files.adoption.state.store_rows import StoreRow, written_ms
 from meshnode.app_files.adoption.state.views import FileView
@@ -43,20 +46,26 @@ def _former_events(workspace: Workspace, table: BoundTable, row: Values) -> list
 
 def cleared_columns(workspace: Workspace, table: BoundTable, row: Values) -> list[str]:
     """Return the nulls that a copy must include, because another device's copy may still have a value there."""
+    nulls = [name for name in table.app.columns if row[name] is None]
+    if workspace.bindings[table.no].replaced_ms:
+        return nulls
     written = {name for each in _former_events(workspace, table, row) for name in each.columns or ()}
-    return [name for name in table.app.columns if name in written and row[name] is None]
+    return [name for name in nulls if name in written]
 
 
 def correct_copies(workspace: Workspace, rows: Iterable[RowId]) -> None:
     """Sign again the deletes and edits that the copies among these rows have missed, before the file shows them."""
     tx, changes = workspace.tx, list[LocalChange]()
     for row in rows if is_writer(workspace.context) else ():
-        former = workspace.bindings[row.table_no].former_key
-        if former is None or (stored := store_rows.load(tx, workspace.tables[row.table_no], row.key)) is None:
+        binding = workspace.bindings[row.table_no]
+        former = binding.former_key
+        if not (former or binding.replaced_ms):
+            continue
+        if (stored := store_rows.load(tx, workspace.tables[row.table_no], row.key)) is None:
             continue
         if base_rows.get(tx, row) is None:
-            changes += _repeat_delete(workspace, former, row, stored)
-        elif may_write(workspace.context):
+            changes += _repeat_delete(workspace, binding, row, stored)
+        elif former and may_write(workspace.context):
             unlisted = (each for each in conflict_store.derived(tx, *row) if not each.is_open)  # two copies are equal
             conflicts = [*conflict_store.of_row(tx, row), *(x for x in unlisted if workspace.is_contested(x))]
             columns = [each.column for each in conflicts]
@@ -67,17 +76,22 @@ def correct_copies(workspace: Workspace, rows: Iterable[RowId]) -> None:
     workspace.sign(changes)
 
 
-def _repeat_delete(workspace: Workspace, former: FormerKey, row: RowId, stored: StoreRow) -> list[LocalChange]:
+def _repeat_delete(workspace: Workspace, binding: Binding, row: RowId, stored: StoreRow) -> list[LocalChange]:
     """Return the delete of a row that the file lacks, if it is a copy of one that was deleted under its former key."""
     table = workspace.tables[row.table_no]
-    if stored.state.tombstone or not (events := _former_events(workspace, table, stored.values)):
+    events = _former_events(workspace, table, stored.values)
+    if stored.state.tombstone or not (events or binding.replaced_ms):
         return []
     inserted = min([stored.newest([]), *(each.rank for each in whole_rows.history(workspace.tx, *row))])
     if not workspace.provenance(table).came_with_migration(inserted):
         return []  # a user has added it
-    if events[-1].columns is None and may_write(workspace.context):
+    if events and events[-1].columns is None and may_write(workspace.context):
         return _delete_copy(workspace, row, stored, events, has_missed_delete=inserted < events[-1].rank)
-    missed_deletes.add_conflict(workspace, table, stored, former.changed_ms)  # its delete may not have been captured
+    holder = base_rows.holder(workspace.tx, table.no, table.app.uniques[0].claim(table.app.key_of(stored.values)))
+    if holder and not differing(holder[1].file_row, stored.values, table.app.columns):
+        return []  # the file has it under another token, as a starter row
+    migrated_ms = binding.former_key.changed_ms if binding.former_key else binding.replaced_ms
+    missed_deletes.add_conflict(workspace, table, stored, migrated_ms)  # its delete may not have been captured
     return []
 
 

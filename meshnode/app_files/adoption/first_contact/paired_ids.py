@@ -68,6 +68,8 @@ class PairedIds:
                 del self.tokens[self._taken[row.key]]
         remaining = self._with_descendants(self._ids - self.tokens.keys() - self.twins.keys())
         self.tokens = {row_id: token for row_id, token in self.tokens.items() if row_id not in remaining}
+        if workspace.bindings[self._table.no].replaced_ms:
+            return  # the rows of other tables have synced with these ids, so a clash is left to a checkout
         referred = dangling.ids_in_mesh(workspace, self._table) if remaining else set()
         if any(each in referred or self._tokens_with_id(workspace, each) for each in remaining):
             largest_in_mesh = max([self._table.largest_id(workspace.tx), *referred])

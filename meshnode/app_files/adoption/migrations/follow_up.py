@@ -202,6 +202,9 @@ def _is_filler(workspace: Workspace, conflict: Conflict, stored: StoreRow, side:
         history = whole_rows.history(workspace.tx, *conflict.row)
         if conflict.column and provenance.may_be_computed_default(history, conflict.column, side.value):
             return False
+    may_be_copies = conflict.column and workspace.may_be_edited_copies(table, conflict.column, side.value, rival.value)
+    if may_be_copies and provenance.came_with_migration(rival.rank):
+        return False
     results = Results(workspace, conflict.row)
     is_default = conflict.column and side.value is not None and provenance.is_default(conflict.column, side.value)
     if is_default and all(results.migrated_ms(each.rank) for each in (side, rival)):

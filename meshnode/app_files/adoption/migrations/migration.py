@@ -87,8 +87,8 @@ class Migration:
         self.is_watched = session.saw_migration or record is not None  # no earlier edit is mixed with its writes
         self._with_new_columns = [table for table in session.tables if session.bindings[table.no].added]
         # A file that was restored is matched too, but has no `table_names`.
-        self._changes_key = session.state.table_names is not None and any(
-            each.former_key and each.scan is Scan.MATCH for each in session.bindings.values()
+        self._copies_table = session.state.table_names is not None and any(
+            (each.former_key or each.replaced_ms) and each.scan is Scan.MATCH for each in session.bindings.values()
         )
         # After a join, a file may migrate before it has met a member. Its users' rows are then signed with the results.
         matched = {no for no, scan in session.scans.items() if scan is Scan.MATCH} - session.new_tables
@@ -129,7 +129,7 @@ class Migration:
             session.signed.clear()
         for table in session.tables if self.converts else self._with_new_columns:
             _date_early(workspace, table, is_declared=is_declared)  # so that concurrent edits win over its values
-        migrated = is_migration or self.changes_version or bool(self._with_new_columns) or self._changes_key
+        migrated = is_migration or self.changes_version or bool(self._with_new_columns) or self._copies_table
         created, dropped = self._changed_tables(workspace, state)
         # Members attribute this device's events between `after` and `until_ms` to the migration.
         until_ms = max(workspace.now_ms, clock.physical + 1) if migrated or created else 0
@@ -194,9 +194,7 @@ class Migration:
 
     def _analyze_new_columns(self, table: BoundTable) -> None:
         session, binding = self._session, self._session.bindings[table.no]
-        sample = renames.sample_rows(session, table.no)
-        stated = bindings.stated_columns(session.options, table.app.name)
-        renamed = renames.find_columns(self._db, table, binding, sample, stated)
+        renamed = renames.find_columns(session, self._db, table)
         known = session.run(lambda each: {name: each.provenance(table).fillers(name) for name in binding.added})
         fillers = {
             name: filler

@@ -17,7 +17,7 @@ from meshnode.app_files.adoption.row_identity.originals import digest, plain_for
 from meshnode.app_files.adoption.row_identity.starter_lists import StarterRows
 from meshnode.app_files.adoption.state import base_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden
-from meshnode.app_files.adoption.state.bindings import Binding, Scan
+from meshnode.app_files.adoption.state.bindings import Scan
 from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import app_file
@@ -46,7 +46,7 @@ def find(session: Session, db: sqlite3.Connection) -> Removed:
     removed, starters = Removed(), session.run(StarterRows)
     for no, binding in session.bindings.items():
         for key, base, row in _rows_to_compare(session, db, no):
-            lacking = _dropped(binding) if row else {*binding.key, *binding.columns, *_dropped(binding)}
+            lacking = binding.lost_columns if row else {*binding.key, *binding.columns, *binding.lost_columns}
             originals = starters.of_row(RowId(no, key)) if no in starters.originals else []
             for name in lacking.union(differing(row, base.file_row, row) if row else ()):
                 value = base.values.get(name)
@@ -58,10 +58,6 @@ def find(session: Session, db: sqlite3.Connection) -> Removed:
     return removed
 
 
-def _dropped(binding: Binding) -> set[str]:
-    return set(binding.dropped).difference(binding.renamed.values())
-
-
 def _rows_to_compare(
     session: Session, db: sqlite3.Connection, no: int
 ) -> Iterator[tuple[bytes, BaseRow, Values | None]]:
@@ -70,7 +66,7 @@ def _rows_to_compare(
     table = next((each.app for each in session.tables if each.no == no), None)
     if binding.scan is Scan.MATCH or (table is None and binding.name not in (session.state.table_names or ())):
         return  # it has no base, or an earlier migration dropped it
-    if table is not None and not _dropped(binding) and binding.scan is not Scan.REBUILT:
+    if table is not None and not binding.lost_columns and binding.scan is not Scan.REBUILT:
         noted = partial(app_file.noted_rows, db, table, session.state.captured_to)
         if all(row.values is not None for row in noted()):
             rows = noted()

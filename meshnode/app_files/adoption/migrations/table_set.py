@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from meshnode.app_files.adoption.declarations.sections import with_sections
 from meshnode.app_files.adoption.migrations import announce
-from meshnode.app_files.adoption.migrations.renames import has_rows_of, sample_rows
 from meshnode.app_files.adoption.migrations.table_choice import ledger_warnings, stated_reason, with_descendants
 from meshnode.app_files.adoption.state import bindings
 from meshnode.app_files.adoption.state.bindings import Binding, Scan
@@ -51,7 +50,7 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     local = {name: _why_local(options, name) for name in sorted(names.difference(options.tables))}
     unknown = [name for name, reason in local.items() if reason is NOT_ADOPTED and not ledgers.is_scratch(name)]
     new, unfit = schema.describe(db, unknown, options.profile)
-    renames = _find_renames(session, db, catalog, new, names)
+    renames = _find_renames(session, catalog, new, names)
     added = [table for table in new if table.name not in renames.values()]
     # In a file that an earlier release adopted, a table whose key may be null stays local.
     added = [table for table in added if options.whole and (options.nullable_keys or not table.has_nullable_key)]
@@ -159,7 +158,7 @@ def _why_local(options: FileOptions, name: str) -> str:
 
 
 def _find_renames(
-    session: Session, db: sqlite3.Connection, catalog: Catalog, new: Sequence[AppTable], names: Collection[str]
+    session: Session, catalog: Catalog, new: Sequence[AppTable], names: Collection[str]
 ) -> dict[str, str]:
     """Return the new name of each synced table that has been renamed, by its old name."""
     options, renames = session.options, dict[str, str]()
@@ -169,22 +168,19 @@ def _find_renames(
         """Return whether a table is back under its replicated name, or has taken the old one's triggers along."""
         return table.name == replicated or setup.has_triggers_of(catalog, old, table)
 
-    def is_renamed(table: AppTable, no: int, binding: Binding, *, by_rows: bool) -> bool:
+    def is_renamed(table: AppTable, binding: Binding) -> bool:
         """Return whether a new table continues a bound one. The user's statement overrules any evidence."""
         old = binding.name
         replicated = options.renamed.get(binding.name, binding.name)
         is_gone = old not in names and binding.key == list(table.key_names)
         if old in options.stated_renames:
             return is_gone and options.stated_renames[old] == table.name
-        if by_rows:
-            return is_gone and has_rows_of(db, table, sample_rows(session, no))
         # A rename that a member has published needs no evidence from this file, which may still have the old table.
         return members_renames.get(table.name) == replicated or (is_gone and is_traced(table, old, replicated))
 
-    # Try every pair by the stronger evidence first, and only then by comparing rows.
-    for by_rows, table, (no, binding) in product((False, True), new, session.bindings.items()):
+    for table, binding in product(new, session.bindings.values()):
         is_free = binding.name not in (*renames, *options.created, table.name) and table.name not in renames.values()
-        if is_free and is_renamed(table, no, binding, by_rows=by_rows):
+        if is_free and is_renamed(table, binding):
             renames[binding.name] = table.name
     return renames
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from meshnode.app_files.adoption.row_identity.likeness import Likeness, may_identify
 from meshnode.app_files.adoption.state import base_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow
-from meshnode.app_files.adoption.state.bindings import BoundTable
+from meshnode.app_files.adoption.state.bindings import Binding, BoundTable
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.app_file import FileRow, Key
 from meshnode.app_files.sqlite.tables import Values, differing
@@ -39,9 +39,16 @@ def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Sequence[FileRo
     for stored_key, new in current.items():
         old = bases[stored_key].file_row
         lost = [name for name in differing(old, new, table.app.columns) if may_identify(table, name, old.get(name))]
+        lost += binding.added if _lost_with_column(table, binding, old, new) else []
         if lost and not likeness.shared(old, new) and not _is_known_result(workspace, table, stored_key, lost, new):
             in_doubt.add(table.app.key_of(new))
     return in_doubt
+
+
+def _lost_with_column(table: BoundTable, binding: Binding, old: Values, new: Values) -> bool:
+    """Return whether a dropped column had a distinctive value, which none of the new ones has."""
+    copies = [new[name] for name in binding.added]
+    return any(may_identify(table, name, old.get(name)) and old[name] not in copies for name in binding.lost_columns)
 
 
 def _has_integer_key(table: BoundTable, row: Values) -> bool:

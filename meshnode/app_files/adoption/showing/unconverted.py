@@ -53,7 +53,7 @@ def computed_columns(workspace: Workspace, table: BoundTable, least_rows: int = 
     They have more than their default in `least_rows` rows, or may be computed from a dropped column.
     """
     binding, results = bindings.read_binding(workspace.tx, table.no), defaultdict[str, int](int)
-    has_dropped = not set(binding.dropped).issubset(binding.renamed.values())
+    has_dropped = bool(binding.lost_columns)
     added = [name for name in binding.added if name not in binding.renamed]
     for _, base in base_rows.unsigned_rows(workspace.tx, table.no) if added else ():
         if base.unsigned is not None and base.unsigned.action is Action.UPDATE:

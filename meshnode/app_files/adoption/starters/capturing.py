@@ -210,6 +210,7 @@ class NewRows:
         edited = () if is_new else yielding.edited(table, own, originals)
         replacing, added, conflicting = yielding.compare(own, originals, edited, twin, is_new=is_new)
         base.unsigned = Unsigned(Action.UPDATE, replacing, [*added, *conflicting], watched=not edited)
+        base.unsigned.cleared = [name for name in conflicting if values[name] is None]
         base.kept = {name: values[name] for name in (*replacing, *added, *conflicting)}
         # The cells that yield pass for outdated ones, and the twin's that are replaced for ones that the file showed.
         base.values = {name: each for name, each in own.items() if name not in base.kept} | key

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from meshnode.api.views.common import parse_table
 from meshnode.app_files.adoption.state import file_conflicts
+from meshnode.app_files.sqlite import peer_sql
 from meshnode.app_files.sqlite.paths import Root
 from meshnode.app_files.sqlite.row_checks import RowChecks
 from meshnode.app_files.sqlite.setup import Traces
@@ -103,8 +104,14 @@ class Binding(msgspec.Struct, frozen=True):
     once_renamed: dict[str, str] = {}  # as `renamed`, for the columns that have been renamed again or dropped
     unchecked_renames: dict[str, str] = {}  # traced while no base could show whether the values were converted too
     former_key: FormerKey | None = None
+    replaced_ms: int = 0  # when a migration added the table, if it also dropped a synced one whose rows these may be
     only_grew: bool = False  # the scan is due only to `added` columns, which have no past and no constraint
     independent: list[str] = []  # the columns that are in no unique index, unique rule or foreign key
+
+    @property
+    def lost_columns(self) -> set[str]:
+        """The `dropped` columns that are not known to go on under another name."""
+        return set(self.dropped).difference(self.renamed.values())
 
     def filled_every_row(self, column: str) -> bool:
         """Return whether the migration that added a column is known to have given all rows one value."""
@@ -330,6 +337,7 @@ def bind(
     A table that has left the file keeps its binding and base, because a migration may be about to put it back.
     """
     known = {binding.name: (no, binding) for no, binding in read_bindings(tx, file.no).items()}
+    dropped = known.keys() & set(file.state.table_names or ()) - {table.name for table in tables}
     bound_tables = []
     for table in tables:
         no, earlier = known.get(table.name, (None, None))
@@ -363,6 +371,8 @@ def bind(
         else:
             # Without base rows, it is unknown whether these renames also converted the values.
             binding = replace(binding, unchecked_renames={**binding.unchecked_renames, **trace})
+        if dropped and earlier is None and not peer_sql.matches(file.options.profile.create, table.name):
+            binding = replace(binding, replaced_ms=context.env.wall_ms())
         save(tx, bound.no, file.no, _with_stated(binding, stated))
     tx.adopted = context.adopted = pending_rows.adopted_tables(tx)  # refresh the cached set of bound tables
     return bound_tables
@@ -488,6 +498,7 @@ def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
         once_dropped=sorted({*earlier.once_dropped, *(name for name in earlier.columns if name not in present)}),
         once_renamed={new: old for new, old in (earlier.once_renamed | earlier.renamed).items() if new not in present},
         former_key=earlier.former_key,
+        replaced_ms=earlier.replaced_ms,
         **of_remaining_columns,
     )
 

@@ -147,6 +147,15 @@ class Workspace:
         """Map former names to columns. A former name that the table uses again belongs to another column."""
         return {former: name for name, former in self.former_names(table).items() if former not in table.cells}
 
+    def may_be_edited_copies(self, table: BoundTable, column: str, one: Any, other: Any) -> bool:
+        """Return whether two migrations' values for a new cell may be a dropped column's, although one is a filler.
+
+        A user may have set `starred` to 0 unseen, before a migration copied it to `marked DEFAULT 0`.
+        """
+        binding, fills = self.bindings[table.no], self.provenance(table).fills
+        lost = set(binding.once_dropped).difference(binding.renamed.values(), binding.once_renamed.values())
+        return bool(lost) and fills(column, one) != fills(column, other)
+
     def current_values(self, table: BoundTable, stored: StoreRow, base: BaseRow | None) -> Values:
         """Return the store's version of a row as this file would have it.
 
