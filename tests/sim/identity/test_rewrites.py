@@ -1,9 +1,12 @@
 """Histories in which the application gives a deleted row's id to another row."""
 
+import asyncio
+
 import pytest
 
 from sim.identity import actions
 from sim.identity.histories import apart
+from sim.identity.log import Intent
 from sim.identity.run import play
 from sim.identity.schema import ON_DELETE, Schema
 
@@ -39,6 +42,18 @@ def test_the_changed_last_row_of_a_released_file_may_be_another(change, concurre
         await mesh.execute(b, concurrent)
 
     assert play(history, "release").findings == []
+
+
+def test_a_replaced_child_does_not_join_the_row_that_has_taken_its_parents_id():
+    line = "INTO lines (list, no, tag, title) VALUES (1, 1, 500, '{}')".format
+
+    async def history(mesh):
+        a, b = await apart(mesh, INVOICE(417), f"INSERT {line('Piano')}")
+        await mesh.execute(a, *REUSE)
+        await asyncio.sleep(1)
+        await mesh.execute(b, f"REPLACE {line('Violin')}", intent=Intent(rewritten={500}))
+
+    assert play(history, "database").findings == []
 
 
 @pytest.mark.parametrize("on_delete", ON_DELETE)
