@@ -341,3 +341,17 @@ def test_a_cycle_is_listed_when_a_new_row_takes_over_the_name_that_closes_it(tmp
     b.do("REPLACE INTO f VALUES ('5', 'x', 'w')", foreign_keys=False)
     sync(*members)
     assert [kinds(each) for each in members] == [["cycle"]] * 3
+
+
+def test_a_listed_value_is_written_to_the_key_that_its_row_has_got_since(tmp_path):
+    members = a, b = adopted(tmp_path, TICKETS, "INSERT INTO t VALUES (1, 'root', NULL)")
+    a.do("INSERT INTO t VALUES (2, 'from a', 1)")
+    b.do("INSERT INTO t VALUES (2, 'from b', 1)")
+    sync(*members)
+    b.do("UPDATE t SET title = 'b again' WHERE id = 2"), sync(*members)
+    a.do("UPDATE t SET id = -2 WHERE id = 2"), sync(*members)
+    b.choose("from a")
+    assert agreed(members, "SELECT id, title FROM t WHERE title <> 'from b' ORDER BY id") == [
+        (-2, "from a"),
+        (1, "root"),
+    ]

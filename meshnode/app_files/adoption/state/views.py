@@ -2,7 +2,7 @@
 
 If the file's value wins, its event leaves out the write that the file never showed, which makes the two concurrent. If
 it loses, it is signed as a *lost value*, which travels in an event without changing its cell. A conflict that cannot be
-signed in either way is listed only on this device, for example where ancestry is not in use.
+signed in either way is listed only on this device, as with an earlier release's write that has no ancestry.
 
 Suppose that the file shows the title A, the store has since received B from `lap`, and the user types C:
 
