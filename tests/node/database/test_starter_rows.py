@@ -71,7 +71,7 @@ class Devices:
     """Desk and lap. Lap installs after it has "paired" and caught up, while they are "apart", or before a "join"."""
 
     def __init__(self, mesh, meeting):
-        self._mesh, self._meeting = mesh, meeting
+        self._mesh, self.meeting = mesh, meeting
         self.desk = App(next(iter(mesh)))
         if meeting == "apart":
             self._node = mesh.add("lap")
@@ -79,16 +79,16 @@ class Devices:
             mesh.partition()
 
     def install(self, *releases, declared=True, local=()):
-        if self._meeting != "apart":
-            self._node = self._mesh.add("lap", paired=self._meeting == "paired")
+        if self.meeting != "apart":
+            self._node = self._mesh.add("lap", paired=self.meeting == "paired")
             self._mesh.wait_synced()
         self.lap = App(self._node, local).migrate(*releases, declared=declared)
         return self.lap
 
     def meet(self, expected, conflicts=0):
-        if self._meeting == "join":
+        if self.meeting == "join":
             self._node.join(self.desk.node.invite().invite)
-        elif self._meeting == "apart":
+        elif self.meeting == "apart":
             self._mesh.heal()
         assert_synced(self._mesh, [self.desk, self.lap], expected, conflicts)
 
@@ -354,7 +354,9 @@ def test_a_users_value_that_a_migration_moves_does_not_count_as_generated(device
         app.run(f"INSERT INTO account (secret) VALUES ({value})")
         secrets += app.rows(f"SELECT {copy} FROM account")
         app.migrate(second)
-    devices.meet({"SELECT secret FROM vault": sorted(secrets)})
+    # `vault` may be `account` under a new name, and each file may have deleted the row that it lacks.
+    may_be_deleted = removal == "DROP TABLE account" and devices.meeting == "apart"
+    devices.meet({"SELECT secret FROM vault": sorted(secrets)}, conflicts=int(may_be_deleted))
 
 
 @pytest.mark.parametrize("devices", ["apart"], indirect=True)
