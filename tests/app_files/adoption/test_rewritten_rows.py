@@ -130,8 +130,10 @@ def test_an_equal_child_of_a_new_parent_is_another_row(child, tmp_path):
     devices = a, b = with_profile(tmp_path, FAMILY, LOCAL, f"INSERT INTO bill (memo) VALUES ('Water'); {CHILDREN}")
     b.do(f"UPDATE {child} SET name = 'of water'")
     a.do(f"BEGIN; {REINSERT.format('Gas')}; {CHILDREN}; COMMIT")
-    assert agreed(devices, f"SELECT count(*) FROM {child} WHERE name != 'of water'") == [(1,)]
-    assert "of water" in repr([side.value for each in listed(devices) for side in each.sides])
+    shown = [name for (name,) in agreed(devices, f"SELECT name FROM {child}")]
+    offered = [value["name"] for _, value in a.choices() if value]
+    # Two lines with one key are both hidden, and listed whole.
+    assert (shown, sorted(offered)) == (([], ["l", "of water"]) if child == "line" else ([child[0]], ["of water"]))
 
 
 def test_the_equal_descendants_of_a_new_row_in_its_own_table_are_new_too(tmp_path):
