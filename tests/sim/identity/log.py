@@ -120,8 +120,11 @@ class Log:
 
     def record_possible_deletes(self, device: str, tags: Iterable[int]) -> None:
         """Record deletes that may clear references, although their rows stay: inserted again, or in another copy."""
-        for tag in sorted(tags):
-            self._add(Write(device, self.step, self.syncs, Cell(tag, "tag", DELETED)))
+        self.record_possible_writes(device, (Cell(tag, "tag", DELETED) for tag in tags))
+
+    def record_possible_writes(self, device: str, cells: Iterable[Cell]) -> None:
+        for cell in sorted(cells, key=lambda each: (each.tag, str(each))):
+            self._add(Write(device, self.step, self.syncs, cell))
 
     def reject_rows(self, tags: Collection[int]) -> None:
         self.reject([each.cell for each in self.writes if each.cell.tag in tags])

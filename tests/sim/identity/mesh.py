@@ -18,7 +18,7 @@ from sim.apps.program import Program
 from sim.apps.sandbox import Sandbox
 from sim.apps.schema import columns_of, version_of
 from sim.identity import checks, rates
-from sim.identity.cells import DELETED, Cell, File, Places, Rows, place_of
+from sim.identity.cells import DELETED, Cell, File, Parent, Places, Rows, place_of
 from sim.identity.log import Intent, Log
 from sim.identity.schema import NUMBERED
 from sim.identity.workload import Memory
@@ -155,6 +155,10 @@ class Mesh(Cluster):
         rivals = [each for each in listed if each.column and (each.table, each.key, each.column) == subject]
         contested = self.places.offered([conflict, *rivals])
         self.log.record_possible_deletes(device.name, _deleted_rows(chosen))
+        # After a write under a stale id, the sides are a parent's old and new id. Choosing it is a new write.
+        if conflict.column and conflict.ours.value != conflict.theirs.value:
+            on_both = self.places.on_side(conflict, conflict.ours) & self.places.on_side(conflict, conflict.theirs)
+            self.log.record_possible_writes(device.name, (each for each in on_both if isinstance(each.value, Parent)))
         async with self._command(device, chosen, contested):
             await device.node.resolve_conflict(conflict.id, prefer=side.site)
             self.log.reject(contested - chosen)
