@@ -122,6 +122,7 @@ class Detail(msgspec.Struct, frozen=True):
     refusal: str = ""  # why the database refuses an invalid row
     is_left_out: bool = False  # the row was hidden when a migration changed the primary key, and was not copied
     used_stale_id: bool = False  # the first side was written under an id that sync had moved
+    parent_cells: list[dict[str, Any]] = []  # by side, the reference cells that go with a foreign key's value
     reference_cells: dict[str, Any] | None = None  # of a row that is listed whole, to tell which parents it means
 
     @property

@@ -396,6 +396,8 @@ class Plan:
             else:
                 value: Any = None if isinstance(choice, dict) else choice.value
                 chosen = choice if isinstance(choice, dict) else {entry.column or "": value}
+                if isinstance(choice, Side) and entry.detail.parent_cells:  # the parent's id may have moved since
+                    chosen |= entry.detail.parent_cells[entry.sides.index(choice)]
             if chosen is None:
                 return None
             lost = self._lost_columns(Pick(entry, choice))

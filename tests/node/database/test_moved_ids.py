@@ -96,12 +96,18 @@ def test_all_that_a_stale_delete_has_cascaded_to_can_be_restored(mesh, pair):
     assert sql(here, LINES) == [("Tax", "Rent", "9")]
 
 
-def test_a_new_child_can_be_given_to_the_row_that_moved(mesh, pair):
+@pytest.mark.parametrize("moves_again", [False, True])
+def test_a_new_child_can_be_given_to_the_row_that_moved(mesh, pair, moves_again):
     lap, here, there, _ = pair(folders((1, "Tax", None)), folders((1, "Art", None)))
     sql(there, "INSERT INTO folders (name, parent) VALUES ('Sketches', 1)")
     mesh.wait_synced()
     card = only_card(lap)
     (choice,) = (each for each in card.choices if "“Art”" in each.effect)
+    if moves_again:
+        ((art,),) = sql(there, "SELECT id FROM folders WHERE name = 'Art'")
+        sql(there, f"UPDATE folders SET id = 50 WHERE id = {art}")
+        sql(there, f"INSERT INTO folders VALUES ({art}, 'Other', NULL)")
+        mesh.wait_synced()
     lap.settle_conflicts(card.conflicts, choice=choice.name, exact=True)
     mesh.wait_synced()
     assert sql(here, PATHS) == [("Art", "Sketches")]

@@ -120,7 +120,12 @@ class _Write:
 
     def _shown_token(self, reference: Reference, values: Values) -> int | None:
         parent = self._workspace.shown_parent(reference, values)
-        return parent and self._workspace.token_of(reference, parent)
+        return None if parent is None else self._workspace.token_of(reference, parent)
+
+    def _parent_cells(self, values: Values) -> Values:
+        """Return the cells that name the rows which these foreign keys lead to now, since their ids may move again."""
+        written = (each for each in self._table.app.references if each.columns == tuple(values))
+        return {each.cell: references.encode(each, values, self._shown_token(each, values)) for each in written}
 
     def _list(self, row: RowId, column: str | None, written: Any, offered: Any) -> None:
         """Record a conflict. Without a column, one side is a row and the other None."""
@@ -129,5 +134,6 @@ class _Write:
         stored = store_rows.load(workspace.tx, self._table, row.key)
         earlier = Version.local(workspace.context.site, self._at_ms - 1, offered)
         theirs = Version(stored.newest([column] if column else stored.values), offered) if stored else earlier
-        detail = Detail(VALUE, ours, theirs, column, used_stale_id=True)
+        parents = [self._parent_cells({column: each}) for each in (written, offered)] if column else []
+        detail = Detail(VALUE, ours, theirs, column, used_stale_id=True, parent_cells=parents)
         file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, column, written, offered, theirs.rank)
