@@ -8,6 +8,7 @@ from sim.apps.disruptions import send_bundle
 from sim.identity import actions
 from sim.identity.histories import apart
 from sim.identity.run import play
+from sim.identity.schema import Schema
 
 pytestmark = pytest.mark.slow
 
@@ -52,3 +53,19 @@ def test_a_chosen_child_is_not_displaced_by_one_that_returns_with_its_parent():
         assert [(row["tag"], row["title"]) for row in mesh.rows(b)["lines"]] == [(201, "Oat milk")]
 
     assert play(history, "dense_ids").findings == []
+
+
+def test_a_new_child_follows_its_parent_without_showing_a_null_first():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('work', 101)")
+        await mesh.execute(a, "UPDATE labels SET name = 'job'")
+        await mesh.execute(b, "INSERT INTO items (tag, label) VALUES (201, 'work')")
+        await asyncio.sleep(1)
+        await send_bundle(mesh, b, a)
+        await asyncio.sleep(1)
+        assert [row["label"] for row in mesh.rows(a)["items"]] == ["job"]
+        await send_bundle(mesh, a, b)
+        await actions.sync(mesh, a)
+        assert await b.node.conflicts() == []
+
+    assert play(history, schema=Schema(on_delete=("", "ON DELETE SET NULL", ""))).findings == []

@@ -16,6 +16,7 @@
 
 So one device repairs each, with ordinary events, and what it displaces becomes a conflict. A repair writes everything
 that the constraint reads in one changeset, so whichever of two concurrent repairs wins, no further one is needed.
+Any writer leads a SET NULL reference to a changed key, and deletes a key that `rival_children` share.
 """
 
 from __future__ import annotations
@@ -251,7 +252,7 @@ class Repairs:
     def _follow_parent(
         self, row: RowId, base: BaseRow, reference: Reference, renamed: Mapping[tuple[int, bytes], Values]
     ) -> Values:
-        """Return the cells that lead to a parent's new key, if this device made the row refer to the old one."""
+        """Return the cells that lead to a parent's new key, if it is this device's task to write them."""
         workspace, table = self._workspace, self._workspace.tables[row.table_no]
         if (row, reference.cell) in self._followed:  # following swapped keys would never end
             return {}
@@ -259,7 +260,9 @@ class Repairs:
         parent = renamed.get((workspace.parent_table(reference).no, claim)) or moved_parent(workspace, reference, base)
         if parent is None or None in map(parent.get, reference.parent_columns):  # a null cannot be referred to
             return {}
-        if not self._wrote_reference(row, reference) or not self._can_repair(row):
+        # Under SET NULL the file would show a null until the reference's author has synced, so no writer waits for it.
+        is_urgent = reference.on_delete == "SET NULL" and may_write(workspace.context)
+        if not (is_urgent or self._wrote_reference(row, reference)) or not self._can_repair(row):
             return {}
         self._followed.add((row, reference.cell))
         return pointing_to(workspace, table, reference, parent)
