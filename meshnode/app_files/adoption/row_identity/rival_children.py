@@ -17,7 +17,7 @@ from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.file_conflicts import VALUE, Detail, Version
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.tables import Reference, Values, differing
-from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange
+from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.conflicts import conflict_store
 from meshnode.merge.heads import KEY_ONLY, Kind, RowHeads, Write
@@ -152,7 +152,8 @@ def _list_and_delete(workspace: Workspace, row: RowId, versions: list[Version]) 
         return []
     # The listed rows have every value of the conflicts between the key's events, so the delete ends those.
     settled = frozenset(each.id for each in conflict_store.derived(tx, *row))
-    return [table.change(key_of(row.key), None, EVERYTHING).marked(settles=settled)]
+    listed = {name for each in versions for name in each.value}
+    return [table.change(key_of(row.key), None, read=listed).marked(settles=settled)]
 
 
 def _parent(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
