@@ -220,7 +220,12 @@ def start_qt():
 
 def main():
     desk, lap = launch("desk"), launch("lap")
-    for step in write_separately, pair, delete_and_undo, change_one_transfer_twice, change_a_deleted_transfer:
+    write_separately(desk, lap)
+    pair(desk, lap)
+    lap.close()  # until it restarts, an edit under one of its former ids is a conflict
+    lap = launch("lap")
+    both_show(desk, lap, "-1,219.99", "19.99", "1,200.00")
+    for step in delete_and_undo, change_one_transfer_twice, change_a_deleted_transfer:
         step(desk, lap)
     desk.close()
     close_while_a_write_waits(lap)
