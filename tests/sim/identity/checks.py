@@ -56,12 +56,12 @@ def turns_equal_a_plain_file(plain: Counter[Cell], file: File, conflicts: Sequen
         yield f"there is the {conflict}"
 
 
-def choice_is_shown(log: Log, chosen: Collection[Cell], file: File, offered: Collection[Cell]) -> Findings:
+def choice_is_shown(log: Log, chosen: Collection[Cell], file: File, hidden: Collection[Cell]) -> Findings:
     """Choosing a listed value shows it under its own row, unless a further conflict keeps that row hidden."""
     written = [cell for cell in chosen if cell.value != DELETED and log.has(cell)]
     for column in sorted({cell.column for cell in written}):
         cells = [cell for cell in written if cell.column == column]  # several, if rows have shared an id and a value
-        if not any(file.shows(cell) or (cell.tag not in file.copies and cell in offered) for cell in cells):
+        if not any(file.shows(cell) or cell in hidden for cell in cells):
             wanted = min(cells, key=str)
             yield f"{wanted} was chosen, but the file has {[x.value for x in file.cells if x[:2] == wanted[:2]]}"
 

@@ -163,8 +163,11 @@ class Mesh(Cluster):
             await device.node.resolve_conflict(conflict.id, prefer=side.site)
             self.log.reject(contested - chosen)
             self.did(device, "chooses", f"{side.name} in the {describe(conflict)}")
-        offered = self.places.offered(await self.conflicts(device))
-        self.judge(device, checks.choice_is_shown, self.log, chosen, self.file(device), offered)
+        listed, file = await self.conflicts(device), self.file(device)
+        hidden = {each for each in self.places.offered(listed) if each.tag not in file.copies}
+        # A doubled row's other copy may be shown, and have the id that the chosen one needs.
+        hidden |= self.places.offered([each for each in listed if each.kind == "id"])
+        self.judge(device, checks.choice_is_shown, self.log, chosen, file, hidden)
 
     async def undo(self, device: Device, transaction: TransactionView) -> None:
         """Undo a transaction. The device must be isolated."""
