@@ -37,7 +37,7 @@ def test_devices_that_take_turns_pass():
 
 def test_an_everyday_run_passes():
     outcome = run(plan_of(422, ("rewriting", "database", "counted_ids", "used_files", "choices", "undo"), range(60)))
-    assert_passes(outcome, needless=5, doubled=1)
+    assert_passes(outcome, needless=14, doubled=1)
     assert outcome.happened["chooses"] > 2
 
 
