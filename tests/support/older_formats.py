@@ -11,10 +11,13 @@ from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.formats import MIGRATIONS
 
 _DROPPED_IN_17 = "taken", "repeats", "old_members", "conflicts_possible"
-BACK_TO_FORMAT_16 = tuple(
-    each
-    for each in "".join(MIGRATIONS[:16]).split(";\n")
-    if any(re.search(rf"CREATE (TABLE|INDEX) meshnode_{name} ", each) for name in _DROPPED_IN_17)
+BACK_TO_FORMAT_16 = (
+    "DROP TABLE meshnode_moved_ids",
+    *(
+        each
+        for each in "".join(MIGRATIONS[:16]).split(";\n")
+        if any(re.search(rf"CREATE (TABLE|INDEX) meshnode_{name} ", each) for name in _DROPPED_IN_17)
+    ),
 )
 BACK_TO_FORMAT_14 = (  # with adopted files, `lengthen` first
     *BACK_TO_FORMAT_16,

@@ -60,5 +60,5 @@ def test_a_concurrent_edit_of_the_link_is_listed(tmp_path):
     both = a, b = with_merged_tag(tmp_path)
     do(b, "UPDATE link SET v = 'edited'")
     do(a, REUSE)
-    assert agreed(both, LINKS) == [(1, 4, "of new"), (9, 4, "of merged")]
-    assert any("edited" in repr(each) for each in listed(both))
+    assert agreed(both, LINKS) == [(9, 4, "of merged")]
+    assert {each.ours.value["v"] for each in listed(both)} == {"of new", "edited"}  # two parents' links have one key
