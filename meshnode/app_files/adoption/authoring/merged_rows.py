@@ -27,7 +27,7 @@ from operator import or_
 from typing import Any, Final
 
 from meshnode.app_files.adoption.authoring.comparison import Comparison
-from meshnode.app_files.adoption.state import base_rows, references, store_rows
+from meshnode.app_files.adoption.state import base_rows, file_conflicts, references, store_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow
 from meshnode.app_files.adoption.state.file_conflicts import Version
 from meshnode.app_files.adoption.state.initial_values import group_of, is_initial
@@ -174,6 +174,8 @@ def list_equal_sums(workspace: Workspace, row: RowId, base: BaseRow) -> list[Loc
     for name in names:
         ours, theirs = (Version(each.stored.newest([name]), each.base.mesh_row.get(name)) for each in (hidden, shown))
         view.add_conflict(name, ours, theirs, names)
+        if base.merged and name in sums:  # the events alone may agree, as with a value from before adoption
+            file_conflicts.keep_value(tx, shown.row, name, ours, theirs, workspace.now_ms)
     return view.changes()
 
 

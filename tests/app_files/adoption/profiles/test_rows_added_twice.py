@@ -95,11 +95,18 @@ def test_an_edit_by_a_device_that_did_not_add_the_row_beats_a_default(tmp_path):
     assert open_conflicts(*members) == []
 
 
-def test_equal_counts_of_merged_rows_keep_their_value_and_share_a_card(tmp_path):
+@pytest.mark.parametrize("is_paired", [False, True])
+def test_equal_counts_of_merged_rows_keep_their_value_and_share_a_card(tmp_path, is_paired):
     schema = "CREATE TABLE pages (id INTEGER PRIMARY KEY, url TEXT, visits INTEGER)"
     profile = '[tables.pages]\nunique = [{ columns = ["url"], on_clash = "merge" }]\nmerge = { visits = "sum" }'
     rows = "INSERT INTO pages (url, visits) VALUES ('{}', 1), ('{}', 1), ('unvisited', 0)"
-    _, b = members = used_separately(tmp_path, schema, profile, rows.format("x", "y"), rows.format("y", "x"))
+    scripts = rows.format("x", "y"), rows.format("y", "x")
+    if is_paired:
+        _, b = members = with_profile(tmp_path, schema, profile)
+        for device, script in zip(members, scripts, strict=True):
+            device.do(script), device.settle()
+    else:
+        _, b = members = used_separately(tmp_path, schema, profile, *scripts)
     assert agreed(members, "SELECT url, visits FROM pages ORDER BY url") == [("unvisited", 0), ("x", 1), ("y", 1)]
     membership, conflicts = b.bench.engine.context.membership, b.conflicts()
     card_ids = b.bench.read(lambda tx: grouping.card_ids(Causes(tx, membership), conflicts))
