@@ -106,9 +106,8 @@ def reinstall_keeping_the_database(desk, lap):
     lap.launch()
     pair(desk, lap, replacing=True)
     until(lambda: lines(lap.window) == expected)
-    for status in "3 conflicts", "2 conflicts", "1 conflict":  # the outdated values are kept until the user decides
-        until(lambda status=status: lap.window.sync.text() == f"{status} to decide")
-        assert submit(open_card(lap.window), "Dismiss") is None
+    until(lambda: lap.window.sync.text() == "1 conflict to decide")  # the outdated values share one card
+    assert submit(open_card(lap.window), "Keep the mesh's rows") is None
     both_show(desk, lap, [line[0] for line in expected])
     assert lines(lap.window) == expected
 

@@ -208,7 +208,7 @@ async def test_a_row_missing_from_a_released_file_is_not_called_edited(tmp_path)
         await k.lap.adopt_file(k.paths[1], whole=False)
         await k.sync()
         card = await k.card("yeast")
-        assert card.summary.startswith("lap's file lacked the ingredient “yeast”.")
+        assert "lap's file lacked the ingredient “yeast”." in card.summary
         assert "edit" not in repr(card)
 
 

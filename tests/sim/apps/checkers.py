@@ -278,9 +278,10 @@ async def _choose(mesh: Mesh, device: Device, conflict: ConflictView, side: Side
         return "" if is_open and mesh.rows(device) == before else f"the refusal has an effect: {error}"
     mesh.happened["sides chosen"] += 1
     await device.flush()
-    # The row may still be hidden, by a conflict that is open or that a user has decided.
-    pending = (each for each in await mesh.conflicts(device, everything=True) if each.id != conflict.id)
-    kept = mesh.shown(device) | mesh.history.listed(each for each in pending if each.status == "open" or each.detail)
+    # The row may still be hidden, by a conflict that is open or by another one that a user has decided.
+    listed = await mesh.conflicts(device, everything=True)
+    pending = (each for each in listed if each.status == "open" or (each.detail and each.id != conflict.id))
+    kept = mesh.shown(device) | mesh.history.listed(pending)
     missing = mesh.history.writes_of(sorted(mesh.history.on_side(conflict, side) - kept, key=repr))
     return next((f"the file does not show {each}" for each in missing if each.must_be_kept), "")
 

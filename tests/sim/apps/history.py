@@ -85,7 +85,7 @@ class History:
         return found
 
     def values(self, table: str, cells: Mapping[str, Any]) -> Iterator[Value]:
-        for name in (each for each in FOLLOWED if each in cells):
+        for name in (each for each in FOLLOWED if each in cells and each in self._schema.columns):
             if (content := self._schema.comparable(name, cells[name])) is not None:
                 yield Value(table, self._schema.columns[name], content)
             elif cells.get("tag"):
