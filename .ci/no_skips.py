@@ -1,7 +1,5 @@
 """A pytest plugin for the CI scripts that reports skipped and xfailed tests as failures."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 import pytest

@@ -1,13 +1,9 @@
 # The environment and system packages that `.ci/run` and `.ci/full` share.
 source .ci/steps.sh
-oldest=3.11
 
 # Compile each module once, on its first import. Most installed modules are never imported.
 unset PYTHONDONTWRITEBYTECODE
 export PIP_COMPILE=0
-
-# Debian's build of the oldest Python is profile-guided, and runs the tests a quarter faster than a plain build.
-[ ! -x "/usr/bin/python$oldest" ] || PATH=/usr/bin:$PATH
 
 # Everything that the tests need is installed, so the no_skips plugin makes a skipped test fail.
 # A test that hangs fails after ten minutes.
@@ -20,7 +16,6 @@ normal_priority=()
 
 run bash .ci/install-packages
 
-# The Hyperswarm tests use the real package, on a private DHT in network namespaces. The date pins its
-# dependencies, whose later builds crash a Node.js older than 22.14, such as Debian's.
-run npm install --silent --ignore-scripts --no-audit --no-fund --before 2026-11-15 --prefix "$scratch/npm" hyperswarm@4
+# The Hyperswarm tests use the real package, on a private DHT in network namespaces.
+run npm install --silent --ignore-scripts --no-audit --no-fund --prefix "$scratch/npm" hyperswarm@4
 export NODE_PATH=$scratch/npm/node_modules

@@ -3,8 +3,6 @@
 `.ci/windows` runs this inside its namespaces: windows_sync.py SCRATCH WINDOWS_PYTHON_COMMAND...
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -5,8 +5,6 @@
 The output is deterministic. The keys come from fixed seeds and are not secret.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

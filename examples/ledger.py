@@ -29,7 +29,7 @@ class Transfer(SQLModel, table=True):
     memo: str
     cleared: bool = Field(default=False, sa_column_kwargs={"server_default": "0"})
 
-    legs: list["Leg"] = Relationship(cascade_delete=True, passive_deletes=True)
+    legs: list[Leg] = Relationship(cascade_delete=True, passive_deletes=True)
 
 
 class Leg(SQLModel, table=True):

@@ -7,8 +7,6 @@ or in a typed `node.table`. Add a device with `node.pairing`, and follow the sta
 first use, so a program loads only the code it needs.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

@@ -4,8 +4,6 @@
 user: it says what will happen or what to do, and has no addresses, paths, commands, Python calls or protocol terms.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, StrEnum
 from typing import Final, Literal
 

@@ -1,7 +1,5 @@
 """The node's limits and the reasons for them (protocol §12). All are inclusive, and a name's suffix gives its unit."""
 
-from __future__ import annotations
-
 KIB = 1024
 MIB = 1024 * KIB
 

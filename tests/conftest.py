@@ -1,7 +1,5 @@
 """Shared pytest setup: the `support` package, repeatable randomness, Ctrl-C handling and common fixtures."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -34,7 +34,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - name: Install, and run the demo
         run: python -m venv .venv && "$SCRIPTS/pip" install . && "$SCRIPTS/meshnode" demo
       - name: Run the quick tests

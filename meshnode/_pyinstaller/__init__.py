@@ -3,8 +3,6 @@
 A hook applies only if the program imports its module, so the CLI and the dashboard are bundled only when used.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

@@ -1,7 +1,5 @@
 """Converts text to column values, applying SQLite's type affinities strictly."""
 
-from __future__ import annotations
-
 import difflib
 import math
 import re

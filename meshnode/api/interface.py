@@ -8,8 +8,6 @@ from `meshnode.errors`.
 # `@operation` supplies the method bodies.
 # mypy: disable-error-code="empty-body"
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final

@@ -4,12 +4,10 @@ Byte strings are written as `{"$bytes": "<lowercase hex>"}`. All other values of
 their JSON types. No other object is a valid column value.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import msgspec
 
@@ -22,8 +20,6 @@ BYTES_NAME = "$bytes"
 INTEGER_LOW, INTEGER_HIGH = -(2**63), 2**63 - 1  # protocol §4
 JSON_ITEMS = 2_000_000  # per request or imported value; a parsed item takes up to 50 times its size as text
 
-T = TypeVar("T")
-
 
 def to_json_builtins(value: Any) -> Any:
     """Convert views and row values to objects that `json` can serialize."""
@@ -34,7 +30,7 @@ def to_json(value: Any) -> str:
     return json.dumps(to_json_builtins(value), ensure_ascii=False, separators=(",", ":"))
 
 
-def from_json_builtins(raw: Any, kind: type[T]) -> T:
+def from_json_builtins[T](raw: Any, kind: type[T]) -> T:
     """Convert parsed JSON to `kind`. Raises UsageError with the location of a mismatch."""
     try:
         return msgspec.convert(_decode_byte_strings(raw), kind)

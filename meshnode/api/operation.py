@@ -1,18 +1,14 @@
 """The `@operation` decorator, which turns a signature and a docstring into a dispatching method."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
 from meshnode.errors import MeshError
 from meshnode.util.public_errors import BOUNDARY, public_result, with_own_callbacks
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Operation(msgspec.Struct, frozen=True):
@@ -33,7 +29,7 @@ class Operation(msgspec.Struct, frozen=True):
         return not inspect.iscoroutinefunction(self.declaration)
 
 
-def operation(
+def operation[F: Callable[..., Any]](
     service: str,
     *,
     raises: tuple[type[MeshError], ...] = (),

@@ -1,7 +1,5 @@
 """The words for the states of devices, files and the node. `admin/status/state.py` decides which applies."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meshnode.api.views.common import LaggingView, PeerView, TransferView, WaitResult

@@ -1,7 +1,5 @@
 """Parse and format the times that users type and read. One without a zone is in this device's time zone."""
 
-from __future__ import annotations
-
 import re
 import time
 from datetime import UTC, datetime, timedelta
@@ -52,7 +50,7 @@ def parse_time(text: str, now_ms: int | None = None, *, may_be_future: bool = Fa
         value = _milliseconds(" ".join(text.lower().split()), now_ms)
     except _UnclearTimeError as error:
         raise UsageError(f"time {quoted(text)} {error}") from None
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise UsageError(f"invalid time {quoted(text)}: use {TIME_FORMS}") from None
     if not 0 <= value <= _LAST_MS:
         raise UsageError(f"time {quoted(text)} is out of range: it must be in the years 1970 to 9999")
@@ -139,5 +137,5 @@ def local_iso(ms: int, precision: str = "milliseconds") -> str:
 def _in_local_zone(ms: int) -> datetime | None:
     try:
         return (_EPOCH + timedelta(milliseconds=ms)).astimezone()
-    except (OverflowError, OSError, ValueError):  # a peer can send any value
+    except OverflowError, OSError, ValueError:  # a peer can send any value
         return None

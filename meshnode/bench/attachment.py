@@ -1,7 +1,5 @@
 """The transfer of one attachment between two node processes: beside live writes, and again with a kill halfway."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

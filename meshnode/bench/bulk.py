@@ -4,8 +4,6 @@
 between the first and last byte. Both variants keep a few megabytes in flight.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

@@ -5,8 +5,6 @@ it, and holds only for that scenario. It is the median of many short samples: a 
 another process had the core, and flatter every ratio.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """The workload for `node.database`: a small table of parents, and tables whose rows refer to it."""
 
-from __future__ import annotations
-
 import sqlite3
 from random import Random
 from typing import Final

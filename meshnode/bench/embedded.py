@@ -3,8 +3,6 @@
 Each row carries the time of its write call, from a clock that both processes share.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

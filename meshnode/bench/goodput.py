@@ -1,7 +1,5 @@
 """Goodput of one bulk stream on loopback between two processes: bare aioquic, and this node's endpoint (`bulk.py`)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Creates homes for benchmark nodes, admitting members directly without a pairing handshake."""
 
-from __future__ import annotations
-
 import secrets
 import sqlite3
 from collections.abc import Iterator

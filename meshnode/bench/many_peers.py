@@ -4,8 +4,6 @@ The peers are full nodes that share one process, so that twenty fit on a two-cor
 process: a line `N` on standard input starts the first N peers and is answered with a line. End of input stops them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Sequence

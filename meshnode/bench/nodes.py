@@ -1,7 +1,5 @@
 """Starts and stops benchmark nodes on loopback, either as `meshnode up` processes or embedded."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -80,7 +78,7 @@ async def _wait_or_kill(process: asyncio.subprocess.Process) -> None:
     try:
         async with asyncio.timeout(TIMEOUT_S):
             await process.wait()
-    except (TimeoutError, asyncio.CancelledError):
+    except TimeoutError, asyncio.CancelledError:
         process.kill()
         await process.wait()
         raise

@@ -1,7 +1,5 @@
 """A program that opens an embedded node and reads, and prints its wall time, CPU time and CPU time for the import."""
 
-from __future__ import annotations
-
 import sys
 import time
 

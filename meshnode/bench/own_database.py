@@ -1,7 +1,5 @@
 """The CPU time and disk space that `node.database` costs. Both nodes run in this process, and both are counted."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

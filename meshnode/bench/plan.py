@@ -4,8 +4,6 @@ The quick plan divides 60 s between the scenarios and does less work on a slow m
 release figures from five rounds and takes half an hour.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Plots catch-up rate against log size as an SVG, with the verification ceiling."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from html import escape
 from math import ceil, floor, log10

@@ -1,7 +1,5 @@
 """Reads a process's CPU and memory use. `/proc` supplies the two figures that psutil lacks on Linux."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

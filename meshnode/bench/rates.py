@@ -3,8 +3,6 @@
 Raw single-core signing or verification is measured in turn with each, because a machine's speed drifts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

@@ -1,7 +1,5 @@
 """The CPU time of typed reads, as a multiple of sqlite3's for the same objects from the same database."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing

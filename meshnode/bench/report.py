@@ -1,7 +1,5 @@
 """Formats benchmark results as table rows or one JSON object. The ratios are defined in `results`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

@@ -4,13 +4,11 @@ There is no portable way to count fsync calls, so they are estimated by `fsyncs`
 commit costs one, and each checkpoint costs three: the WAL, the database file and the new WAL header.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil
 from pathlib import Path
 from statistics import median
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -21,9 +19,6 @@ _SEQUENCE: Final = slice(12, 16)  # checkpoint sequence number (sqlite.org/filef
 
 class Figure(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one scenario."""
-
-
-F = TypeVar("F", bound=Figure)
 
 
 class Machine(Figure, frozen=True, kw_only=True):
@@ -256,7 +251,7 @@ def safe_ratio(part: float, whole: float) -> float:
     return part / whole if whole else 0.0
 
 
-def median_result(rounds: Sequence[F]) -> F:
+def median_result[F: Figure](rounds: Sequence[F]) -> F:
     """Return the median of each numeric field over the rounds."""
     first = rounds[0]
     by_field = {name: [getattr(each, name) for each in rounds] for name in first.__struct_fields__}

@@ -1,7 +1,5 @@
 """Runs the scenarios in order, each in its own folder, and takes medians over the rounds."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import platform

@@ -1,7 +1,5 @@
 """Scenarios with two node processes: startup time, catch-up rate and write latency."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
@@ -149,7 +147,7 @@ async def live(
     a, b = both.a.client, both.b.client
     await both.b.linked(1)
     latencies_ms: list[float] = []
-    changes = cast("AsyncGenerator[ChangeView, None]", b.changes())
+    changes = cast("AsyncGenerator[ChangeView]", b.changes())
     next_change = asyncio.ensure_future(anext(changes))
     try:
         while not next_change.done():  # until the subscription is active

@@ -1,7 +1,5 @@
 """The workload of every scenario: rows with a key and four columns, about 350 bytes per signed event."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

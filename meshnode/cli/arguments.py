@@ -1,20 +1,17 @@
 """Decorators that declare a command's arguments, and the arguments that several commands share."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from math import inf
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from meshnode.errors import UsageError
 
-Run: TypeAlias = Callable[[argparse.Namespace], Any]
+type Run = Callable[[argparse.Namespace], Any]
 """A command: a function or coroutine function that may return an exit code. Its docstring is its help."""
-R = TypeVar("R", bound=Run)
 
 _PATHS: Final = ("FILE", "DIR", "PATH", "FILE_OR_NAME")
 
@@ -28,14 +25,14 @@ class Arguments:
     def __init__(self, add_to: Callable[[Any], object]) -> None:
         self.add_to = add_to
 
-    def __call__(self, run: R) -> R:
+    def __call__[R: Run](self, run: R) -> R:
         vars(run).setdefault("arguments", []).insert(0, self)
         return run
 
 
 def configure(parser: argparse.ArgumentParser, run: Run) -> None:
     """Make `parser` describe a command, parse its arguments, and return the command as the option `run`."""
-    parser.description = run.__doc__ and run.__doc__.replace("\n    ", "\n")  # Python 3.13 removes this indent itself
+    parser.description = run.__doc__
     parser.set_defaults(run=run)
     for each in vars(run).get("arguments", ()):
         each.add_to(parser)
@@ -99,7 +96,7 @@ def has_subcommands(*, required: bool = True, **parser_keywords: Any) -> Argumen
     return Arguments(add_to)
 
 
-def subcommand(command: Run, name: str) -> Callable[[R], R]:
+def subcommand[R: Run](command: Run, name: str) -> Callable[[R], R]:
     def register(run: R) -> R:
         vars(command).setdefault("subcommands", {})[name] = run
         return run

@@ -1,7 +1,5 @@
 """Parses table names and `COLUMN=TEXT` arguments."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

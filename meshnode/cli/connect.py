@@ -1,7 +1,5 @@
 """Connects a command to the running node through its control socket, or else opens the database directly."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging
@@ -9,7 +7,7 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from meshnode.api.interface import Operations
 from meshnode.cli.output import print_warnings
@@ -25,8 +23,6 @@ if TYPE_CHECKING:
     from meshnode.control.client import ControlClient
     from meshnode.node.read_only import ReadOnlyNode
 
-N = TypeVar("N")
-T = TypeVar("T")
 
 UNREACHABLE_NOTE = "Connections are unknown and commands cannot write: the application does not pass `control=True`."
 
@@ -69,21 +65,21 @@ def unreachable_note(options: argparse.Namespace) -> str:
     return UNREACHABLE_NOTE if unreachable_node(Home(home_path(options), Config()).lock_path) else ""
 
 
-def run(work: Coroutine[Any, Any, T]) -> T:
+def run[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a command's coroutine, sending logged warnings to standard error."""
     with _warnings_on_stderr():
         return asyncio.run(work)
 
 
-def read(options: argparse.Namespace, call: Callable[[Operations], Awaitable[T]], *, with_engine: bool = False) -> T:
+def read[T](options: argparse.Namespace, call: Callable[[Operations], Awaitable[T]], *, with_engine: bool = False) -> T:
     return run_with(open_for_reading(options, with_engine=with_engine), call)
 
 
-def write(options: argparse.Namespace, command: str, call: Callable[[Operations], Awaitable[T]]) -> T:
+def write[T](options: argparse.Namespace, command: str, call: Callable[[Operations], Awaitable[T]]) -> T:
     return run_with(open_for_writing(options, command), call)
 
 
-def run_with(opening: AbstractAsyncContextManager[N], call: Callable[[N], Awaitable[T]]) -> T:
+def run_with[N, T](opening: AbstractAsyncContextManager[N], call: Callable[[N], Awaitable[T]]) -> T:
     async def work() -> T:
         async with opening as node:
             return await call(node)
@@ -91,7 +87,7 @@ def run_with(opening: AbstractAsyncContextManager[N], call: Callable[[N], Awaita
     return run(work())
 
 
-async def cancel_on_signal(work: Coroutine[Any, Any, T]) -> T:
+async def cancel_on_signal[T](work: Coroutine[Any, Any, T]) -> T:
     """Cancel `work` on SIGTERM or SIGHUP, so that it stops the node processes that it started."""
     task = asyncio.ensure_future(work)
     for name in ("SIGTERM", "SIGHUP"):

@@ -1,7 +1,5 @@
 """Desktop notifications of `meshnode up`, through the platform's own command. The text is never part of a script."""
 
-from __future__ import annotations
-
 import asyncio
 import html
 import json

@@ -1,7 +1,5 @@
 """Rate-limited logging to standard error, with one line of text or JSON per event."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -3,8 +3,6 @@
 The exit codes are listed in `help/reference.py`.
 """
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import gc

@@ -1,11 +1,9 @@
 """Prints results as tables or JSON, escaping control characters so that peers cannot manipulate the terminal."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from meshnode.api.json_values import to_json, to_json_builtins
 from meshnode.cli.arguments import NODE_OPTION
@@ -18,7 +16,6 @@ _CONTROLS = "\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff" 
 _UNSAFE = re.compile(f"[\x00-\x1f{_CONTROLS}]")
 _JSON_UNSAFE = re.compile(f"[{_CONTROLS}]")  # json.dumps escapes C0 itself
 Row = Mapping[str, Any]
-T = TypeVar("T")
 
 
 def message(text: str) -> str:
@@ -59,7 +56,7 @@ def print_result(value: Any, output: str | None, text: str, *, has_values: bool 
     print(json_line(value) if output in ("json", "jsonl") else shown)
 
 
-def print_with(print_text: Callable[[T], None], value: T, output: str | None) -> None:
+def print_with[T](print_text: Callable[[T], None], value: T, output: str | None) -> None:
     """Print a result as JSON if that was asked for, and otherwise with `print_text`."""
     if output in ("json", "jsonl"):
         print(json_line(value))

@@ -1,7 +1,5 @@
 """Reads the passphrases of the device's keys and of a recovery key, from a file descriptor or a hidden prompt."""
 
-from __future__ import annotations
-
 import argparse
 import getpass
 import signal
@@ -80,7 +78,7 @@ def prompt_hidden(question: str) -> str | None:
         warnings.simplefilter("error", getpass.GetPassWarning)  # getpass warns when it would echo
         try:
             return getpass.getpass(question)
-        except (getpass.GetPassWarning, EOFError, OSError):
+        except getpass.GetPassWarning, EOFError, OSError:
             return None
 
 

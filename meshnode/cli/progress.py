@@ -1,7 +1,5 @@
 """Progress bars and status lines for long commands, shown only on a terminal."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ An asynchronous prompt reads the raw descriptor on a daemon thread. If the quest
 exit without waiting for Enter.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os
@@ -71,7 +69,7 @@ async def ask_async(question: str) -> bool | None:
 def _read_line() -> bytes:
     try:
         return read_line(sys.stdin.fileno(), _LINE_BYTES)
-    except (OSError, ValueError):  # there is no standard input
+    except OSError, ValueError:  # there is no standard input
         return b""
 
 

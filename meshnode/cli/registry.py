@@ -4,8 +4,6 @@ To add a command, list it here twice, give it an example in `help/reference.py`,
 `run_NAME(options)` with the decorators of `arguments.py`.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

@@ -4,8 +4,6 @@ Cells wrap only at spaces, so that ids and times can be read and copied; rich's 
 still does not fit is printed as records: one block per row, with one line per column.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 from typing import Final

@@ -1,12 +1,10 @@
 """Deterministic CBOR for the profile's data model, enforced by re-encoding and comparing (protocol §2, SSP/1 §2)."""
 
-from __future__ import annotations
-
 import math
 import mmap
 from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache, partial
-from typing import Any, Final, NoReturn, TypeAlias
+from typing import Any, Final, NoReturn
 
 import cbor2
 
@@ -14,7 +12,7 @@ from meshnode.errors import CodecError
 from meshnode.limits import CBOR_DEPTH
 
 # A list or dict of values; Any stands for the recursion, which type checkers cannot follow through `list`.
-Value: TypeAlias = "bool | int | float | str | bytes | list[Any] | dict[Any, Any] | None"
+type Value = bool | int | float | str | bytes | list[Any] | dict[Any, Any] | None
 
 _UNSIGNED_END: Final = 2**64
 _MAX_ERROR_CHARACTERS: Final = 120  # cbor2's error messages may quote a key of any size, so they are cut to this length

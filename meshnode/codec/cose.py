@@ -5,8 +5,6 @@ deterministic CBOR. Only the payload length varies, so a message can be split by
 runs before the signature is verified.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Final

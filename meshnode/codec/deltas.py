@@ -1,7 +1,5 @@
 """Binary deltas. A delta is a zstd frame with a checksum, whose dictionary is a similar byte string, its *source*."""
 
-from __future__ import annotations
-
 import zstandard
 
 

@@ -1,7 +1,5 @@
 """BLAKE3 hashing for ids, digests and derived keys (SSP/1 §3, protocol §3, §8, §10)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from blake3 import blake3

@@ -3,8 +3,6 @@
 Keys are stored as COSE_Key (RFC 9052 §7). pycose is slow to load, so it is imported only to write one.
 """
 
-from __future__ import annotations
-
 import re
 
 import nacl.bindings

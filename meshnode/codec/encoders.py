@@ -3,8 +3,6 @@
 Its own `encode` crashes the process if there is no memory for the result. `encode_into` raises MemoryError instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Literal
 

@@ -4,8 +4,6 @@ The format is a magic prefix (`mark`), the salt, then 64 KiB chunks encrypted wi
 nonce is the chunk number plus a final-chunk flag, so a truncated, extended or reordered stream fails to decrypt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 import nacl.bindings

@@ -1,7 +1,5 @@
 """Length-prefixed frames on a stream: four bytes, big-endian, then that many bytes of CBOR (protocol §7)."""
 
-from __future__ import annotations
-
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import FRAME_BYTES
 

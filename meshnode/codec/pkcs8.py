@@ -8,8 +8,6 @@ CBC has no integrity check, so a damaged file could decrypt to a different, vali
 which other readers ignore, holds a CRC-32 of the DER. It is optional, because older files lack it.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from typing import TYPE_CHECKING

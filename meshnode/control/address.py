@@ -1,7 +1,5 @@
 """Locates a running node's control API and dashboard."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -81,5 +79,5 @@ def _port_address(home: Home) -> ControlAddress | None:
         with home.token_path.open("rb") as file:
             raw = json.loads(file.read(_TOKEN_FILE_BYTES))
         return ControlAddress(port=int(raw["port"]), token=str(raw["token"]))
-    except (OSError, ValueError, TypeError, KeyError):
+    except OSError, ValueError, TypeError, KeyError:
         return None

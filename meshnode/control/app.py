@@ -1,7 +1,5 @@
 """The ASGI application that serves the control API."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

@@ -1,7 +1,5 @@
 """The client for a node that runs in another process. It uses h11 on asyncio streams, so that it can be cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os
@@ -11,7 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import h11
 
@@ -30,8 +28,6 @@ from meshnode.errors import BusyError, TransportError, UsageError
 from meshnode.home.directory import Home
 from meshnode.home.lock import busy_text
 from meshnode.util.paths import absolute_as_written, paths_of
-
-T = TypeVar("T")
 
 PING_S = 10.0  # a node that takes longer is reported as unresponsive
 
@@ -188,7 +184,7 @@ async def _send(exchange: Exchange, route: Route, body: bytes) -> None:
         raise decode_error(_decode(await exchange.body(), requests.Failure))
 
 
-def _decode(body: bytes, kind: type[T]) -> T:
+def _decode[T](body: bytes, kind: type[T]) -> T:
     try:
         return from_json_builtins(parse_json(body), kind)
     except UsageError as error:

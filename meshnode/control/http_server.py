@@ -4,8 +4,6 @@
 and let silent connections use up the file descriptors that peers and the database need.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -3,14 +3,12 @@
 Only the owner can use the socket. The limits keep a faulty client from exhausting memory or blocking the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, Final, TypeVar, get_origin
+from typing import Any, Final, get_origin
 
 import msgspec
 from starlette.requests import Request
@@ -24,8 +22,6 @@ BODIES_BYTES: Final = 2 * BODY_BYTES  # total size of the bodies of concurrent r
 BODY_S: Final = 60.0  # timeout for receiving a body
 _JSON: Final = "application/json"
 
-A = TypeVar("A", bound=Arguments)
-
 
 class BodyBudget:
     """Reads requests, and limits the total size of their bodies in memory."""
@@ -34,14 +30,14 @@ class BodyBudget:
         self._taken: Counter[int] = Counter()  # bytes, by the id of each open request
 
     @asynccontextmanager
-    async def arguments(self, request: Request, kind: type[A]) -> AsyncIterator[A]:
+    async def arguments[A: Arguments](self, request: Request, kind: type[A]) -> AsyncIterator[A]:
         """Yield a request's arguments. Its body counts against the budget until the block ends."""
         try:
             yield await self._read(request, kind)
         finally:
             del self._taken[id(request)]
 
-    async def _read(self, request: Request, kind: type[A]) -> A:
+    async def _read[A: Arguments](self, request: Request, kind: type[A]) -> A:
         if request.method == "GET":
             return _parse_query(request, kind)
         if request.url.query:
@@ -112,7 +108,7 @@ def _check_surrogates(raw: Any) -> None:
             _check_surrogates(value)
 
 
-def _parse_query(request: Request, kind: type[A]) -> A:
+def _parse_query[A: Arguments](request: Request, kind: type[A]) -> A:
     """Convert the query string to the struct `kind`. Only a list parameter may be repeated."""
     list_names = {each.encode_name for each in msgspec.structs.fields(kind) if get_origin(each.type) is list}
     raw: dict[str, Any] = {}

@@ -4,14 +4,12 @@ Request structs are derived from the operations' signatures. An error has the sa
 never a traceback.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, reduce
 from operator import or_
 from types import GenericAlias, UnionType
-from typing import Annotated, Any, Final, TypeAlias, cast, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -37,8 +35,8 @@ API = "/v1"
 BODY_BYTES = 64 * 1024 * 1024  # per request; guards against a faulty program of the same user
 WAIT_SLICE_S = 5.0  # longest wait in one request, which bounds the time spent on a client that has disconnected
 
-_Int64: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
-_FileName: TypeAlias = Annotated[str, msgspec.Meta(pattern=r"^[^\u0000]+$", max_length=4096)]
+_Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
+_FileName = Annotated[str, msgspec.Meta(pattern=r"^[^\u0000]+$", max_length=4096)]
 
 _FIELD_TYPES: Final[Mapping[str, Any]] = {
     "file": _FileName,

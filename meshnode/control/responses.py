@@ -1,11 +1,9 @@
 """Control API responses: JSON, JSON Lines, and errors, which are always JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from starlette.responses import Response, StreamingResponse
 
@@ -20,8 +18,6 @@ STOPPED: Final = "the node was stopped during the request"
 INTERNAL: Final = "internal error; see the node's log for details"
 JSON_TYPE: Final = "application/json"
 LINES_TYPE: Final = "application/jsonl"
-
-T = TypeVar("T")
 
 
 def json_response(value: Any) -> Response:
@@ -39,7 +35,7 @@ def error_response(error: Exception) -> Response:
     return Response(_line(encode_error(public)), http_status(type(public)), media_type=JSON_TYPE)
 
 
-async def unless_stopped(operation: Coroutine[Any, Any, T], stopping: asyncio.Event) -> T:
+async def unless_stopped[T](operation: Coroutine[Any, Any, T], stopping: asyncio.Event) -> T:
     """Await a long operation. If the node stops first, cancel it and raise TransportError."""
     async with racing(stopping.wait(), operation) as (_, answer):
         if not answer.done():

@@ -1,7 +1,5 @@
 """The state that `meshnode up` shares with its dashboard, and keeps while it restarts the node."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any

@@ -3,8 +3,6 @@
 # `@operation` supplies the method bodies.
 # mypy: disable-error-code="empty-body"
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from functools import cached_property

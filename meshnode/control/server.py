@@ -1,7 +1,5 @@
 """Serves the control API on a Unix socket of mode 0600, or else on loopback TCP with a token."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -135,7 +133,7 @@ class ControlServer:
             async with asyncio.timeout(ANSWER_S):
                 # A Unix socket that accepts a connection always has a live server.
                 is_running = address.path is not None or await exchange.ask(PING.path, b"") == 200
-        except (MeshError, TimeoutError):
+        except MeshError, TimeoutError:
             is_running = False
         finally:
             await exchange.close()
@@ -261,6 +259,6 @@ class DashboardPort:
 def _read_port(path: Path) -> int:
     try:
         port = int(path.read_text(encoding="ascii"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
     return port if 0 < port < 1 << 16 else 0

@@ -1,7 +1,5 @@
 """The default home, and the separate home of each application. Shell completion needs this to import quickly."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

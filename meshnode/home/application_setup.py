@@ -3,18 +3,16 @@
 It is registered for the whole process, by the file's path, so that no code can open the file without it.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from meshnode.errors import StoreError
 from meshnode.model.problems import Problem
 
-Setup: TypeAlias = Callable[[sqlite3.Connection], object]
+type Setup = Callable[[sqlite3.Connection], object]
 
 # The node's statements depend on these settings. Others, such as `recursive_triggers`, stay as the function sets them.
 _PRAGMAS: Final = (
@@ -29,7 +27,7 @@ _PRAGMAS: Final = (
     "synchronous",
     "wal_autocheckpoint",
 )
-_ATTRIBUTES: Final = ("row_factory", "text_factory", "isolation_level", "autocommit")  # the last is from Python 3.12
+_ATTRIBUTES: Final = ("row_factory", "text_factory", "isolation_level", "autocommit")  # sqlcipher3 lacks the last
 _SHARED_MODES: Final = {"journal_mode": "wal", "locking_mode": "normal"}
 
 _by_path: dict[str, Setup] = {}

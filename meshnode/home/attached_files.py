@@ -3,8 +3,6 @@
 Each has a file with its path, so that applications need no lock to add theirs.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """The node's settings, with their descriptions and validation."""
 
-from __future__ import annotations
-
 import difflib
 import ipaddress
 import os

@@ -1,7 +1,5 @@
 """Decoding of a settings file. It has no heavy imports, because shell completion uses it."""
 
-from __future__ import annotations
-
 import codecs
 
 

@@ -1,7 +1,5 @@
 """Reading `config.toml`, and updating it atomically without overwriting concurrent edits."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable, Mapping

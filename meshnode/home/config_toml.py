@@ -3,8 +3,6 @@
 Every command reads the settings, so reading uses tomllib. tomlkit is slower to import and is loaded only for writing.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping
@@ -128,7 +126,7 @@ def _parsed_list(text: str) -> Any:
     """Parse a list as JSON or else as TOML. Other text is returned as it is, for validation to reject."""
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     try:
         return load_toml(f"value = {text}")["value"]

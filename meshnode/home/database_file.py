@@ -4,8 +4,6 @@ The key is derived from the site key, so that one secret opens the database and 
 from the file itself.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from contextlib import closing

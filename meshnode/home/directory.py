@@ -4,8 +4,6 @@ Only the database may be elsewhere. The file `unfinished` exists during initiali
 can be repeated. A home without that marker is never initialized over its contents.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import socket
@@ -215,7 +213,7 @@ class Home:
             return self.config.port
         try:
             return int(self.port_path.read_text(encoding="ascii"))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0  # no port was stored, or its file is unreadable
 
     def write_port(self, port: int) -> None:
@@ -288,9 +286,9 @@ def choose_port(home: Home) -> int:
 
 
 def _exists(path: Path) -> bool:
-    """Return whether a file exists. Raises OSError if that is unknown, which `Path.exists` hides from Python 3.14."""
+    """Return whether a file exists. Raises OSError if that is unknown, which `Path.exists` hides."""
     try:
         path.stat()
-    except (FileNotFoundError, NotADirectoryError, ValueError):
+    except FileNotFoundError, NotADirectoryError, ValueError:
         return False
     return True

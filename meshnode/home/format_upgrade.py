@@ -4,8 +4,6 @@ A read-only command must not migrate the file: an older program may still be usi
 It reads a temporary copy instead, migrated by the same code that will later migrate the file.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

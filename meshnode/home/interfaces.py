@@ -1,7 +1,5 @@
 """The network interfaces and addresses that the settings allow (protocol §11)."""
 
-from __future__ import annotations
-
 import time
 from ipaddress import ip_address
 

@@ -1,7 +1,5 @@
 """Check that iroh can be used, and turn the settings into its options."""
 
-from __future__ import annotations
-
 import re
 from importlib import import_module
 from pathlib import Path

@@ -3,8 +3,6 @@
 An encrypted key may start with a line that names the system keyring entry for its passphrase.
 """
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 from typing import TYPE_CHECKING

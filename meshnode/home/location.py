@@ -4,8 +4,6 @@ SQLite's WAL needs shared memory and working locks, which network file systems d
 database and its WAL at different moments, and gives the site key to a second device.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import subprocess

@@ -3,8 +3,6 @@
 On Windows, filelock locks another byte than the nodes already installed do, so two of them could write to one home.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys
@@ -12,7 +10,6 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -32,8 +29,6 @@ _EMBEDDED_WAIT_S = 0.25  # lets a new holder replace the record that a killed on
 _LOCKS = Path("/proc/locks")
 _HOLDER_BYTES = 4096  # read limit for the lock file
 _WINDOWS_OFFSET = 1 << 30  # the byte locked on Windows, beyond the text so that others can read it
-
-T = TypeVar("T")
 
 
 class Holder(msgspec.Struct, frozen=True):
@@ -113,7 +108,7 @@ def holder_of(path: Path) -> Holder | None:
     try:
         with path.open("rb") as file:
             return msgspec.json.decode(file.read(_HOLDER_BYTES), type=Holder)
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return None
 
 
@@ -128,7 +123,7 @@ def live_holder(path: Path) -> Holder | None:
     try:
         locks = _LOCKS.read_text(encoding="ascii").splitlines()
         return holder if locks_file(locks, holder.pid, path.stat().st_ino) else None
-    except (OSError, UnicodeDecodeError):  # only Linux lists its locks
+    except OSError, UnicodeDecodeError:  # only Linux lists its locks
         return holder if _is_alive(holder.pid) else None
 
 
@@ -149,12 +144,12 @@ def _is_alive(pid: int) -> bool:
         os.kill(pid, 0)
     except PermissionError:
         return True  # it belongs to another user
-    except (ProcessLookupError, OverflowError):
+    except ProcessLookupError, OverflowError:
         return False
     return True
 
 
-async def acquire_lock_or(
+async def acquire_lock_or[T](
     path: Path,
     command: str,
     instead: Callable[[], Awaitable[T | None]] | None,

@@ -1,7 +1,5 @@
 """The manifest as a file in the home, encrypted and authenticated under a key derived from the site key."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Final
@@ -31,7 +29,7 @@ class ManifestFile(msgspec.Struct, frozen=True):
         try:
             with open_file(self.path) as file:
                 return msgspec.msgpack.decode(_box(key).decrypt(file.read()), type=Manifest)
-        except (OSError, CryptoError, msgspec.DecodeError):
+        except OSError, CryptoError, msgspec.DecodeError:
             return None
 
     def save(self, key: SiteKey, manifest: Manifest) -> None:

@@ -4,8 +4,6 @@ The file `merging` names the old mesh while the database may or may not have swi
 abandons the rest, so a crash leaves the device wholly in one mesh.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path

@@ -4,8 +4,6 @@ It is on disk before the export file gets its final name. After a crash between 
 the device has not moved, and the next start removes both that file and the marker.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec
@@ -66,7 +64,7 @@ def _read(home: Home) -> MoveMarker | None:
         return msgspec.json.decode(home.moved_path.read_bytes(), type=MoveMarker)
     except FileNotFoundError:
         return None
-    except (OSError, msgspec.MsgspecError):  # an unreadable marker still blocks the home
+    except OSError, msgspec.MsgspecError:  # an unreadable marker still blocks the home
         return MoveMarker(file="a file", draft="", day="")
 
 

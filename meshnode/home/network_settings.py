@@ -1,9 +1,7 @@
 """The identity and settings that a node uses on the network."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -14,7 +12,7 @@ from meshnode.net.host.addresses import Address
 
 SOFTWARE: Final = f"meshnode/{__version__}"
 
-DialFilter: TypeAlias = Callable[[Address], bool]
+type DialFilter = Callable[[Address], bool]
 """Returns whether an address may be dialed. `meshnode.testing` uses this to partition a mesh."""
 
 

@@ -1,7 +1,5 @@
 """A file that a user asked for: mode 0600, and either complete and on disk or absent."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

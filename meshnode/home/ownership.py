@@ -1,7 +1,5 @@
 """Whose file is at a database's path. A setting or a backup can name any file, so a path alone proves nothing."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from enum import Enum
 from pathlib import Path

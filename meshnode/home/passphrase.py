@@ -3,8 +3,6 @@
 It never appears in a command line, setting, log, error or file.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

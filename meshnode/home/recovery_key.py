@@ -3,8 +3,6 @@
 The words are meaningless. They alternate consonants and vowels to be pronounceable in most languages.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from meshnode.codec.digest import blake3_256

@@ -1,7 +1,5 @@
 """The temporary copy of a pipe. Its key exists only in memory, so a copy that is left behind cannot be read."""
 
-from __future__ import annotations
-
 import io
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Lazy import of the optional `sqlcipher3` package."""
 
-from __future__ import annotations
-
 import importlib
 from types import ModuleType
 

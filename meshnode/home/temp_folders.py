@@ -1,7 +1,5 @@
 """Private temporary folders. One left by a killed process is removed when the next is created beside it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -7,8 +7,6 @@ define or write them.
 
 # ruff: noqa: S608  # all SQL here is built from constants
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Final

@@ -1,11 +1,9 @@
 """The replicated tables, and conversion between snapshots and their rows."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -13,15 +11,13 @@ from meshnode import RowError, UsageError
 from meshnode.codec.encoders import json_encoder
 from meshnode.memory.snapshots import GROUND_TRUTH_PREFIX, MEMORY_PREFIX, GroundTruth, Memory, Snapshot
 
-S = TypeVar("S", bound=Snapshot, covariant=True)
-
 ORIGIN: Final = "meshnode_origin"  # the node accepts a row only from the site that this key column names
 KEY: Final = {"content_id": "TEXT", ORIGIN: "TEXT"}
 _JSON_COLUMNS: Final = ("source_weights", "evidence")
 
 
 @dataclass(frozen=True)
-class SnapshotTable(Generic[S]):
+class SnapshotTable[S: Snapshot]:
     name: str
     kind: type[S]
     columns: Mapping[str, str]

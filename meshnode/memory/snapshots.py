@@ -1,13 +1,11 @@
 """The two kinds of snapshot and their content IDs. A snapshot has no local IDs, and no field for anything private."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
 from functools import partial
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 from msgspec import Meta
 
@@ -15,11 +13,11 @@ MEMORY_PREFIX: Final = "memory:"
 GROUND_TRUTH_PREFIX: Final = "ground-truth:"
 EVIDENCE_IDS: Final = 10_000  # per ground truth
 
-Text: TypeAlias = Annotated[str, Meta(min_length=1)]
-Time: TypeAlias = Annotated[datetime, Meta(tz=True)]
-Count: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
-Number: TypeAlias = Annotated[float, Meta(ge=-1e308, le=1e308)]  # excludes NaN and the infinities
-MemoryId: TypeAlias = Annotated[str, Meta(pattern=rf"\A{MEMORY_PREFIX}[0-9a-f]{{64}}\Z")]
+type Text = Annotated[str, Meta(min_length=1)]
+type Time = Annotated[datetime, Meta(tz=True)]
+type Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+type Number = Annotated[float, Meta(ge=-1e308, le=1e308)]  # excludes NaN and the infinities
+type MemoryId = Annotated[str, Meta(pattern=rf"\A{MEMORY_PREFIX}[0-9a-f]{{64}}\Z")]
 
 _now: Final = partial(datetime.now, UTC)
 
@@ -74,7 +72,7 @@ class GroundTruth:
         return ground_truth_id(self.statement)
 
 
-Snapshot: TypeAlias = Memory | GroundTruth
+Snapshot = Memory | GroundTruth
 
 
 def memory_id(text: str) -> str:

@@ -1,12 +1,10 @@
 """`MemoryStore`: reading and writing snapshots through a node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import Any, Final, Generic, Self
+from typing import Any, Final, Self
 
 from meshnode import ForgetReport, Node, NotFoundError, UsageError
 from meshnode.memory import local_tables
@@ -16,7 +14,6 @@ from meshnode.memory.rows import (
     MEMORIES,
     ORIGIN,
     TABLES,
-    S,
     SnapshotTable,
     table_of,
     with_namespaced_sources,
@@ -27,7 +24,7 @@ _PAGE_ROWS: Final = 256
 
 
 @dataclass(frozen=True)
-class Stored(Generic[S]):
+class Stored[S: Snapshot]:
     """One origin's version of some content, as this device stores it."""
 
     local_id: int  # meaningful only on this device, where it never changes
@@ -164,7 +161,7 @@ class MemoryStore:
             raise NotFoundError(f"this device has no memory {content_id:.80}: put() a version of its own first")
         return found.snapshot
 
-    async def _read(
+    async def _read[S: Snapshot](
         self, table: SnapshotTable[S], *, tiers: Sequence[Tier] = tuple(Tier), content_id: str | None = None
     ) -> AsyncIterator[Stored[S]]:
         """Yield the valid snapshots in order of local ID, reading them in pages. `tiers` applies only to memories."""
@@ -181,7 +178,7 @@ class MemoryStore:
                 return
             params["after"] = rows[-1]["id"]
 
-    def _stored(self, table: SnapshotTable[S], row: Mapping[str, Any]) -> Stored[S] | None:
+    def _stored[S: Snapshot](self, table: SnapshotTable[S], row: Mapping[str, Any]) -> Stored[S] | None:
         try:
             snapshot: Any = table.decode(row["content_id"], row)
         except ValueError:

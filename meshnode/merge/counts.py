@@ -12,8 +12,6 @@ A change is any write of the cell but these, which give the same result however 
 - a write-back.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Container, Sequence
 from decimal import Decimal, localcontext

@@ -22,14 +22,11 @@ Only kept events supersede others, so any number of redundant events can be omit
 kept events stay: if one is purged later (protocol §9), the events that it superseded do not come back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import TypeAlias
 
 from meshnode.model.event import Cell
 
-Acceptance: TypeAlias = Callable[[Cell], int]
+type Acceptance = Callable[[Cell], int]
 """Maps a value to a bitmask of the column types that accept it."""
 
 

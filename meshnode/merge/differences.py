@@ -1,7 +1,5 @@
 """Find how one sequence of lines or words was edited into another, at a bounded cost."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from difflib import Match, SequenceMatcher
 from itertools import accumulate

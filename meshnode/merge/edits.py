@@ -13,8 +13,6 @@ Any other write, such as an insert or a migration, sets a value rather than chan
 unless both sides have set the same value, and that is not a sum which may hold an increment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple

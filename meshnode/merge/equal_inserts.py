@@ -7,8 +7,6 @@ A device ends the conflict by writing the edit's value again, as a write-back. T
 been replaced meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import NamedTuple
 

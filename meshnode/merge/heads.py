@@ -22,8 +22,6 @@ agree, whatever it has compacted. A write without ancestry counts as including a
 a loser; `engine/conflicts/without_ancestry.py` stores its conflicts instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping
 from enum import Enum, auto
 from itertools import islice

@@ -5,8 +5,6 @@ that names the writes which it undoes. It merges with concurrent edits like any 
 already is not undone again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Three-way merges of JSON text: an array as a set, and an object by member."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Hashable
 from decimal import Decimal
@@ -48,7 +46,7 @@ def changes_number(before: str, after: str) -> bool:
     """Return whether both texts are JSON, and a number has changed from one to the other."""
     try:
         return _changes_number(_parse_untrusted(before), _parse_untrusted(after))
-    except (UnmergeableError, ValueError, ArithmeticError, RecursionError):
+    except UnmergeableError, ValueError, ArithmeticError, RecursionError:
         return False
 
 
@@ -58,7 +56,7 @@ def _changes_number(old: Any, new: Any) -> bool:
         members = old if isinstance(old, dict) else {}
         return any(_changes_number(members.get(name), each) for name, each in new.items())
     if isinstance(new, list):
-        return isinstance(old, list) and any(map(_changes_number, old, new))
+        return isinstance(old, list) and any(map(_changes_number, old, new, strict=False))
     return isinstance(new, _Number) and new != (old if isinstance(old, _Number) else _Number("0"))
 
 

@@ -5,8 +5,6 @@ tombstone alone defeats late writes below it. A row therefore exists exactly if 
 Columns ranked above a delete keep their ranks, so resurrecting a row needs no rebuild from the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 

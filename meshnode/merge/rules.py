@@ -1,7 +1,5 @@
 """The rules by which a column may merge concurrent edits. Releases need not agree on their results."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from enum import Enum
 from fractions import Fraction

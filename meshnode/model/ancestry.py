@@ -7,14 +7,12 @@ Most events include just their author's earlier writes. That is the default and 
 *periods* in which its events have ancestry. Any claim but the default travels in one extra cell.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache, reduce
 from operator import or_
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -28,7 +26,7 @@ from meshnode.model.schema_records import Published, VersionChange
 NODE_FILE: Final = -1
 """The file number of the version changes that announce periods. No adopted file has it."""
 
-Reading: TypeAlias = int
+type Reading = int
 """An HLC reading as one number."""
 
 _AUTHOR_BYTES: Final = 8  # of the site id; a forged collision could do no more than resolving a conflict can
@@ -43,11 +41,11 @@ _UINT: Final = rb"[\x00-\x17]|\x18.|\x19..|\x1a.{4}|\x1b.{8}"
 _SIMPLE: Final = re.compile(
     rb"(\x00\x81\x83\xf6\x82(?:%b){2}\x81\x82\x48.{8}\x82\x82(?:%b){2})\x82(%b)(%b)" % ((_UINT,) * 4), re.DOTALL
 )
-_Unsigned: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
-_Clock: TypeAlias = tuple[_Unsigned, _Unsigned]
-_Author: TypeAlias = Annotated[bytes, msgspec.Meta(min_length=_AUTHOR_BYTES, max_length=_AUTHOR_BYTES)]
-_Bounds: TypeAlias = list[tuple[_Author, list[_Clock]]]
-_Parents: TypeAlias = tuple[Annotated[bytes, msgspec.Meta(min_length=CLOCK_BYTES, max_length=CLOCK_BYTES)], ...]
+type _Unsigned = Annotated[int, msgspec.Meta(ge=0)]
+type _Clock = tuple[_Unsigned, _Unsigned]
+type _Author = Annotated[bytes, msgspec.Meta(min_length=_AUTHOR_BYTES, max_length=_AUTHOR_BYTES)]
+type _Bounds = list[tuple[_Author, list[_Clock]]]
+type _Parents = tuple[Annotated[bytes, msgspec.Meta(min_length=CLOCK_BYTES, max_length=CLOCK_BYTES)], ...]
 
 PREVIOUS_WRITE: Final = bytes(CLOCK_BYTES)
 """Stands for a parent in the same transaction, which has no clock yet."""
@@ -197,7 +195,7 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
         )
 
 
-Claims: TypeAlias = Mapping[str | None, Claim]
+type Claims = Mapping[str | None, Claim]
 """An event's claims by column. The one under None is always present, and holds for its other columns."""
 
 _NO_CLAIMS: Final[Claims] = {None: Claim(reading(Hlc(U64_MAX, U64_MAX)))}
@@ -307,7 +305,7 @@ def _decode(cell: bytes) -> Claims:
                 claim = Claim(claim.own_after, others, parents, False, each.is_deliberate, _checked_ranges(undoes))
             for column in (None,) if each.columns is None else each.columns:
                 claims[column] = claim
-    except (CodecError, msgspec.ValidationError):
+    except CodecError, msgspec.ValidationError:
         return _NO_CLAIMS
     return claims
 
@@ -320,7 +318,7 @@ def named_untrusted(cell: bytes, sites: Collection[bytes]) -> list[bytes]:
     try:
         groups = _groups(cell) if len(cell) <= ANCESTRY_BYTES else []
         return [clock for each in groups for clock in _checked_ranges(each.others).last_clocks(sites)]
-    except (CodecError, msgspec.ValidationError):
+    except CodecError, msgspec.ValidationError:
         return []
 
 
@@ -328,7 +326,7 @@ def names_write_untrusted(cell: bytes) -> bool:
     """Return whether a cell names any write, even one that its event only follows."""
     try:
         return len(cell) <= ANCESTRY_BYTES and any(each.others for each in _groups(cell))
-    except (CodecError, msgspec.ValidationError):
+    except CodecError, msgspec.ValidationError:
         return False
 
 

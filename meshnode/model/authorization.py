@@ -3,10 +3,8 @@
 A record's *subject* is the site that it is about. `membership.py` explains paths and seniority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from meshnode.errors import UsageError
 from meshnode.model.formatting import quoted
@@ -14,8 +12,8 @@ from meshnode.model.membership import Member, Membership
 from meshnode.model.record import AUTHORITY, ROLES, Retirement, Role, Vouch
 from meshnode.model.site import short_text, site_id_of
 
-RecordBody: TypeAlias = Vouch | Role | Retirement
-_Label: TypeAlias = Callable[[bytes], str]  # names a site in a message
+type RecordBody = Vouch | Role | Retirement
+type _Label = Callable[[bytes], str]  # names a site in a message
 
 RETIRED_HERE: Final = (
     "this device was retired from the mesh; rejoin as a new device with `meshnode join --merge INVITE` (`node.join`), "

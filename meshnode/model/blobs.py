@@ -1,7 +1,5 @@
 """Content addresses, and the two kinds of cell that refer to content: large values and attachments (protocol §24)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -12,8 +12,6 @@ in bundles, and a node that does not know it sees an ordinary clock. From the hi
 That is 53 bits, which JSON readers keep exactly.
 """
 
-from __future__ import annotations
-
 import zlib
 from functools import lru_cache
 from typing import Final, NamedTuple

@@ -1,16 +1,14 @@
 """How collations compare texts: SQLite's own, an application's, and the built-in stand-ins for those."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from enum import StrEnum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 BUILT_IN: Final = ("BINARY", "NOCASE", "RTRIM")
 
-Compare: TypeAlias = Callable[[str, str], int]
+type Compare = Callable[[str, str], int]
 
 
 _ASCII_LOWER: Final = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}

@@ -4,12 +4,10 @@ SSP/1 resolves them by last-writer-wins. The conflict store records that neither
 (protocol §5.9, §27).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -35,7 +33,7 @@ UNCHECKED_ROW: Final = "in doubt: the totals that depend on this row could not b
 
 _DIRECTLY_COMPARABLE: Final = (type(None), bool, int, str, bytes)
 
-WrittenValue: TypeAlias = "Cell | dict[str, Cell]"
+type WrittenValue = Cell | dict[str, Cell]
 """A cell's value. In a write/delete conflict, the written columns, or None for the delete."""
 
 

@@ -3,14 +3,12 @@
 Each object has one writing thread. Readers on other threads see valid numbers, but not an atomic snapshot.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from itertools import accumulate
-from typing import Final, TypeAlias
+from typing import Final
 
-Labels: TypeAlias = tuple[str, ...]
+type Labels = tuple[str, ...]
 
 OTHER: Final = "other"
 SERIES: Final = 256  # label combinations per counter; further ones are counted under OTHER

@@ -1,7 +1,5 @@
 """The arguments of `node.database`, as they are stored with the file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import Struct

@@ -5,12 +5,10 @@ the payload again and comparing. Local and received events thus pass the same ch
 payload is parsed only after its signature has been verified.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -36,9 +34,9 @@ UPSERT: Final = "upsert"
 DELETE: Final = "delete"
 ANCESTRY_CELL: Final = ":meshnode-seen"
 
-Scalar: TypeAlias = "bool | int | float | str | bytes | None"
-Cell: TypeAlias = "Scalar | LargeValue"
-KeyValue: TypeAlias = "int | str | bytes"
+type Scalar = bool | int | float | str | bytes | None
+type Cell = Scalar | LargeValue
+type KeyValue = int | str | bytes
 
 # The payload's fields in deterministic CBOR order.
 _FIELDS: Final = (

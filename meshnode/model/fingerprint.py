@@ -17,8 +17,6 @@ Two databases are *forked* if each has a table and a migration that the other la
 large one by chance, so the fourth line needs ten shared columns, or a fifth of the larger's.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Collection, Iterable, Mapping

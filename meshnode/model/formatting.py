@@ -1,7 +1,5 @@
 """Format keys, clocks and numbers consistently for messages, notices and tables."""
 
-from __future__ import annotations
-
 import difflib
 import json
 import re

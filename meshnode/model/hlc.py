@@ -1,10 +1,8 @@
 """The hybrid logical clock (HLC) and the sort keys built from it (SSP/1 §5, protocol §1, §4)."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from meshnode.errors import ClockExhaustedError
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
@@ -15,7 +13,7 @@ RANK_BYTES: Final = 64  # clock, event id
 _PAIR: Final = struct.Struct(">QQ")
 _CLOCK: Final = struct.Struct(">QQ16s")
 
-Rank: TypeAlias = bytes
+type Rank = bytes
 
 
 class Hlc(NamedTuple):
@@ -25,7 +23,7 @@ class Hlc(NamedTuple):
     logical: int
 
 
-Span: TypeAlias = tuple[Hlc, Hlc]
+type Span = tuple[Hlc, Hlc]
 """A device's clock before and after it signed some events."""
 
 ZERO: Final = Hlc(0, 0)

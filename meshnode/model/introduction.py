@@ -1,7 +1,5 @@
 """Select and verify the records that prove membership, for introductions and pairing (protocol §7, §10)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from meshnode.codec.cose import Envelope, check_envelope

@@ -1,7 +1,5 @@
 """A device's iroh identity, the hints by which others reach it, and its signed record of both (protocol §7.7, §23)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

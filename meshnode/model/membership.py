@@ -14,13 +14,11 @@ A retirement lists the records of the retired site that it *honours*. No other c
 cutoff, so a retired authority cannot admit a device by backdating.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Iterable
 from heapq import heappop, heappush
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import msgspec
 
@@ -31,11 +29,11 @@ from meshnode.model.record import AUTHORITY, MEMBER, READER, Record, Retirement,
 from meshnode.model.site import site_id_of
 from meshnode.model.verdict import VOIDED
 
-Step: TypeAlias = tuple[Hlc, bytes]
+type Step = tuple[Hlc, bytes]
 """One promotion in the chain from the founder: the role record's `issued` and id."""
-Path: TypeAlias = tuple[Step, ...]
+type Path = tuple[Step, ...]
 """An authority's seniority. Paths compare lexicographically, and the smallest is the most senior."""
-Span: TypeAlias = tuple[Hlc | None, Hlc | None]
+type Span = tuple[Hlc | None, Hlc | None]
 """An HLC interval that excludes its lower bound and includes its upper bound. None is unbounded."""
 
 

@@ -1,7 +1,5 @@
 """The complete list of notice kinds (protocol §6)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meshnode.errors import CloseCode

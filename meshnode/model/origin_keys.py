@@ -1,14 +1,11 @@
 """Origin keys: rows that only the site named in their key may write (protocol §5.11)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:  # commands import this module at startup
     from meshnode.model.event import Event
 
-V = TypeVar("V")
 
 ORIGIN: Final = "meshnode_origin"
 """The key column that holds the id of the only site that may write the row."""
@@ -24,6 +21,6 @@ def is_forged(event: Event) -> bool:
     return not may_sign(event.site, event.key)
 
 
-def without_origin(key: Mapping[str, V]) -> dict[str, V]:
+def without_origin[V](key: Mapping[str, V]) -> dict[str, V]:
     """Return the part of a key that all origins' versions of a row share."""
     return {name: value for name, value in key.items() if name != ORIGIN}

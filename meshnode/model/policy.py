@@ -3,8 +3,6 @@
 The policy is checked in both directions: before an event is staged or resent, and before a received one is applied.
 """
 
-from __future__ import annotations
-
 import math
 from enum import StrEnum
 from typing import Final

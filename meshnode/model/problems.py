@@ -3,8 +3,6 @@
 A terminal shows `str(problem)`, the dashboard shows `description` and a button, and an application shows `text`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

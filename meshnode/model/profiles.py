@@ -3,12 +3,10 @@
 docs/reference/profiles.md describes each key. The structures are stored and published under these names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from enum import StrEnum
 from functools import cached_property
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
@@ -154,10 +152,7 @@ class ChosenProfile(Struct, frozen=True, omit_defaults=True):
     at_ms: int = 0  # when it was chosen
 
 
-_S = TypeVar("_S", Profile, TableProfile)
-
-
-def overlay(under: _S, over: _S) -> _S:
+def overlay[S: (Profile, TableProfile)](under: S, over: S) -> S:
     """Return `under`, overridden by every setting that differs from its default in `over`."""
     unstated = asdict(type(over)())
     stated = {name: value for name, value in asdict(over).items() if value != unstated[name]}

@@ -1,7 +1,5 @@
 """Progress reports: a member's signed statement of the events and records that it holds (protocol §20)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Final, NamedTuple
 

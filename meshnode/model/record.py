@@ -1,9 +1,7 @@
 """Signed records: membership changes, transport bindings and endpoint attestations (protocol §7, §9, §11)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -92,7 +90,7 @@ class EndpointAttestation(msgspec.Struct, frozen=True):
     issued: int
 
 
-Body: TypeAlias = Vouch | Role | Retirement | Void | TransportBinding | EndpointAttestation
+type Body = Vouch | Role | Retirement | Void | TransportBinding | EndpointAttestation
 
 
 class Record(msgspec.Struct, frozen=True):

@@ -1,7 +1,5 @@
 """Name a row for a person: by a readable column, not by its key."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, Final

@@ -3,13 +3,11 @@
 They describe their signer's tables only. A mesh's view of a table is derived from the statements of all members.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from enum import StrEnum
 from itertools import pairwise
-from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -312,12 +310,10 @@ class HistoryCut(msgspec.Struct, frozen=True):
     name: str | msgspec.UnsetType = msgspec.UNSET  # in the same cut, if the signer has been renamed
 
 
-SchemaBody: TypeAlias = TableDefinition | VersionChange | HistoryCut
-
-B = TypeVar("B", bound=SchemaBody)
+SchemaBody = TableDefinition | VersionChange | HistoryCut
 
 
-class Published(NamedTuple, Generic[B]):
+class Published[B: SchemaBody](NamedTuple):
     """A verified statement and its signer."""
 
     site: bytes

@@ -1,7 +1,5 @@
 """Scopes: patterns that select the tables a peer receives. The last matching pattern wins (protocol §8)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """Site keys, the site ids derived from them, and the public mesh tag (protocol §3)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from meshnode.codec import ed25519

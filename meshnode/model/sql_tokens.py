@@ -1,7 +1,5 @@
 """Split SQL into tokens as SQLite does. All code that reads SQL text uses these tokens, or the patterns for them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple

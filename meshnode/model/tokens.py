@@ -4,12 +4,8 @@ SQLite numbers rows on each device, so two devices can give different rows one i
 therefore has a token, chosen when the row is created. Users see neither the token nor these names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import Final, TypeVar
-
-V = TypeVar("V")
+from typing import Final
 
 _TOKEN: Final = ":meshnode-token"  # noqa: S105  # a name, not a secret
 _PARENT: Final = ":meshnode-parent"
@@ -58,7 +54,7 @@ def is_lost_value(column: str) -> bool:
     return column.endswith(_LOST)
 
 
-def with_lost_values(values: Mapping[str, V]) -> dict[str, V]:
+def with_lost_values[V](values: Mapping[str, V]) -> dict[str, V]:
     """Return the cells with the suffix of `lost_name` removed, so that each has its column's name."""
     return {name.removesuffix(_LOST): value for name, value in values.items()}
 
@@ -78,5 +74,5 @@ def is_internal(column: str) -> bool:
     return column.endswith(_INTERNAL)
 
 
-def without_internal(values: Mapping[str, V]) -> dict[str, V]:
+def without_internal[V](values: Mapping[str, V]) -> dict[str, V]:
     return {name: value for name, value in values.items() if not name.endswith(_INTERNAL)}

@@ -1,7 +1,5 @@
 """The names of the transports, and the form of a relay's URL (protocol §7)."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Why a row or a value of a table that syncs stays on its device."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The outcome of applying an event, and the reason for it (protocol §6)."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A node's enabled transports, which share one authenticator and so one link per member (protocol §7)."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING

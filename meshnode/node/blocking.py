@@ -1,13 +1,11 @@
 """`BlockingNode`: a node on its own thread, for GUI toolkits and plain scripts."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Self, TypeVar, Unpack
+from typing import Self, Unpack
 
 from meshnode.api.views.common import ChangeView, NoticeView
 from meshnode.api.views.conflicts import ConflictView
@@ -282,10 +280,7 @@ class BlockingNode(BlockingTables[Node]):
     # End of generated methods.
 
 
-B = TypeVar("B", bound=BlockingNode)
-
-
-def start_blocking(kind: type[B], node: Node, deliver: Deliver | None) -> B:
+def start_blocking[B: BlockingNode](kind: type[B], node: Node, deliver: Deliver | None) -> B:
     """Start a node on a new thread, which closes it on exit, and return its blocking interface."""
     loop = LoopThread("meshnode-node")
     loop.on_close = node.close

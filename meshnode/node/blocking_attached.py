@@ -1,7 +1,5 @@
 """`BlockingAttached`: an attached app on a thread of its own, for Tk, Qt, wx and plain scripts."""
 
-from __future__ import annotations
-
 import os
 from typing import Self
 

@@ -1,16 +1,14 @@
 """Blocking tables and queries. They read on the caller's own thread where they can."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import chain
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from meshnode.api.views.common import Receipt
 from meshnode.node.callbacks import Subscription
-from meshnode.node.threaded import BlockingIterator, ErrorCallback, N, Threaded
+from meshnode.node.threaded import BlockingIterator, ErrorCallback, Threaded
 from meshnode.store.sqlite.database import Tx
 from meshnode.tables.typed.change import Change
 from meshnode.tables.typed.live_query import live_rows, query_rows, rows_until
@@ -20,15 +18,13 @@ from meshnode.tables.typed.row_types import DICT, RowT
 from meshnode.tables.typed.row_writes import RequestedWrite, check_one_base, no_row_to_edit
 from meshnode.tables.typed.sql_query import Params, SqlQuery
 from meshnode.tables.typed.table import Key, MismatchHandler, Table
+from meshnode.tables.typed.table_access import AccessHost
 from meshnode.tables.typed.where import Where
 from meshnode.util.public_errors import BOUNDARY, public, public_methods
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 
 @public_methods
-class BlockingTables(Threaded[N], Generic[N]):
+class BlockingTables[N: AccessHost](Threaded[N]):
     def table(self, name: str, row: type[RowT] = DICT) -> BlockingTable[RowT]:
         """Return a handle to a table. `row` is a dataclass, msgspec.Struct or pydantic model; the default is dict."""
         return BlockingTable(self, Table(self._node, name, row))
@@ -77,7 +73,7 @@ class BlockingTables(Threaded[N], Generic[N]):
 
 
 @public_methods
-class BlockingTable(Generic[T]):
+class BlockingTable[T]:
     """A replicated table for code without asyncio. See `Table` for arguments and errors."""
 
     def __init__(self, node: Threaded[Any], table: Table[T]) -> None:
@@ -166,7 +162,7 @@ class BlockingTable(Generic[T]):
         """Return the number of rows, or of those that match `where`."""
         return self._read(self._table._pages(where).count, slow=True)
 
-    def _read(self, read: Callable[[Tx, ReadCache], R], *, slow: bool = False) -> R:
+    def _read[R](self, read: Callable[[Tx, ReadCache], R], *, slow: bool = False) -> R:
         table = self._table
         found = _read_directly(self._node, read, (table.schema, table.plain_name))
         return self._node.run(lambda _: table._read(read, slow=slow)) if found is None else found
@@ -205,7 +201,7 @@ class BlockingTable(Generic[T]):
         return f"Blocking{self._table!r}"
 
 
-def _read_directly(
+def _read_directly[T](
     node: Threaded[Any], read: Callable[[Tx, ReadCache], T], table: tuple[str, str] | None = None
 ) -> T | None:
     """Run a read of one table, or of any. Return None, without running it, if it must go through the node's thread.
@@ -226,7 +222,7 @@ def _read_directly(
     return result
 
 
-class BlockingRows(BlockingIterator[T]):
+class BlockingRows[T](BlockingIterator[T]):
     """An iterator over pages of rows that the iterating thread reads. An error ends it."""
 
     def __init__(self, node: Threaded[Any], pages: Iterator[Iterator[T]]) -> None:

@@ -1,7 +1,5 @@
 """Delivering a node's callbacks, one at a time, on a thread that the application chooses."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -10,21 +8,19 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor, Future
 from contextlib import suppress
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final
 
 from meshnode.errors import ClosedError, MeshError, UsageError
 from meshnode.model.formatting import quoted
 from meshnode.util.log_events import LogEvent, has_handler, log_event
 from meshnode.util.tasks import start_tracked
 
-T = TypeVar("T")
-
 logger = logging.getLogger("meshnode.callbacks")
 
-Call: TypeAlias = Callable[[], object]
-Deliver: TypeAlias = Callable[[Call], object] | Executor
+type Call = Callable[[], object]
+type Deliver = Callable[[Call], object] | Executor
 """Schedules callbacks on the application's thread: an executor, or a function such as `CallQueue.put`."""
-ErrorCallback: TypeAlias = Callable[[MeshError], object]
+type ErrorCallback = Callable[[MeshError], object]
 """Called with the error that ended a subscription."""
 
 _RUNNING: Final[set[asyncio.Task[None]]] = set()  # an event loop holds only weak references to its tasks
@@ -55,7 +51,7 @@ class CallQueue:
         return most
 
 
-class Subscription(Generic[T]):
+class Subscription[T]:
     """A registered callback. The next item is fetched only after it returns, so a slow one builds no backlog.
 
     A callback that raises stays registered. Its exception is logged, or printed if the program has not set up logging.
@@ -124,7 +120,7 @@ class Subscription(Generic[T]):
         await done.wait()
 
 
-def checked(callback: Callable[[T], object]) -> Callable[[T], object]:
+def checked[T](callback: Callable[[T], object]) -> Callable[[T], object]:
     """Return an application's callback. Raises UsageError unless it is a plain callable."""
     if not callable(callback):
         raise UsageError(
@@ -146,7 +142,7 @@ def make_dispatcher(deliver: Deliver) -> Callable[[Call], object]:
     return dispatch
 
 
-def subscribe_on_loop(
+def subscribe_on_loop[T](
     items: AsyncIterator[T], callback: Callable[[T], object], failed: ErrorCallback | None
 ) -> Subscription[T]:
     """Call `callback` for each item, on the running event loop."""

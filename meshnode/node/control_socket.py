@@ -3,8 +3,6 @@
 A PyInstaller hook is named after this module, and leaves the server out of frozen applications.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 
 from meshnode.api.interface import Operations

@@ -1,7 +1,5 @@
 """The members of a node that most applications need, which `dir(node)` and the first reference page show."""
 
-from __future__ import annotations
-
 from typing import Final
 
 TASKS: Final = {

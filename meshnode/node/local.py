@@ -1,7 +1,5 @@
 """A node without a network. Commands use it while the node is stopped, and `Node` adds startup and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -4,8 +4,6 @@ The network's libraries are imported with this module. If one of the node's thre
 own import of the same package could fail at that moment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import gc

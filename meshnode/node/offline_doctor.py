@@ -1,7 +1,5 @@
 """Health checks for a home whose node is stopped or unresponsive, using whichever files can be opened."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -48,7 +46,7 @@ async def _with_database(context: DiagnosticContext) -> AsyncIterator[Diagnostic
     try:
         file = await asyncio.to_thread(database_of, home)
         storage = await asyncio.to_thread(Storage.open, file, None)
-    except (MeshError, OSError):  # reported by a check
+    except MeshError, OSError:  # reported by a check
         if home.passphrase.said() is None:  # no passphrase was given
             home.passphrase = Passphrase()  # do not prompt again in every check
         yield context

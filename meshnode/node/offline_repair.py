@@ -1,7 +1,5 @@
 """`meshnode.repair`, for an application whose node cannot be opened or repaired in place."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

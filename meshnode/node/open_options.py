@@ -1,7 +1,5 @@
 """The arguments of `Node.open`, and their validation against the home."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import closing, suppress

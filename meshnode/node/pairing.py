@@ -1,7 +1,5 @@
 """`Pairing`: an application's handle for adding a device, or for joining from one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress

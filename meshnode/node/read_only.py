@@ -1,7 +1,5 @@
 """Read-only access to a stopped node. It must not import the engine, which is slow to load."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The services of a node, and the dependencies of each."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext

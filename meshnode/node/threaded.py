@@ -1,7 +1,5 @@
 """Calls, iterators and subscriptions that cross from application threads to a node's thread."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -9,7 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import wraps
 from types import TracebackType
-from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Final, Self
 
 from meshnode.api.views.common import Receipt
 from meshnode.errors import ClosedError, MeshError, UsageError
@@ -22,15 +20,11 @@ from meshnode.tables.typed.transaction import Transaction
 from meshnode.util.loop_thread import LoopThread
 from meshnode.util.public_errors import public
 
-T = TypeVar("T")
-N = TypeVar("N", bound=AccessHost)
-P = ParamSpec("P")
-
 # These would bypass the calling thread's transaction, which the node's own check, by task, cannot see.
 _ROW_WRITES: Final = frozenset({"put", "remove", "import_rows", "import_table", "write_rows", "revert"})
 
 
-class Threaded(Generic[N]):
+class Threaded[N: AccessHost]:
     """A blocking interface to a node or attached app that runs on its own thread."""
 
     def __init__(self, node: N, loop: LoopThread, deliver: Deliver | None) -> None:
@@ -55,7 +49,7 @@ class Threaded(Generic[N]):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self.close()
 
-    def run(self, operation: Callable[[N], Awaitable[T]]) -> T:
+    def run[T](self, operation: Callable[[N], Awaitable[T]]) -> T:
         """Run an async operation on the node's thread and return its result: `run(lambda node: node.status())`."""
         node = self._node
 
@@ -64,7 +58,7 @@ class Threaded(Generic[N]):
 
         return self._loop.call(work)
 
-    def follow(
+    def follow[T](
         self, items: Callable[[N], AsyncIterator[T]], *, at_once: int = 1, endless: bool = False
     ) -> BlockingIterator[T]:
         """Wrap one of the node's async iterators in a blocking iterator.
@@ -88,7 +82,7 @@ class Threaded(Generic[N]):
         """
         return self.seq() if since is None and not self._loop.on_loop_thread else since
 
-    def subscribe(
+    def subscribe[T](
         self,
         items: Callable[[N], AsyncIterator[T]],
         callback: Callable[[T], object],
@@ -134,7 +128,7 @@ class Threaded(Generic[N]):
             raise UsageError("cannot write directly inside a transaction; use the object returned by `transaction()`")
 
 
-class BlockingIterator(Iterator[T], Generic[T]):
+class BlockingIterator[T](Iterator[T]):
     """An iterator that blocks until the next item arrives.
 
     Iterate from one thread. To stop it, call `cancel` from any thread or use it in a `with` block. If the node closes,
@@ -218,7 +212,7 @@ class BlockingIterator(Iterator[T], Generic[T]):
             await source.aclose()
 
 
-def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Threaded[Any], P], T]:
+def blocking[**P, T](method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Threaded[Any], P], T]:
     """Return a method that runs a coroutine method on the node's thread and waits for its result."""
 
     @wraps(method)
@@ -230,7 +224,7 @@ def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Co
     return call
 
 
-def blocking_stream(
+def blocking_stream[**P, T](
     method: Callable[Concatenate[Any, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Threaded[Any], P], BlockingIterator[T]]:
     """Return a method that gives a `BlockingIterator` in place of an async iterator."""

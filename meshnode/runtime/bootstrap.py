@@ -1,7 +1,5 @@
 """Initializing a home, for a new mesh or for one that this device has joined (protocol §9, §10)."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The engine facade: opens a node's database and runs one transaction per call (SSP/1 §12)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The interface through which services keep adopted files current, and its implementation for a node without any."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final, Protocol

@@ -1,10 +1,8 @@
 """A node's counters and histograms, exposed by `admin/status/metrics.py`. Nothing is measured per event."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, ParamSpec
+from typing import Final
 
 from meshnode.errors import TransportError
 from meshnode.model.counters import Counts, Histogram
@@ -13,8 +11,6 @@ from meshnode.net.transport.counters import EndpointCounts, outcome_of
 from meshnode.store.log.notices import StoredNotice
 from meshnode.store.sqlite.database import Timing
 from meshnode.sync.frame_counts import FrameCounts
-
-P = ParamSpec("P")
 
 SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 EVENTS: Final = (1.0, 4.0, 16.0, 64.0, 256.0, 512.0, 1024.0, 4096.0)
@@ -60,7 +56,7 @@ class Meter:
         for notice in notices:
             self.notices.add(notice.kind, number=notice.count)
 
-    def counted(self, dial: Callable[P, Awaitable[bytes]]) -> Callable[P, Awaitable[bytes]]:
+    def counted[**P](self, dial: Callable[P, Awaitable[bytes]]) -> Callable[P, Awaitable[bytes]]:
         """Wrap a dial function so that its outcomes are counted."""
 
         async def counting(*args: P.args, **kwargs: P.kwargs) -> bytes:

@@ -1,7 +1,5 @@
 """Rate-limited logging of notices."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """The interface through which services notify the network, and its offline implementation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Protocol
 

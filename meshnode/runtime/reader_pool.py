@@ -1,16 +1,12 @@
 """Read-only connections that any thread can borrow, so that a read need not cross to another thread or wait for one."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Generator
-from typing import Final, TypeVar
+from typing import Final
 
 from meshnode.errors import ClosedError
 from meshnode.store.sqlite.database import BUSY_MS, Tx
 from meshnode.store.sqlite.reader import Reader
-
-T = TypeVar("T")
 
 _IDLE_READERS: Final = 8
 CACHE_KIB: Final = 8 * 1024  # per connection; SQLite's 2 MiB lose the indexes in a scan of 10,000 rows
@@ -51,7 +47,7 @@ class ReaderPool:
         self.generation = 0  # counts the times that the database has become another file
         self._closed = False
 
-    def run(self, query: Callable[[Tx], T], loan: Loan | None = None) -> T:
+    def run[T](self, query: Callable[[Tx], T], loan: Loan | None = None) -> T:
         """Run a query over one snapshot, on this thread. Raises ClosedError if the pool closes first."""
         loan, succeeded = loan or Loan(), False
         generation = self.generation

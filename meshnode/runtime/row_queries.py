@@ -1,7 +1,5 @@
 """The queries behind `get`, `rows`, `digest`, `tables` and `status` (protocol §5)."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from difflib import get_close_matches
 from itertools import islice

@@ -1,13 +1,11 @@
 """The state that all services of a node share: its home, its storage and its peers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import BusyError, ClosedError, IdentityError, NotFoundError, UsageError
@@ -25,7 +23,6 @@ if TYPE_CHECKING:  # read-only commands do not load the engine
     from meshnode.engine.core.context import Context
     from meshnode.runtime.engine import Engine
 
-T = TypeVar("T")
 
 POLL_S = 0.2  # polling interval for a database that another process may write
 NOT_RUNNING = "the node is not running: start it with `meshnode up`"
@@ -109,7 +106,7 @@ class Runtime:
         except IdentityError:
             return None  # `meshnode up` reports the problem
 
-    async def write(self, job: Callable[[Engine], T], *, rows_of: Collection[tuple[str, str]] | None = None) -> T:
+    async def write[T](self, job: Callable[[Engine], T], *, rows_of: Collection[tuple[str, str]] | None = None) -> T:
         """Run a job that may sign events, and offer them to peers.
 
         Adopted files are captured first, so that the job follows earlier SQL writes, and show its events afterwards.
@@ -140,19 +137,19 @@ class Runtime:
         await flush()
         return result
 
-    def transact(
+    def transact[T](
         self, job: Callable[[Context, Tx], T], *, rows_of: Collection[tuple[str, str]] | None = None
     ) -> Awaitable[T]:
         """Run a job like `write`, inside one transaction."""
         return self.write(lambda engine: engine.context.transact(partial(job, engine.context)), rows_of=rows_of)
 
-    async def write_membership(self, job: Callable[[Engine], T]) -> T:
+    async def write_membership[T](self, job: Callable[[Engine], T]) -> T:
         """Run a job that signs membership records, and apply them to open connections."""
         result = await self.write(job)
         await self.peers.membership_changed()
         self.peers.log_grew()
         return result
 
-    def _on_written(self, done: asyncio.Future[T]) -> None:
+    def _on_written[T](self, done: asyncio.Future[T]) -> None:
         if done.exception() is None:  # retrieving the exception also stops asyncio from logging it
             self.peers.log_grew()

@@ -1,7 +1,5 @@
 """Finding a site by its full id, short id, public key or device name."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The node's database behind a writer thread and a reader thread, so that the event loop never waits for disk."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets
@@ -9,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -41,7 +39,6 @@ if TYPE_CHECKING:
     from meshnode.runtime.engine import Engine
     from meshnode.runtime.verifier_pool import VerifierPool
 
-T = TypeVar("T")
 
 REVIEW_S = 60  # how often waiting rows are reviewed while nothing arrives, to see if they have waited too long
 _UPDATING_ROWS: Final = "applying a schema or membership change to rows"
@@ -140,7 +137,7 @@ class Storage:
         """Open a read-only connection. That of a stopped node creates no files, so it works on read-only media."""
         return self.file.reader(immutable=self._engine is None and self.file.is_immutable)
 
-    async def read(self, query: Callable[[Tx], T], *, slow: bool = False) -> T:
+    async def read[T](self, query: Callable[[Tx], T], *, slow: bool = False) -> T:
         """Run one query over one snapshot. If that shows a schema change by an application, let the writer apply it.
 
         A `slow` query gets a thread of its own, so that it does not hold up other reads. Cancelling interrupts it.
@@ -177,7 +174,7 @@ class Storage:
         """Return the end of the change feed, or None if read-only, since another process may be writing."""
         return None if self._engine is None else self._engine.context.last_change
 
-    async def read_isolated(self, query: Callable[[Tx], T]) -> T:
+    async def read_isolated[T](self, query: Callable[[Tx], T]) -> T:
         """Run a long query over one snapshot, on its own thread and a new connection."""
         if self._closing:
             raise ClosedError(CLOSED_MESSAGE)
@@ -198,18 +195,18 @@ class Storage:
         if self._verifiers is not None:
             self._verifiers.expect(count)
 
-    async def write(self, job: Callable[[Engine], T], lane: bytes | None = OWN) -> T:
+    async def write[T](self, job: Callable[[Engine], T], lane: bytes | None = OWN) -> T:
         """Run a job on the writer thread. Its commits are on disk when this returns.
 
         `lane` is the site of the peer that the job serves. Peers take turns with each other and with local work.
         """
         return await self.submit(job, lane)
 
-    async def transact(self, job: Callable[[Context, Tx], T], lane: bytes | None = OWN) -> T:
+    async def transact[T](self, job: Callable[[Context, Tx], T], lane: bytes | None = OWN) -> T:
         """Run a job like `write`, inside one transaction."""
         return await self.submit(lambda engine: engine.context.transact(lambda tx: job(engine.context, tx)), lane)
 
-    def submit(
+    def submit[T](
         self, job: Callable[[Engine], T], lane: bytes | None = OWN, *, joinable: bool = False
     ) -> asyncio.Future[T]:
         """Queue a job for the writer thread, fixing its order at once. A `joinable` job may share a commit.
@@ -239,7 +236,7 @@ class Storage:
             queued.add_done_callback(notify_loop)
         return answer
 
-    def _run(
+    def _run[T](
         self, engine: Engine, job: Callable[[Engine], T], source: bytes | None, queued_at: float
     ) -> tuple[T, list[StoredNotice]]:
         context = engine.context
@@ -266,7 +263,7 @@ class Storage:
 
         self.engine.run_group(first, until_deadline())
 
-    def _finish_job(self, done: Future[tuple[T, list[StoredNotice]]], answer: asyncio.Future[T]) -> None:
+    def _finish_job[T](self, done: Future[tuple[T, list[StoredNotice]]], answer: asyncio.Future[T]) -> None:
         """Pass a finished job's result to its caller and wake subscribers. Runs on the event loop."""
         if (error := done.exception()) is not None:
             if not answer.cancelled():
@@ -405,7 +402,7 @@ class Storage:
             self._engine.close()
 
 
-def _submitted(submit: Callable[[], Future[T]]) -> Future[T]:
+def _submitted[T](submit: Callable[[], Future[T]]) -> Future[T]:
     try:
         return submit()
     except RuntimeError as error:
@@ -414,7 +411,7 @@ def _submitted(submit: Callable[[], Future[T]]) -> Future[T]:
         raise ClosedError(CLOSED_MESSAGE) from error
 
 
-class WaitingQuery(msgspec.Struct, Generic[T], eq=False):
+class WaitingQuery[T](msgspec.Struct, eq=False):
     query: Callable[[Tx], T]
     found: T | None = None
 
@@ -430,7 +427,7 @@ class ReadAhead:
         self._waiting: tuple[WaitingQuery[Any], ...] = ()  # replaced, never mutated, so no lock is needed
 
     @contextmanager
-    def register(self, query: Callable[[Tx], T]) -> Iterator[WaitingQuery[T]]:
+    def register[T](self, query: Callable[[Tx], T]) -> Iterator[WaitingQuery[T]]:
         """Register a query that the writer may run once while the block is active."""
         waiting = WaitingQuery(query)
         self._waiting += (waiting,)

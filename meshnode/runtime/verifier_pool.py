@@ -4,8 +4,6 @@ Workers are only an optimization. If one fails to start, dies, hangs or sends an
 batch instead, a warning is logged, and no worker is started for a few minutes.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import subprocess
@@ -211,7 +209,7 @@ class VerifierProcess:
             self._requests.flush()
             length = int.from_bytes(self._answers.read(HEAD_BYTES))
             return decode_results(request, self._answers.read(min(length, _RESPONSE_FACTOR * len(encoded))))
-        except (ValueError, msgspec.DecodeError):  # a closed pipe raises ValueError too
+        except ValueError, msgspec.DecodeError:  # a closed pipe raises ValueError too
             raise OSError("the worker exited or sent an invalid response") from None
         finally:
             self._restart_timeout(busy=False)

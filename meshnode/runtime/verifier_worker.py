@@ -4,11 +4,9 @@ It returns the decoded fields of each valid event (protocol §6). The node reche
 process is faster than a thread, which must reacquire the GIL from the busy writer after every signature.
 """
 
-from __future__ import annotations
-
 import os
 import sys
-from typing import Any, BinaryIO, Final, TypeAlias
+from typing import Any, BinaryIO, Final
 
 import msgspec
 
@@ -21,10 +19,8 @@ from meshnode.util.gc_tuning import tune_gc
 HEAD_BYTES: Final = 4  # big-endian length prefix of each message
 _NICENESS: Final = 5  # gives the event loop and the writer priority
 
-_Content: TypeAlias = tuple[
-    str, str, dict[str, Any] | None, bytes, dict[str, Any] | None, Hlc, tuple[str, ...], bytes | None
-]
-_EventFields: TypeAlias = tuple[bytes, bytes, _Content]
+type _Content = tuple[str, str, dict[str, Any] | None, bytes, dict[str, Any] | None, Hlc, tuple[str, ...], bytes | None]
+type _EventFields = tuple[bytes, bytes, _Content]
 """The fields of an `Event` without its raw bytes, which the node already has."""
 
 _decode_answer = msgspec.msgpack.Decoder(list[_EventFields | None], ext_hook=from_extension).decode

@@ -3,9 +3,7 @@
 A job's result goes to the session method that its docstring names.
 """
 
-from __future__ import annotations
-
-from typing import Literal, TypeAlias
+from typing import Literal
 
 import msgspec
 
@@ -16,7 +14,7 @@ from meshnode.model.scope import Scope
 from meshnode.wire.frames import CompareFrame, Hello, IrohRecords, Progress, Request, WatermarkEntry
 from meshnode.wire.stream_state import AdoptEpoch, ReceivedFrame, Settlement
 
-RewindPoint: TypeAlias = Literal["genesis", "settled"]
+type RewindPoint = Literal["genesis", "settled"]
 """Where a new epoch starts: from the beginning of the log, or at the last settled cursor."""
 
 
@@ -151,7 +149,7 @@ class Close(msgspec.Struct, frozen=True):
     reason: str
 
 
-Effect: TypeAlias = (
+type Effect = (
     SendControl
     | SendEvents
     | Advance

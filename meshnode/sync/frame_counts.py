@@ -1,7 +1,5 @@
 """Count the frames and bytes on all of a node's connections, by kind (protocol §8)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meshnode.codec.framing import PREFIX_BYTES

@@ -9,8 +9,6 @@ Each claimed HLC is requested once per connection, because the peer may no longe
 more if an earlier request was in progress, since that answer covers only what the peer had when it began.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec

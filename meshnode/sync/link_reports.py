@@ -1,7 +1,5 @@
 """Decide when to tell a peer its backlog (protocol §22) and this node's connections (§14). Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

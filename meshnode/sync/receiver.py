@@ -18,8 +18,6 @@ one of another epoch                              a nak for frame 0
 Every frame in flight behind a gap would cause the same nak, and each nak a resend, so a gap gets only one.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

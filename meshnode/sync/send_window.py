@@ -8,8 +8,6 @@ had nothing more to send. If the window ran empty while there was more, the wind
 a fixed factor. Otherwise it moves towards what the peer processes in `WINDOW_MS` plus the shortest round trip.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from meshnode.limits import BATCH_EVENTS, COMMIT_EVENTS, OFFER_WAIT_MS, WINDOW_FRAMES, WINDOW_MS

@@ -37,8 +37,6 @@ staged frames that the policy or the peer no longer allows  opening at the settl
 A peer could make this node replay its log endlessly, so the epochs that a peer forces are rate-limited.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 

@@ -22,10 +22,7 @@ Inputs that can cause work go through `_process`, which turns a ProtocolError in
 that are due.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -93,7 +90,7 @@ from meshnode.wire.stream_state import (
     StagedFrame,
 )
 
-_Work: TypeAlias = Callable[[], list[Effect]]
+type _Work = Callable[[], list[Effect]]
 
 
 class SyncSession:

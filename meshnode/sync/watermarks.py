@@ -4,8 +4,6 @@ Reports travel on the control stream and can arrive before the events that they 
 frame staged before it (`after`), and the receiver keeps its claims back until that frame is committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 

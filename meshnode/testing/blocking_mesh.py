@@ -1,10 +1,8 @@
 """`BlockingLocalMesh`: paired nodes for tests that do not use asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Self, TypeVar, Unpack
+from typing import Self, Unpack
 
 from meshnode.node.blocking import BlockingNode, start_blocking
 from meshnode.node.callbacks import Deliver
@@ -12,8 +10,6 @@ from meshnode.node.node import Node
 from meshnode.node.open_options import Settings
 from meshnode.testing.cluster import TIMEOUT_S, Cluster
 from meshnode.util.loop_thread import LoopThread
-
-T = TypeVar("T")
 
 
 class BlockingLocalMesh:
@@ -69,7 +65,7 @@ class _OwnThreads:
     async def start(self, node: Node) -> BlockingNode:
         return await asyncio.to_thread(start_blocking, BlockingNode, node, self._deliver)
 
-    async def call(self, node: BlockingNode, operation: Callable[[Node], Awaitable[T]]) -> T:
+    async def call[T](self, node: BlockingNode, operation: Callable[[Node], Awaitable[T]]) -> T:
         return await asyncio.to_thread(node.run, operation)
 
     async def stop(self, node: BlockingNode) -> None:

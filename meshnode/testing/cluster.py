@@ -1,7 +1,5 @@
 """Runs nodes on loopback and decides which of them can reach each other. Both test meshes are built on this."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import tempfile
@@ -10,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import permutations
 from pathlib import Path
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from meshnode.api.views.common import Status
 from meshnode.errors import BehindError, ClosedError, NotFoundError, UsageError
@@ -24,9 +22,6 @@ from meshnode.node.open_options import OpenOptions
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-N = TypeVar("N")
-T = TypeVar("T")
-
 DEFAULT_NAMES: Final = ("a", "b")
 TIMEOUT_S: Final = 60.0
 _LOOPBACK: Final = "127.0.0.1"
@@ -34,18 +29,18 @@ _MANAGED: Final = frozenset({"name", "listen", "port", "peers", "mdns_enabled"})
 _POLL_S: Final = 0.02  # while a node has not heard of a new member
 
 
-class Runner(Protocol[N]):
+class Runner[N](Protocol):
     """Runs nodes on some event loop. `N` is the object that the test uses: a `Node` or a `BlockingNode`."""
 
     async def start(self, node: Node) -> N: ...
 
-    async def call(self, node: N, operation: Callable[[Node], Awaitable[T]]) -> T: ...
+    async def call[T](self, node: N, operation: Callable[[Node], Awaitable[T]]) -> T: ...
 
     async def stop(self, node: N) -> None: ...
 
 
 @dataclass(slots=True)
-class _Device(Generic[N]):
+class _Device[N]:
     name: str
     home: Path
     port: int
@@ -58,7 +53,7 @@ class _Identity(NamedTuple):
     site: str
 
 
-class Cluster(Generic[N]):
+class Cluster[N]:
     """The implementation of `LocalMesh`, which documents the methods."""
 
     def __init__(self, runner: Runner[N], names: Sequence[str], settings: Mapping[str, Any]) -> None:
@@ -211,7 +206,7 @@ async def _wait_for_peer(node: Node, *, site: str, name: str, deadline: float) -
             return
 
 
-def _address(device: _Device[N]) -> str:
+def _address[N](device: _Device[N]) -> str:
     return f"{_LOOPBACK}:{device.port}"
 
 

@@ -1,15 +1,11 @@
 """`LocalMesh`: paired nodes on the test's event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Self, TypeVar, Unpack
+from typing import Self, Unpack
 
 from meshnode.node.node import Node
 from meshnode.node.open_options import Settings
 from meshnode.testing.cluster import TIMEOUT_S, Cluster
-
-T = TypeVar("T")
 
 
 class LocalMesh:
@@ -57,7 +53,7 @@ class _CurrentLoop:
     async def start(self, node: Node) -> Node:
         return await node.__aenter__()
 
-    async def call(self, node: Node, operation: Callable[[Node], Awaitable[T]]) -> T:
+    async def call[T](self, node: Node, operation: Callable[[Node], Awaitable[T]]) -> T:
         return await operation(node)
 
     async def stop(self, node: Node) -> None:

@@ -1,7 +1,5 @@
 """Start child processes without opening a console window on Windows."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

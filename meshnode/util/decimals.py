@@ -1,7 +1,5 @@
 """Decimal contexts that owe nothing to the program's current or default one."""
 
-from __future__ import annotations
-
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, ROUND_HALF_UP, Context, InvalidOperation
 from typing import Final
 

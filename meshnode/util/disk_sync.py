@@ -1,7 +1,5 @@
 """Flush written data to permanent storage, and rename files atomically."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Tell a file from an earlier one that had the same path and inode number."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

@@ -3,8 +3,6 @@
 SQLite keeps committing to an unlinked WAL without an error, and those commits vanish with the process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path

@@ -5,8 +5,6 @@ SQLite uses POSIX locks, and closing any descriptor of a file drops all of the p
 other processes see them as ordinary locks.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import sys
@@ -66,7 +64,7 @@ class FileLocks:
             # An OFD lock conflicts with SQLite's exclusive lock, so downgrade that. Shared still excludes writers.
             _fcntl(self._index, fcntl.F_SETLK, fcntl.F_RDLCK, _WRITER)
             _fcntl(self._index, fcntl.F_OFD_SETLK, fcntl.F_RDLCK, _WRITER)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return False
         return self._read_index_header() == self._last_header  # no commit happened during the takeover
 
@@ -103,7 +101,7 @@ def is_locked(path: Path) -> bool:
         with path.open("rb") as file:
             try:
                 os.lockf(file.fileno(), os.F_TEST, 0)
-            except (BlockingIOError, PermissionError):
+            except BlockingIOError, PermissionError:
                 return True
             return False
     descriptor = _open(path)
@@ -128,7 +126,7 @@ def is_being_written(descriptor: int, *, by_any_user: bool) -> bool:
             os.read(descriptor, 1)  # its locks are mandatory
         else:
             os.lockf(descriptor, os.F_TEST, _DATABASE_IN_USE[1])
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return True
     return False
 

@@ -4,8 +4,6 @@ Nothing here opens a descriptor on a POSIX system, because closing it would drop
 is asked through the caller's own descriptor, with `lease`. The other platforms are asked beforehand, with `is_open`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

@@ -3,8 +3,6 @@
 watchfiles polls its queue of events, so matching this latency would triple an idle node's CPU time for one file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

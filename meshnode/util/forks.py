@@ -3,11 +3,9 @@
 A worker can outlive an application that was killed, and would then keep it from starting again.
 """
 
-from __future__ import annotations
-
 import os
 import sys
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 from weakref import WeakSet
 
 
@@ -15,12 +13,10 @@ class _Closable(Protocol):
     def close(self) -> None: ...
 
 
-C = TypeVar("C", bound=_Closable)
-
 _parent_only: Final[WeakSet[_Closable]] = WeakSet()
 
 
-def close_in_forks(resource: C) -> C:
+def close_in_forks[C: _Closable](resource: C) -> C:
     """Have every forked child close its copy of a resource, and return the resource."""
     _parent_only.add(resource)
     return resource

@@ -1,7 +1,5 @@
 """Garbage collector tuning for standalone nodes. An embedding program keeps its own settings."""
 
-from __future__ import annotations
-
 import gc
 from typing import Final
 

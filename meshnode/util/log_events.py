@@ -3,8 +3,6 @@
 Programs may rely on the names. A line is formatted as `name key=value …`, or as JSON by the CLI.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import re

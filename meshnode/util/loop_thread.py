@@ -4,8 +4,6 @@ Every call ends with its result or error, with ClosedError if the loop closes, o
 it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import concurrent.futures.thread  # registers its exit hook, which must precede `_at_exit`
@@ -17,12 +15,10 @@ import weakref
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from meshnode.errors import ClosedError, UsageError
 from meshnode.util.tasks import cancel_and_wait
-
-T = TypeVar("T")
 
 LOOK_S = 0.5  # wait interval; Windows delivers Ctrl-C only between waits
 CLOSED = "this node was closed: open its home again to continue"
@@ -69,10 +65,10 @@ class LoopThread:
         if self._closing:
             raise ClosedError(CLOSED)
 
-    def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def call[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         return self.wait_for_result(self.begin(work))
 
-    def wait_for_result(self, future: Future[T]) -> T:
+    def wait_for_result[T](self, future: Future[T]) -> T:
         """Wait for a future from `begin`. Raises UsageError on the loop's thread, where it would deadlock."""
         if self.on_loop_thread:
             future.cancel()
@@ -92,7 +88,7 @@ class LoopThread:
         finally:
             future.cancel()  # after KeyboardInterrupt the result is no longer needed
 
-    def begin(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
+    def begin[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
         """Schedule a coroutine on the loop. Raises ClosedError if the loop is closed."""
         self.check_open()
         with self._lock:  # ensures that it is scheduled before the loop stops

@@ -4,8 +4,6 @@ A program can register an adapter for any type, even `bool` or `bytes`, and the 
 It does not adapt an adapter's result, so the node wraps the values concerned, and has its own adapter unwrap them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 from operator import attrgetter

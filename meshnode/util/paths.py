@@ -1,7 +1,5 @@
 """Helpers for paths, such as those that are passed to the public API."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Owner-only files and folders: atomic writes and permission checks."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

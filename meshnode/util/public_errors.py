@@ -4,19 +4,14 @@ Exceptions that belong to the application pass unchanged: those of its callbacks
 and the TypeError of a call that does not fit the signature.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import AsyncGenerator, Callable
 from functools import wraps
 from types import AsyncGeneratorType, TracebackType
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from meshnode.errors import InternalError, MeshError, UsageError
 from meshnode.util.supervisor import describe, log_failure
-
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 
 _CALLBACKS: Final = frozenset({"misfit", "progress", "setup", "tell", "when"})  # the keyword arguments that are one
 _OWN: Final = "_is_applications_own"  # an attribute of exceptions
@@ -58,7 +53,7 @@ BOUNDARY: Final = _Boundary()
 """A context in which an unexpected exception is logged, and replaced by InternalError."""
 
 
-def public(function: F) -> F:
+def public[F: Callable[..., Any]](function: F) -> F:
     """Put a function behind the boundary, with the coroutine or asynchronous iterator that it returns."""
 
     async def awaiting(*args: Any, **kwargs: Any) -> Any:
@@ -73,7 +68,7 @@ def public(function: F) -> F:
     return cast(F, wraps(function)(awaiting if inspect.iscoroutinefunction(function) else calling))
 
 
-def public_methods(cls: type[T]) -> type[T]:
+def public_methods[T](cls: type[T]) -> type[T]:
     """Apply `public` to the public methods that a class defines, and to those of `async with`."""
     for name, method in list(vars(cls).items()):
         if inspect.isfunction(method) and (not name.startswith("_") or name in ("__aenter__", "__aexit__")):
@@ -85,7 +80,7 @@ def public_result(result: Any) -> Any:
     return _items(result) if type(result) is AsyncGeneratorType else result
 
 
-async def _items(source: AsyncGenerator[T]) -> AsyncGenerator[T]:
+async def _items[T](source: AsyncGenerator[T]) -> AsyncGenerator[T]:
     with BOUNDARY:
         try:
             async for item in source:
@@ -101,7 +96,7 @@ def with_own_callbacks(kwargs: dict[str, Any]) -> dict[str, Any]:
     return kwargs
 
 
-def _own(callback: Callable[..., T]) -> Callable[..., T]:
+def _own[T](callback: Callable[..., T]) -> Callable[..., T]:
     def call(*args: Any) -> T:
         try:
             return callback(*args)

@@ -1,7 +1,5 @@
 """SQLite URIs for database files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Literal
 from urllib.parse import quote

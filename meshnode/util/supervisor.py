@@ -4,14 +4,12 @@ A task is a function that can be run again from its start. Its failure stays lis
 `report_success`, which a loop does whenever it has done all the work that is due. Merely starting again proves nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -22,7 +20,7 @@ from meshnode.util.tasks import cancel_and_wait
 FIRST_RETRY_S = 0.5
 LONGEST_RETRY_S = 10.0
 
-Work: TypeAlias = Callable[[], Awaitable[object]]
+type Work = Callable[[], Awaitable[object]]
 
 _ENDS_PROGRAM: Final = (KeyboardInterrupt, SystemExit, GeneratorExit)
 _on_success: ContextVar[Callable[[], None]] = ContextVar("on_success", default=lambda: None)

@@ -1,7 +1,5 @@
 """Helpers for asyncio: tasks that end with their caller, change notification, and a resettable timer."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import threading
@@ -9,10 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
 from math import inf
-from typing import Any, TypeVar
-
-T = TypeVar("T")
-U = TypeVar("U")
+from typing import Any
 
 
 async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
@@ -24,7 +19,9 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
 
 
 @asynccontextmanager
-async def racing(one: Awaitable[T], other: Awaitable[U]) -> AsyncIterator[tuple[asyncio.Future[T], asyncio.Future[U]]]:
+async def racing[T, U](
+    one: Awaitable[T], other: Awaitable[U]
+) -> AsyncIterator[tuple[asyncio.Future[T], asyncio.Future[U]]]:
     """Run both, enter the block as soon as one has ended, and cancel the other on leaving it."""
     futures = asyncio.ensure_future(one), asyncio.ensure_future(other)
     try:
@@ -43,7 +40,7 @@ async def run_together(*stages: Coroutine[Any, Any, None]) -> None:
         await cancel_and_wait(*tasks)
 
 
-def start_tracked(work: Coroutine[Any, Any, T], running: set[asyncio.Task[T]]) -> asyncio.Task[T]:
+def start_tracked[T](work: Coroutine[Any, Any, T], running: set[asyncio.Task[T]]) -> asyncio.Task[T]:
     """Start a task and keep it in `running` until it ends, because the event loop holds only a weak reference."""
     task = asyncio.create_task(work)
     running.add(task)
@@ -51,10 +48,10 @@ def start_tracked(work: Coroutine[Any, Any, T], running: set[asyncio.Task[T]]) -
     return task
 
 
-async def shielded(work: Awaitable[T]) -> T:
+async def shielded[T](work: Awaitable[T]) -> T:
     """Await `work`, and let it continue if the caller is cancelled.
 
-    Unlike `asyncio.shield` from Python 3.14 on, this does not log an exception that nobody waits for any longer.
+    Unlike `asyncio.shield`, this does not log an exception that nobody waits for any longer.
     """
     task = asyncio.ensure_future(work)
     if not task.done():
@@ -63,7 +60,7 @@ async def shielded(work: Awaitable[T]) -> T:
     return task.result()
 
 
-def start_in_thread(work: Callable[[], T]) -> asyncio.Future[T]:
+def start_in_thread[T](work: Callable[[], T]) -> asyncio.Future[T]:
     """Start `work` on one of the loop's threads, or raise and never run it.
 
     An executor that lacks the memory for another thread raises, but would still run the work once a thread is free.
@@ -84,7 +81,7 @@ def start_in_thread(work: Callable[[], T]) -> asyncio.Future[T]:
             raise
 
 
-def start_in_daemon_thread(work: Callable[[], T], name: str) -> Future[T]:
+def start_in_daemon_thread[T](work: Callable[[], T], name: str) -> Future[T]:
     """Start a call that may hang. In an executor, it would hold up other work and delay the process's exit."""
     result: Future[T] = Future()
     result.set_running_or_notify_cancel()  # a waiter that gives up must not cancel it for the others
@@ -99,7 +96,7 @@ def start_in_daemon_thread(work: Callable[[], T], name: str) -> Future[T]:
     return result
 
 
-async def run_in_thread_shielded(work: Callable[[], T]) -> T:
+async def run_in_thread_shielded[T](work: Callable[[], T]) -> T:
     """Run `work` in a thread. A cancelled caller still waits for it, so that its resources stay valid."""
     task = start_in_thread(work)
     try:
@@ -150,7 +147,7 @@ class ChangeNotifier:
             async with asyncio.timeout(seconds):
                 await self.until(condition)
 
-    async def poll(
+    async def poll[T](
         self, read: Callable[[], Awaitable[T]], is_done: Callable[[T], object], timeout_s: float, every_s: float = inf
     ) -> T:
         """Read after each notification, and at least `every_s`. Return the result that is done, or else the last."""

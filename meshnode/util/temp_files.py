@@ -4,8 +4,6 @@ A temporary file is locked while in use. Creating one removes any unlocked lefto
 remain on file systems without locks, such as some network shares. On Windows they are removed once they are a day old.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """Parse TOML within a limit that tomllib lacks: its memory grows with the square of a dotted key's length."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from typing import Any, Final

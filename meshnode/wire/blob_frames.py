@@ -1,7 +1,5 @@
 """The requests on a blob stream, and their answers (protocol §24.3)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import IntFlag
 from typing import Any, Final, NamedTuple

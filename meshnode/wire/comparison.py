@@ -5,10 +5,8 @@ horizon. An item is a keyed BLAKE3 hash of an event's bytes, or of a row's key, 
 from both sides' nonces, so events cannot be crafted to cancel each other out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -129,7 +127,7 @@ SHOWN: Final = 1
 WITHHELD: Final = 2
 MISSING: Final = 3  # exists according to its clocks, but is not in the SQL table
 
-Name: TypeAlias = EventName | RowName
+type Name = EventName | RowName
 
 
 def name_bytes(name: Name) -> int:

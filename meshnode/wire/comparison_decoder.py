@@ -3,8 +3,6 @@
 All input is untrusted, and only ProtocolError is raised. The initiator checks that a response matches its request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

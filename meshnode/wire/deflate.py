@@ -1,7 +1,5 @@
 """Compress the events of a batch as raw DEFLATE of their CBOR array (protocol §19)."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from typing import Final

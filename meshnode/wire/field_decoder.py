@@ -3,15 +3,13 @@
 All input is untrusted, and only ProtocolError is raised.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.model.hlc import U64_MAX, Hlc
 
-FieldReader: TypeAlias = Callable[[Any], Any]
+type FieldReader = Callable[[Any], Any]
 
 
 def byte_string(*lengths: int) -> FieldReader:

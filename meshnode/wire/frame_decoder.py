@@ -3,8 +3,6 @@
 All input is untrusted, and only ProtocolError is raised.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any, Final, cast

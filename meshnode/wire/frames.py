@@ -3,10 +3,8 @@
 Decoding is in `frame_decoder.py`.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -408,16 +406,16 @@ class NearWelcome(Frame, frozen=True, tag="near-welcome"):
     port: int
 
 
-DeletedFrame: TypeAlias = DeletedRequest | DeletedResponse
-CompareFrame: TypeAlias = (
+DeletedFrame = DeletedRequest | DeletedResponse
+CompareFrame = (
     Compare | CompareRequest | CompareResponse | CompareEnd | ChecksumsRequest | ChecksumsResponse | DeletedFrame
 )
-ControlFrame: TypeAlias = (
+type ControlFrame = (
     Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Pending | IrohRecords | Request | CompareFrame | Bye
 )
-EventFrame: TypeAlias = Open | BatchFrame | Live | Offer | Records | Answered
-PairingFrame: TypeAlias = PairHello | PairOpen | Pair | Paired
-NearbyFrame: TypeAlias = NearHello | NearOpen | NearReveal | NearYes | NearWelcome
+type EventFrame = Open | BatchFrame | Live | Offer | Records | Answered
+type PairingFrame = PairHello | PairOpen | Pair | Paired
+type NearbyFrame = NearHello | NearOpen | NearReveal | NearYes | NearWelcome
 
 
 def tag_of(frame: Frame | type[Frame]) -> str:

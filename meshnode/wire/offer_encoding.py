@@ -5,8 +5,6 @@ sign such an event, so no member can suppress another's events. Two events with 
 their ids. A collision takes 2^64 attempts, and only keeps one of the author's own events from some devices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 

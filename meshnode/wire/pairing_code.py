@@ -4,8 +4,6 @@ Each side commits to its nonce before it learns the other's. A man in the middle
 match, and succeeds only once in a million comparisons.
 """
 
-from __future__ import annotations
-
 import hmac
 from enum import Enum
 

@@ -4,8 +4,6 @@ A range's total is the count and XOR of its items. Items are keyed hashes, so di
 2^-128. Memory is constant: one total for each of the 2^16 leaves and their ancestors.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from collections.abc import Sequence

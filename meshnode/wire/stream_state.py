@@ -1,9 +1,7 @@
 """The values exchanged between a session and the delivery store: streams, staged frames and acks (protocol §8)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -17,11 +15,11 @@ BUNDLE_PATH: Final = "bundle"
 PATH: Final = "quic"
 """The transport path of peer connections. Cursors are kept per (peer, path) (SSP/1 §14.1)."""
 
-Content: TypeAlias = BatchFrame | Live | Offer | Records | Answered
+type Content = BatchFrame | Live | Offer | Records | Answered
 """A numbered frame of the event stream."""
 
 
-GroupName: TypeAlias = tuple[bytes, str, str]
+type GroupName = tuple[bytes, str, str]
 """Authoring site, schema and table: the unit of watermarks (protocol §1)."""
 
 

@@ -5,8 +5,6 @@
 Nodes are `meshnode up` processes on loopback. The application uses WAL with `synchronous=NORMAL`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -7,8 +7,6 @@ home for reuse. Each command runs in its own process, with and without a running
 and CPU times, and the machine's load.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

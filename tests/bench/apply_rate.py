@@ -5,8 +5,6 @@
 `durable` means the production settings: WAL, synchronous=FULL, one transaction per batch.
 """
 
-from __future__ import annotations
-
 import argparse
 import cProfile
 import pstats

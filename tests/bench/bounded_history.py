@@ -5,8 +5,6 @@ python tests/bench/bounded_history.py [--rows 1000] [--days 40] [--keep 7]
 Each row is overwritten once a day, on a clock that this script moves.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

@@ -3,8 +3,6 @@
 python tests/bench/catching_up.py [--rows 100000] [--runs 1] [--no-live]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

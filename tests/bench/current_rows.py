@@ -3,8 +3,6 @@
 python tests/bench/current_rows.py [--rows 2000] [--versions 100] [--rounds 5]
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

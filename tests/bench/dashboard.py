@@ -4,8 +4,6 @@
 The limit is 500 ms.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

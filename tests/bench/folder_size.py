@@ -5,8 +5,6 @@ python tests/bench/folder_size.py [--devices 2] [--days 30] [--rows 20]
 Each day, every device but the last starts, edits rows and stops.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

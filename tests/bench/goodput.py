@@ -7,8 +7,6 @@ so that machine load affects both. Goodput is the stream size divided by the tim
 one-byte confirmation.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

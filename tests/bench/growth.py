@@ -8,8 +8,6 @@ affects all sizes equally. `--rows` is the number of rows that the events cover;
 tables grow with the log. Ratios compare each median with that of the smallest size.
 """
 
-from __future__ import annotations
-
 import argparse
 import resource
 import shutil

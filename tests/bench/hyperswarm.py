@@ -5,8 +5,6 @@
 Both pairs of nodes run in the NAT lab, with an MTU of 1,500 bytes, and take turns. The figures are medians.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -8,8 +8,6 @@ The node runs on the program's loop, or with `--blocking` on a `BlockingNode` th
 see. `busy` is the CPU time of single callbacks: the share that this program causes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc
@@ -102,7 +100,7 @@ def stolen_s() -> float:
     """Return the CPU steal time on Linux, which shows delays caused by the hypervisor."""
     try:
         return int(Path("/proc/stat").read_text().split(maxsplit=9)[8]) / os.sysconf("SC_CLK_TCK")
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return 0.0
 
 

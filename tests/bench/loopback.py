@@ -6,8 +6,6 @@ A row counts once the receiver has verified and stored it. Catch-up and single w
 bench`; in bulk load, rows are sent while they are being written.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -6,8 +6,6 @@ Counts stream bytes in both directions, including acks and watermarks but not ha
 in-memory links in virtual time, or full nodes over QUIC on loopback.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

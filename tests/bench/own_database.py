@@ -5,8 +5,6 @@
 Each ratio compares medians from one run, in which the two sides take turns. Both files use WAL and `synchronous=FULL`.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

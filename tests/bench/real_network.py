@@ -6,8 +6,6 @@ Each program gets its own pair of namespaces, and is connected before the clock 
 has hashed the content, which is random, and stops when the receiver has stored all of it.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -7,8 +7,6 @@ go through the control socket while the two are disconnected, and the other devi
 The installations alternate, and each figure is the median of the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -2,10 +2,8 @@
 
     python tests/bench/sqlite_libraries.py [--rounds 3] [--npm FOLDER]
 
-It needs Node.js 20 and the `dev` extra, and installs two npm packages in the folder. The libraries take turns.
+It needs Node.js 26 and the `dev` extra, and installs two npm packages in the folder. The libraries take turns.
 """
-
-from __future__ import annotations
 
 import argparse
 import asyncio

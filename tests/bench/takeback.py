@@ -6,8 +6,6 @@ The log holds `--events` by the retired member and `--others` by another, over `
 `--events`). Writes are durable (WAL, synchronous=FULL). Without `--folder`, the database is in the temporary folder.
 """
 
-from __future__ import annotations
-
 import argparse
 import resource
 import sys

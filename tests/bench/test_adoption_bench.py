@@ -1,7 +1,5 @@
 """Each scenario of the adoption benchmark completes on a tiny workload."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

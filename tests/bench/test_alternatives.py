@@ -1,7 +1,5 @@
 """The comparison with alternative sync systems."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`meshnode bench`: output formats, files and argument validation."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Benchmark results: ratios, medians, windows, fsync estimates and their presentation."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import xml.etree.ElementTree as ElementTree

@@ -1,7 +1,5 @@
 """Each benchmark scenario completes and produces results on a tiny workload."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -7,8 +7,6 @@ and one value changed directly in one database. The output shows the time of `me
 processes, and the findings.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sqlite3

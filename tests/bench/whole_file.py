@@ -9,8 +9,6 @@ With --saves, the file stays open and is saved once a minute. What each node wri
 copies of the file per edit and per save.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

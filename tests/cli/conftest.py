@@ -1,7 +1,5 @@
 """Fixtures: a home, and an in-memory node that serves its control socket."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

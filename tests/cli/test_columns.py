@@ -1,7 +1,5 @@
 """Parsing of `COLUMN=TEXT` and `COLUMN:=JSON` arguments."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshnode.api.column_values import affinity, split_key

@@ -1,7 +1,5 @@
 """Shell completion of commands, options and names from the database, which must never be evaluated."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """`meshnode conform` passes every vector and reports failures."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

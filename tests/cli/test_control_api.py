@@ -1,7 +1,5 @@
 """The control API within one process: values, errors, streams, permissions and both address types."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

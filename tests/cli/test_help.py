@@ -1,7 +1,5 @@
 """The command registry, `--help` and the manual pages."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """The lag lines of `meshnode status`."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Node logging: one line per event, escaping, text and JSON formats, and rate limits."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

@@ -1,7 +1,5 @@
 """Naming something that does not exist gives exit code 1 and a one-line error (docs/reference/scripting.md)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Output escapes terminal control characters and bidirectional overrides."""
 
-from __future__ import annotations
-
 import json
 import sys
 import unicodedata

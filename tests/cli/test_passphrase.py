@@ -1,7 +1,5 @@
 """Passphrase-protected keys: prompts, file descriptors and the keyring."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Invites and keys do not leak into errors, logs or output."""
 
-from __future__ import annotations
-
 import io
 import logging
 import resource

@@ -1,7 +1,5 @@
 """An end-to-end run leaks no secret into output, errors, logs, metrics or process lists."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Generated service files: exact default content, and unusual paths checked with independent parsers."""
 
-from __future__ import annotations
-
 import os
 import plistlib
 import re

@@ -1,7 +1,5 @@
 """A service comes back after it is installed again, and after a crash."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Running a unit's command line as systemd does, with readiness notification and SIGTERM."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

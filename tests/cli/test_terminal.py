@@ -1,7 +1,5 @@
 """Passphrase prompts and progress output on a real terminal."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The strict decoder accepts only deterministic CBOR, raises only CodecError, and has bounded cost."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from typing import Any

@@ -1,7 +1,5 @@
 """Conformance vectors for CBOR, identity, clocks, signatures, records, frames and events."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

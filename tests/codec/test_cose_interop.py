@@ -1,7 +1,5 @@
 """Interoperability with pycose: each implementation verifies the other's messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import cbor2

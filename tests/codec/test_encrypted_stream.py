@@ -1,7 +1,5 @@
 """An encrypted stream round-trips, and fails to decrypt if it was modified, truncated or reordered."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """Length-prefixed frames do not depend on how the stream is split, and only received bytes use memory."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

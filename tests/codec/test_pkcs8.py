@@ -1,7 +1,5 @@
 """Passphrase-protected keys are standard PKCS#8, and damaged or foreign files are rejected."""
 
-from __future__ import annotations
-
 import base64
 from contextlib import suppress
 from itertools import product

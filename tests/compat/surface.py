@@ -25,7 +25,7 @@ SUBPACKAGES = ("memory", "testing")
 def signature(value):
     try:
         parameters = inspect.signature(value).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return
     if inspect.iscoroutinefunction(value):
         yield "async"

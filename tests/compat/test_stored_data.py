@@ -56,7 +56,7 @@ def restricted(new, old):
     if isinstance(new, dict) and isinstance(old, dict):
         return {field: restricted(new[field], old[field]) for field in old if field in new}
     if isinstance(new, list) and isinstance(old, list) and len(new) == len(old):
-        return list(map(restricted, new, old))
+        return list(map(restricted, new, old, strict=False))
     return new
 
 

@@ -3,8 +3,6 @@
 The document is generated during development, because field descriptions are read from comments in the source.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -1,7 +1,5 @@
 """For any arguments, an operation returns a documented value or a short typed error."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator, Mapping

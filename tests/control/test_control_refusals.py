@@ -1,7 +1,5 @@
 """Invalid control requests get a typed error and do not harm the node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

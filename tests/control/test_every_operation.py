@@ -1,7 +1,5 @@
 """The responses and errors of every operation on a real node match the OpenAPI document."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """The OpenAPI document is current, valid and complete."""
 
-from __future__ import annotations
-
 import json
 
 import generate_openapi as openapi

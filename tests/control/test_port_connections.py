@@ -1,7 +1,5 @@
 """Connection limits and idle timeouts on the node's TCP ports."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -5,8 +5,6 @@
 The image records one run. `words` masks the parts that vary between runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import re

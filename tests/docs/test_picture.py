@@ -1,7 +1,5 @@
 """The demo image in the manual matches the output of `meshnode demo`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

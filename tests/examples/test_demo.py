@@ -1,7 +1,5 @@
 """`meshnode demo` with JSON output."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """The notes example: two windows pair, sync edits and resolve a conflict."""
 
-from __future__ import annotations
-
 import importlib
 import time
 from collections.abc import Callable, Iterator

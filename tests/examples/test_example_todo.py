@@ -1,7 +1,5 @@
 """The to-do example: two devices, driven over HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

@@ -1,7 +1,5 @@
 """Updates to `config.toml` are atomic and preserve symlinks and concurrent edits."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

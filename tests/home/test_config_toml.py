@@ -1,7 +1,5 @@
 """Parsing, error reporting and in-place editing of the TOML settings."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

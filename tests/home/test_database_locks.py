@@ -3,8 +3,6 @@
 Without the locks, another process that closes the file assumes it is the last user and deletes the node's WAL.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

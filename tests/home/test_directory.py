@@ -1,7 +1,5 @@
 """The node's home: key permissions, settings validation and the lock."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import stat

@@ -1,7 +1,5 @@
 """An encrypted database leaves no plaintext in any file, and otherwise behaves like a plain one."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A pipe or device in place of a file gives an error instead of blocking."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

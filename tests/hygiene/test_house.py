@@ -1,7 +1,5 @@
 """Project rules that no linter checks: docstrings, global state, private names and local paths."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path
@@ -77,7 +75,7 @@ def test_no_file_mentions_the_path_of_the_checkout(folder: str) -> None:
 
 
 def test_sql_uses_no_numbered_placeholders() -> None:
-    """Python 3.12 deprecates `?1` with a sequence of values, and Python 3.14 refuses it."""
+    """sqlite3 refuses `?1` with a sequence of values."""
     numbered = [module for module in MODULES if re.search(r"[ (,=]\?[0-9]", module.read_text(encoding="utf-8"))]
     assert numbered == []
 

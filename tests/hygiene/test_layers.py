@@ -1,7 +1,5 @@
 """Every module has an import layer, and a command loads few modules at startup. `lint-imports` checks the layers."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tomllib

@@ -1,7 +1,5 @@
 """Every logged event is a `LogEvent`, and every `LogEvent` is logged somewhere."""
 
-from __future__ import annotations
-
 import ast
 from collections import Counter
 from pathlib import Path

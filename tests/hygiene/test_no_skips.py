@@ -1,7 +1,5 @@
 """The CI plugin that turns skipped tests into failures."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Every type in a public signature is exported, and importing the package loads no submodules."""
 
-from __future__ import annotations
-
 import inspect
 import pydoc
 import re

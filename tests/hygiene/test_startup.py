@@ -1,7 +1,5 @@
 """The modules that a command imports. Imports dominate its run time when no node is running."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """The public API is documented, and mypy --strict accepts the examples and rejects incorrect uses."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The wheel contains exactly the modules, templates, static files, documents and the type marker."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 `MESHNODE_CASES=16` sends a gigabyte to a node whose writer is blocked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

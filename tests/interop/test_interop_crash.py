@@ -1,7 +1,5 @@
 """Durability after a kill, checked by an independent peer (NEOTH commit contract, protocol §8)."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Compressed batches, checked by an independent peer (protocol §19)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.foreign_bytes import encode

@@ -1,7 +1,5 @@
 """Edge cases of delivery and membership, checked by an independent peer (protocol §3, §4, §6, §8, §9)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Malformed frames from an independent peer (protocol §7, §8, §12)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Admission, duplicate connections and pairing, checked by an independent peer (protocol §7, §10)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path

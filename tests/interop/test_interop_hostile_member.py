@@ -1,7 +1,5 @@
 """A hostile or faulty member causes only limited, temporary harm."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

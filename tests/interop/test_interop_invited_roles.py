@@ -1,7 +1,5 @@
 """A device has its invite's role from the start (protocol §9.2)."""
 
-from __future__ import annotations
-
 import pytest
 from support.foreign_bytes import Site, now_ms
 from support.foreign_node import running

@@ -1,7 +1,5 @@
 """The node as a joiner and as a dialer, seen by an independent inviter of an independent mesh (protocol §7, §10)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

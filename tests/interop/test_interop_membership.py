@@ -1,7 +1,5 @@
 """Records signed by a junior or stolen authority cannot take over the mesh (protocol §9)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

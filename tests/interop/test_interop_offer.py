@@ -1,7 +1,5 @@
 """Offers, seen by an independent peer on the wire (protocol §14)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Invite approval and nearby pairing with an independent peer over QUIC (protocol §10)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path

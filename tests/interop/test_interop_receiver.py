@@ -1,7 +1,5 @@
 """The node as a receiver, seen by an independent peer (protocol §6, §8 Receiver, §9)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

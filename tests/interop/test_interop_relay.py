@@ -1,7 +1,5 @@
 """Relayed watermarks and purging, checked by an independent peer (protocol §6, §9)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.foreign_node import running

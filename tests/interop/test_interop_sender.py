@@ -1,7 +1,5 @@
 """The node as a sender, seen by an independent peer (protocol §8, Sender and Resuming)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

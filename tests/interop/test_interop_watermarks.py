@@ -1,7 +1,5 @@
 """An independent peer's watermarks are shown, stored and bounded, but not blindly trusted."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

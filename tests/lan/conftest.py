@@ -1,7 +1,5 @@
 """Node homes for the LAN scenarios, created once per module."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An avahi-daemon on the same host lists the node's service and does not interfere with it (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """When mDNS is blocked, a node reports the reason, keeps working and recovers automatically (protocol §11)."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

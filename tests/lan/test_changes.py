@@ -1,7 +1,5 @@
 """Sync resumes promptly after cable, interface and address changes, and after sleep (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

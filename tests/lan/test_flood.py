@@ -1,7 +1,5 @@
 """A thousand fake announcements per second use bounded CPU and cause no dials (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """The network namespace harness: connectivity, unplugging and cleanup."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """A node on two networks relays between them, even if their addresses overlap (protocol §11)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

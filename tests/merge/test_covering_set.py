@@ -1,9 +1,7 @@
 """Check the proof in `merge/covering_set.py` on random rows: omitted events never affect the state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -15,7 +13,7 @@ from meshnode.store.tables.affinity import acceptance, strict_accepts
 
 pytestmark = pytest.mark.slow
 
-Event: TypeAlias = tuple[int, dict[str, Any] | None]
+type Event = tuple[int, dict[str, Any] | None]
 
 VALUES = st.sampled_from([None, True, 0, 7, 2**62, 0.5, 3.0, 1e300, "", "12", "1.5", "x", b"", b"y"])
 PAYLOADS = st.one_of(st.none(), st.dictionaries(st.sampled_from("abc"), VALUES, max_size=3))

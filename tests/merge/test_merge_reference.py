@@ -1,7 +1,5 @@
 """Compare the row fold with the reference model of protocol §5, in any order and batching, without a database."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from typing import Any

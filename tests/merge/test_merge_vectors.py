@@ -1,7 +1,5 @@
 """Run the merge vectors in many orders, singly and in batches, with duplicates (protocol §5)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A row's state depends only on the set of its events (SSP/1 §13.5, protocol §5)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """A record is signed only if it would take effect, and the error names who could sign it (protocol §9)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Event encoding, and each restriction of protocol §4 for both the author and the receiver."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import cbor2

@@ -1,7 +1,5 @@
 """Display formats of keys, clocks and counts."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from random import Random
 

@@ -1,7 +1,5 @@
 """Membership evaluation: conformance vectors in any order, and its invariants (protocol §9)."""
 
-from __future__ import annotations
-
 import json
 import random
 import time

@@ -1,7 +1,5 @@
 """Record fields, the size limit, the order of checks, and self-certifying bindings (protocol §7, §9)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import cbor2

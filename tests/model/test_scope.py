@@ -1,7 +1,5 @@
 """Scope patterns: exact names or `*`, `!` excludes, the last match wins, and no match excludes (protocol §8)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

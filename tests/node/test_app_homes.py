@@ -1,7 +1,5 @@
 """Each application has its own home, which `--app` selects."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

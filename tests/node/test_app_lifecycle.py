@@ -1,7 +1,5 @@
 """One application from first launch to a third device, through late pairing, an upgrade and offline edits."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from queue import SimpleQueue
 

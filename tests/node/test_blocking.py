@@ -1,7 +1,5 @@
 """`BlockingNode`: calls from any thread, iterators, callbacks and shutdown."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Commands and the dashboard against a node that runs in an application."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """An embedded node writes nothing to standard error unless the program configures logging."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One-call helpers for applications: query, until, count, delete_where and resuming the change feed."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Iterator

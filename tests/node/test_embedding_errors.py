@@ -1,7 +1,5 @@
 """Misusing the embedding API raises a MeshError that explains the problem and the fix."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sqlite3

@@ -1,7 +1,5 @@
 """A program frozen with the package's PyInstaller hooks works like any other device."""
 
-from __future__ import annotations
-
 import runpy
 import subprocess
 import sys

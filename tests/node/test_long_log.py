@@ -3,8 +3,6 @@
 Work is measured by SQLite's instruction counts and query plans, not by time.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Awaitable, Callable

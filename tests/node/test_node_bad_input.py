@@ -1,7 +1,5 @@
 """Invalid arguments and files give a one-line error and an exit code."""
 
-from __future__ import annotations
-
 import base64
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """An embedded Node: lifecycle, errors and resumable subscriptions."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

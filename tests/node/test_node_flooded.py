@@ -1,7 +1,5 @@
 """A flood of handshakes does not keep members from connecting (protocol §7, §12)."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

@@ -4,8 +4,6 @@ The receiver runs under strace and is otherwise idle, and the sender sends one f
 share a clock, so a frame's system calls are those between its write and its settlement.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`status` reports a full disk, and replication resumes once there is room."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

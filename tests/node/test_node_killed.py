@@ -1,7 +1,5 @@
 """SIGKILL in the middle of a bulk load, at either end: nothing is lost, nothing repeated (NEOTH commit contract)."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Three hosts on a LAN discover, pair and sync without configured addresses (protocol §10, §11)."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """The receiver's memory does not grow with history: twice the events, the same memory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

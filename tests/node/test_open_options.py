@@ -1,7 +1,5 @@
 """`Node.open(…)` options: settings, invites and the application's own database."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -3,8 +3,6 @@
 `MESHNODE_CASES=9` extends the run to a minute, and `MESHNODE_SEED` selects a different run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Homes whose initialization was interrupted, or that later lost a file (protocol §8, §9)."""
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 import stat

@@ -1,7 +1,5 @@
 """Rows, changes and events are paged by size, forward and backward."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The fast path of a live write: its frame shares its transaction, and the writer reads ahead for subscribers."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """Worker processes give the same results as in-process verification, even when they fail."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

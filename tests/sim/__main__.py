@@ -1,7 +1,5 @@
 """Replay one seed, or run many in parallel: `python tests/sim --seed 17 [--seeds 1000] [--trace]`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """The simulator's own record of what was written and what each node holds, against which checkers compare nodes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Simulate sync by removable media: bundles are imported late, repeatedly and out of order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final

@@ -1,15 +1,10 @@
 """Seeded randomness in named branches, so that an extra draw in one branch does not affect the others."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Sequence
-from typing import TypeVar
 
 from meshnode.codec.digest import derive_key
-
-T = TypeVar("T")
 
 CONTEXT = "meshnode tests/sim"
 
@@ -43,15 +38,15 @@ class Chance:
         """Return an exponentially distributed delay."""
         return -mean * math.log(1.0 - self._random.random())
 
-    def pick(self, choices: Sequence[T]) -> T:
+    def pick[T](self, choices: Sequence[T]) -> T:
         """Return one random choice."""
         return choices[self.between(0, len(choices) - 1)]
 
-    def some(self, choices: Sequence[T], probability: float) -> list[T]:
+    def some[T](self, choices: Sequence[T], probability: float) -> list[T]:
         """Keep each choice with the given probability, preserving order."""
         return [each for each in choices if self.hit(probability)]
 
-    def shuffled(self, choices: Sequence[T]) -> list[T]:
+    def shuffled[T](self, choices: Sequence[T]) -> list[T]:
         """Return the choices in random order."""
         left, found = list(choices), []
         while left:

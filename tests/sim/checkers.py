@@ -1,7 +1,5 @@
 """The invariants that must hold in every run, one class each."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import lru_cache, partial
 from operator import contains

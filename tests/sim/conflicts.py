@@ -1,7 +1,5 @@
 """Check the listed conflicts against what each author's row really showed when it wrote."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -1,7 +1,5 @@
 """Check that all live nodes converge on the same events and rows (protocol §5)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

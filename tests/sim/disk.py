@@ -5,8 +5,6 @@ the latest `BEGIN` counts as durable, and a crash may lose any part of the WAL a
 WAL before a checkpoint, so frames that were copied into the database are durable too.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import struct

@@ -3,8 +3,6 @@
 The process may crash before any effect. No state here outlives the connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Bugs to patch into the production code, each of which the simulator must catch within a few seeds."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager

@@ -4,8 +4,6 @@ Each node has six random connections. Together the nodes write 20,000 events in 
 take their measured durations, so that virtual time is realistic.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A hostile member: it has a valid key and vouch but no store, and misbehaves on every connection."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final

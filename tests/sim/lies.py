@@ -1,7 +1,5 @@
 """The hostile member's invalid and misleading messages, built with the independent encoder."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Membership changes during a run: late joins, role changes and retirements."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ chunking, one stream overtaking the other, or a broken connection that loses the
 A side that receives nothing for `SILENCE_S` closes its own end only.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

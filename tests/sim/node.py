@@ -1,7 +1,5 @@
 """A simulated node across restarts: its key, disk, clock and current process."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The parameters of a run, derived from its seed and gathered in one printable value."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final

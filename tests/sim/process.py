@@ -3,8 +3,6 @@
 Only the disk survives a crash, which can happen before any statement (`fuse`) or session effect (`effects_left`).
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Sequence
 from functools import partial

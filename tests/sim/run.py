@@ -1,7 +1,5 @@
 """Run one seed, or many in parallel."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import traceback

@@ -1,7 +1,5 @@
 """A scheduler for virtual time. Callbacks due at the same time run in the order in which they were scheduled."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappop, heappush
 

@@ -1,7 +1,5 @@
 """The simulated application's tables, and template databases that are built once and copied for each run."""
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from collections.abc import Mapping, Sequence

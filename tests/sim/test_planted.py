@@ -1,7 +1,5 @@
 """Test the simulator itself: it must catch every planted fault, with a known seed or one of the first 200."""
 
-from __future__ import annotations
-
 from itertools import chain
 from typing import Final
 

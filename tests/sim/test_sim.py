@@ -1,7 +1,5 @@
 """Run the simulator on a fixed set of seeds. `python tests/sim --seed N --seeds COUNT` runs others."""
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Inject process, disk, clock and network faults at random times."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Notify the checkers of every job, start and database replacement, and of the end of the run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """The application workload: bursts of writes to a few rows, so that most writes collide."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meshnode.engine.apply.local_changes import LocalChange

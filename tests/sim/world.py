@@ -1,7 +1,5 @@
 """One simulation run: a fault phase, then a fault-free phase in which the mesh must come to rest."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path

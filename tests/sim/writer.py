@@ -1,7 +1,5 @@
 """A simulated writer thread that runs jobs in submission order, each taking virtual time."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

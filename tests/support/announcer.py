@@ -6,8 +6,6 @@ Commands on stdin, one per line: `port N` announces another port, `refresh` quer
 site to the keyring, `state` prints the state, and `quit` (or EOF) withdraws the announcement and exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """A raw HTTP client for the control API, and validation of its responses against the OpenAPI document."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Two devices that each run a node on loopback and an unmodified application. `.ci/applications` installs those."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

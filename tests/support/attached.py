@@ -1,7 +1,5 @@
 """Helpers for testing apps that attach to a node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """An avahi-daemon on a test LAN host. It has a private D-Bus, so the machine's own services are untouched."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """An application on `node.database`, installed in a folder, for tests of what users do to their installations."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import permutations
 from pathlib import Path

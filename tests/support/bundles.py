@@ -1,7 +1,5 @@
 """Export and import bundles between `support.pair` nodes by calling the production steps in sequence."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

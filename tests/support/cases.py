@@ -1,7 +1,5 @@
 """A fake node that serves test-supplied notices and doctor findings to the dashboard."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 Both nodes are separate processes. The receiver is polled through its database file, so polling adds no load to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """A pytest plugin that lowers the CPU cost of collecting the suite, which every worker does."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Generator

@@ -4,8 +4,6 @@ Most commands are forked from a preloaded interpreter (`support.forks`), because
 itself. Real startup is covered by `start_afresh` and by the README and wheel tests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Both sides of a set reconciliation in one process, over plain sets or real databases (protocol §15)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A fake mesh for the members page: members, join requests and a record of the operations called."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

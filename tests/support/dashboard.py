@@ -3,8 +3,6 @@
 Tests with a browser are synchronous: Playwright's loop runs in their thread while the browser is open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

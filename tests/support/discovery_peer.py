@@ -7,8 +7,6 @@ It prints a JSON line when a connection opens or closes. Commands on stdin: `lin
 announces nor dials.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """An embedded node without networking, for testing tables, transactions and live queries."""
 
-from __future__ import annotations
-
 import os
 import warnings
 from collections.abc import AsyncIterator, Callable
@@ -35,7 +33,7 @@ async def embedded(folder: Path) -> AsyncIterator[LocalNode]:
 def in_a_fork(misused: Callable[[], object]) -> str:
     """Call `misused` in a forked child and return the message of the ClosedError that it raises."""
     reading, writing = os.pipe()
-    with warnings.catch_warnings():  # Python 3.12 warns about threads; the child waits for none
+    with warnings.catch_warnings():  # Python warns about threads; the child waits for none
         warnings.simplefilter("ignore", DeprecationWarning)
         pid = os.fork()
     if pid == 0:  # the child must never return into the test

@@ -1,7 +1,5 @@
 """An engine on a real database, with the members, clock and events controlled by the test."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing

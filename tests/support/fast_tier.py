@@ -1,7 +1,5 @@
 """A pytest plugin for `--fast`: the quick tests of the core, which use no network and start no process."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -4,8 +4,6 @@
 All handshakes reuse one ClientHello, so each costs the listener more than the flooder.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

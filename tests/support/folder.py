@@ -1,7 +1,5 @@
 """Devices that pair once, and then reach each other only through a sync folder."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from pathlib import Path
 

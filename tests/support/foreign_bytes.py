@@ -3,8 +3,6 @@
 Written from the protocol's text, sharing no code with the node under test.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

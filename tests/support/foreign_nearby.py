@@ -1,7 +1,5 @@
 """An independent implementation of nearby pairing, as guest and as host (protocol §10.4)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field

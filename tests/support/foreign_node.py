@@ -1,7 +1,5 @@
 """A real node on loopback, and independent peers that join its mesh."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """An independent implementation of pairing, as joiner and as inviter (protocol §10)."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@
 incoming frame against protocol §8. Tests drive both step by step.
 """
 
-from __future__ import annotations
-
 import base64
 import itertools
 import zlib

@@ -1,7 +1,5 @@
 """Transport for the independent peer: plain aioquic with its own certificates and mutual TLS (protocol §7)."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import itertools

@@ -10,8 +10,6 @@ Each connection runs one command. The client sends a JSON line and three file de
 pid and later the exit code. The server exits when its stdin closes.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import importlib

@@ -1,7 +1,5 @@
 """The client of `support.fork_server`: runs commands in processes that behave like `python -m meshnode`."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import json

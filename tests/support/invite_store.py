@@ -1,7 +1,5 @@
 """An invite store for pairing handshake tests that uses the test's clock and no threads."""
 
-from __future__ import annotations
-
 import asyncio
 
 from meshnode.api.views.pairing import CandidateView

@@ -3,8 +3,6 @@
 Run as `python iroh_relay.py HOST PORT`. It prints `ready` once it is listening.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import sys

@@ -1,7 +1,5 @@
 """Test backends for the `keyring` package: file-backed, permanently locked, and non-persistent."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

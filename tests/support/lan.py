@@ -1,7 +1,5 @@
 """A temporary LAN of network namespaces: bridged hosts that tests can disconnect and run programs in."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import secrets

@@ -1,7 +1,5 @@
 """A mesh for LAN scenarios. Homes are created once and copied, and each node runs as a process in its host."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

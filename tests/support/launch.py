@@ -1,7 +1,5 @@
 """Starts the support programs (`python -m support.NAME '{options}'`) inside hosts of a LAN."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,18 +1,14 @@
 """Hypothesis settings, and strategies for protocol values."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis import strategies as st
 
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import SiteKey
-
-T = TypeVar("T")
 
 law = settings(deadline=None, max_examples=150)
 
@@ -47,7 +43,7 @@ def numbers(*, min_size: int, max_size: int) -> st.SearchStrategy[list[int]]:
     )
 
 
-def pick(pool: Sequence[T], number: int, turn: int) -> T:
+def pick[T](pool: Sequence[T], number: int, turn: int) -> T:
     """Select a pool item; 0 selects the first. Most numbers are below 256, so `turn` offsets them."""
     return pool[0] if number == 0 else pool[(number + 29 * turn) % len(pool)]
 

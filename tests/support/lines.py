@@ -1,7 +1,5 @@
 """Line-based communication with child processes. Tests wait for events with a timeout and never sleep."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import queue

@@ -3,8 +3,6 @@
 `python -m support.listener '{"interface": "eth0", "address": "10.47.0.2"}'` runs until stdin closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """An in-memory connection that delivers bytes in order and preserves close codes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

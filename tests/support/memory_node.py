@@ -1,7 +1,5 @@
 """An in-memory `Operations` for CLI and control API tests that need no store."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any

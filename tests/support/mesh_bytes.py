@@ -1,7 +1,5 @@
 """Measure a full mesh's traffic relative to sending each event once to each node, for batches and single writes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

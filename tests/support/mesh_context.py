@@ -1,12 +1,9 @@
 """A writer context on a real database, with the clock and randomness controlled by the test."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from meshnode.codec.digest import derive_key
 from meshnode.engine.core.environment import Environment
@@ -18,8 +15,6 @@ from meshnode.store.sqlite.database import Database, Tx, no_fault
 from support.records import FOUNDER, MESH_ID
 
 START_MS = 1_800_000_000_000
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -64,7 +59,7 @@ class NodeStore:
         device.run(lambda tx: issue_initial_records(device.context, tx, FOUNDER, "first"))
         return device
 
-    def run(self, work: Callable[[Tx], T]) -> T:
+    def run[T](self, work: Callable[[Tx], T]) -> T:
         """Run `work` in a transaction."""
         with self.context.transaction() as tx:
             return work(tx)

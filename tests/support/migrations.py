@@ -1,7 +1,5 @@
 """Application schema migrations for the reference model tests. Migrations that do not apply are skipped."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import suppress
 from dataclasses import replace

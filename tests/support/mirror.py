@@ -1,7 +1,5 @@
 """A copy of a table maintained only from the change feed that `watch` prints."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -6,8 +6,6 @@ LAPTOP ─┘              relay                └─ LAPTOP, after `leave_home
 The public host runs a stand-in iroh relay, or a private Hyperswarm DHT.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import contextmanager

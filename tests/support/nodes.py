@@ -1,7 +1,5 @@
 """Real nodes for tests, either in-process on loopback or in subprocesses that can be killed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Devices that each run a real node on loopback and an ORM application in a process of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@
 direction. It lists its possible next steps; a test runs them in any order, or calls `settle` to run them all.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import deque
 from collections.abc import Callable

@@ -3,20 +3,17 @@
 Each is drawn as one number: an index into a pool generated from a fixed seed, with the simplest item first.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import product
-from typing import Any, TypeVar
+from typing import Any
 
 from hypothesis import strategies as st
 
 from support.laws import numbers, pick
 from support.sqlite_oracle import oracle_for
 
-T = TypeVar("T")
 Step = tuple[Any, ...]
 Stop = tuple[int, bool]  # (statement to fail at, whether the process survives)
 
@@ -137,7 +134,7 @@ def keys_of(schema: Schema) -> tuple[Mapping[str, Any], ...]:
 # --- pools
 
 
-def _pool(seed: int, size: int, make: Callable[[random.Random], T], simplest: T) -> tuple[T, ...]:
+def _pool[T](seed: int, size: int, make: Callable[[random.Random], T], simplest: T) -> tuple[T, ...]:
     chooser = random.Random(seed)
     return (simplest, *(make(chooser) for _ in range(size)))
 

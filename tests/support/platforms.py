@@ -1,7 +1,5 @@
 """A pytest plugin that deselects the tests that cannot run on this platform, since CI forbids skipping."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from functools import cache

@@ -1,7 +1,5 @@
 """Real endpoints that record their activity, and plain aioquic peers that misbehave on purpose."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator

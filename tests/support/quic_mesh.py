@@ -1,7 +1,5 @@
 """A full mesh of real nodes over QUIC on loopback, with stream traffic measurement."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager

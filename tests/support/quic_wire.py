@@ -1,7 +1,5 @@
 """A QUIC client and server on a simulated path in virtual time, with configurable loss and delay."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 from itertools import count

@@ -1,7 +1,5 @@
 """Generated record sets for membership property tests."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from meshnode.codec.digest import blake3_256

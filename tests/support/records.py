@@ -1,7 +1,5 @@
 """Numbered test sites, and membership records that they sign at a given HLC."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 

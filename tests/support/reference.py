@@ -1,7 +1,5 @@
 """The reference model: each row as a plain fold over a set of events, written from protocol §5 alone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol

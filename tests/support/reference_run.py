@@ -4,13 +4,11 @@ The model knows only the events, the SQLite table definitions and the horizons. 
 rows through both the API and SQL, and runs the node's consistency check.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 
 import cbor2
 from blake3 import blake3
@@ -29,8 +27,6 @@ from support.plans import SCHEMAS, TABLES, Plan, Schema, Step, Stop, Write, batc
 from support.records import site_key
 from support.reference import Clock, Fact, Key, Rank, Row, identity, rows_of
 from support.sqlite_oracle import SqliteOracle, oracle_for
-
-T = TypeVar("T")
 
 OWN_MS = 6  # the node's wall clock in ms after the test start time, within the range of the peers' clocks
 _SIGNED: dict[str, Event] = {}
@@ -99,7 +95,7 @@ class Run:
             self.create(table)
         self.settle()
 
-    def attempt(self, work: Callable[[], T]) -> T:
+    def attempt[T](self, work: Callable[[], T]) -> T:
         """Run `work`. If a fault is scheduled, abort the job or crash the node at that statement, then retry."""
         if self.stop is None:
             return work()

@@ -3,8 +3,6 @@
 It replaces netem, which not every kernel has. Datagrams sent to the relay are forwarded to `target`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable

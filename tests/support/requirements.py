@@ -1,7 +1,5 @@
 """What a test can name in its `needs` marker, and whether this machine has it."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

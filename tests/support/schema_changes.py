@@ -1,7 +1,5 @@
 """Schema changes to the tables t, twin, other and words, grouped by whether they affect the rows of t."""
 
-from __future__ import annotations
-
 T = 'CREATE TABLE "t" ("id" PRIMARY KEY, "a", "b") WITHOUT ROWID'
 TWIN = T.replace('"t"', '"twin"')
 FTS = "CREATE VIRTUAL TABLE {} USING fts5(x)"

@@ -5,8 +5,6 @@ Copying the pages is faster again, but works only for an unencrypted database, b
 Existing databases and child processes still run the migrations.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Generator
 from contextlib import closing, suppress

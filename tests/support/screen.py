@@ -1,7 +1,5 @@
 """A headless X server for one test."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

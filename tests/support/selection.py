@@ -1,7 +1,5 @@
 """A pytest plugin that implements the markers `slow`, `full` and `needs`, and sets the test order and worker count."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Nodes that each start in a mesh of their own, for tests that pair them later."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

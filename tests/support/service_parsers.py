@@ -1,7 +1,5 @@
 """Command line parsers for systemd and Windows service definitions, reimplemented from their manuals."""
 
-from __future__ import annotations
-
 import re
 
 

@@ -1,7 +1,5 @@
 """Two network namespaces joined by a link with a rate, a delay and random loss. It needs TUN devices, but no netem."""
 
-from __future__ import annotations
-
 import fcntl
 import multiprocessing
 import os

@@ -5,8 +5,6 @@ It prints `started`. One line on stdin starts the flood and another stops it. It
 sent and the datagrams received on the non-member and member ports.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

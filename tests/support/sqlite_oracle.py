@@ -1,7 +1,5 @@
 """SQLite as a test oracle: an in-memory copy of a table shows how it treats keys and values."""
 
-from __future__ import annotations
-
 import math
 import sqlite3
 from collections.abc import Mapping, Sequence

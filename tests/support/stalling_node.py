@@ -5,8 +5,6 @@
 It prints `PORT INVITE` once it is up, and `stands` or `goes` after each line.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -1,10 +1,7 @@
 """Run a session's store jobs synchronously, through the session driver's dispatch."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerificationResult
@@ -14,7 +11,7 @@ from meshnode.mesh.replication.session_jobs import OutboundJob, Reply, run_commi
 from meshnode.sync.effects import Commit
 from meshnode.wire.stream_state import CommitResult
 
-Job: TypeAlias = OutboundJob | Commit
+type Job = OutboundJob | Commit
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,5 @@
 """The NAT lab with a private Hyperswarm DHT. Every Hyperswarm process runs in it, with its bootstrap node."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Two Syncthing processes that share a folder, in network namespaces with no route out."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from contextlib import contextmanager

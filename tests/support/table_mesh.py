@@ -1,7 +1,5 @@
 """Real nodes on loopback that start without tables."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing

@@ -4,8 +4,6 @@ pytest's default path contains the user name and a run number. If it is too long
 a TCP port, and tests that open the control socket or run a node in another network namespace fail.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

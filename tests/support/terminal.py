@@ -1,7 +1,5 @@
 """Run the `meshnode` program in a pseudo-terminal and answer its prompts."""
 
-from __future__ import annotations
-
 import os
 import select
 import subprocess

@@ -3,8 +3,6 @@
 Work takes no time: all pending steps run to completion, then the clock jumps to the next timer.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Parse `strace -f -yy -ttt` output into an ordered list of system calls."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

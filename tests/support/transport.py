@@ -4,8 +4,6 @@ They use QUIC, except in the network namespace in which `tests/transports/test_o
 ask the router to map a port, so it must never run on the machine's own network.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import socket

@@ -5,8 +5,6 @@ python tests/support/tuned.py '{"SILENCE_S": 3}' --home HOME up
 `HELLO_S` sets the timeout of the hello exchange, which otherwise follows `HANDSHAKE_S`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import fields

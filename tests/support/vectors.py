@@ -1,7 +1,5 @@
 """Load the test vector files and decode their value notation."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Run CLI commands in-process to avoid startup time. No event loop may be running."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from pathlib import Path

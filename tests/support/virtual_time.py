@@ -1,13 +1,9 @@
 """An event loop in virtual time: when nothing is ready it jumps to the next timer, so minutes take milliseconds."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class _VirtualSelector(selectors.SelectSelector):
@@ -35,7 +31,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self._jumping.now
 
 
-def run_virtually(work: Coroutine[Any, Any, T]) -> T:
+def run_virtually[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine like `asyncio.run`, but in virtual time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(work)

@@ -1,7 +1,5 @@
 """Devices that sync one file whole, and an application that keeps notes in it."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import subprocess

@@ -1,7 +1,5 @@
 """Devices with an adopted file each, on real databases, with the clock and the delivery controlled by the test."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from contextlib import closing, contextmanager

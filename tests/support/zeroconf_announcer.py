@@ -4,8 +4,6 @@
 mesh at these addresses, and withdraws the announcement when stdin closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

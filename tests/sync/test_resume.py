@@ -1,7 +1,5 @@
 """The resume decision and the rate limit on rewinds (protocol §8, "Resuming")."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshnode.limits import GENESIS_REWIND_MS

@@ -1,7 +1,5 @@
 """The send window follows the peer's speed without leaving it idle (protocol §8.11)."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

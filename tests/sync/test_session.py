@@ -1,7 +1,5 @@
 """One session against a scripted peer: frames sent, their order, and protocol errors (protocol §8)."""
 
-from __future__ import annotations
-
 import zlib
 from typing import Any
 

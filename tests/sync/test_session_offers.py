@@ -1,7 +1,5 @@
 """One session with the feature `offer` against a scripted peer: links, waiting, wanted, watermarks (protocol §14)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`meshnode.testing`: pairing, partitions and cleanup."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -1,7 +1,5 @@
 """Tests that need the real iroh library. `test_over_iroh.py` runs them in a network namespace."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from contextlib import asynccontextmanager

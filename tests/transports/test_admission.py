@@ -1,7 +1,5 @@
 """Which peers a transport admits as links (protocol §7.2)."""
 
-from __future__ import annotations
-
 import pytest
 from support.quic import ALICE, BOB, CAROL, PATIENCE_S, STRANGER, station
 

@@ -1,7 +1,5 @@
 """Real nodes pair, sync, retire each other and survive kills, over one transport."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Real nodes sync through the real Hyperswarm package, behind NAT and on a private DHT (protocol §7.8)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Hyperswarm's settings, options and missing software. No test here starts a Hyperswarm process (protocol §7.8)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

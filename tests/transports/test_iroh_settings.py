@@ -1,7 +1,5 @@
 """The settings and invites of iroh. No test here binds an iroh endpoint."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Real nodes pair and sync over iroh from behind NAT, and move between networks (protocol §7.7)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Run the transport tests again over the real iroh library, in a network namespace that has only loopback."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

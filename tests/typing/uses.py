@@ -1,7 +1,5 @@
 """API usage that tests/hygiene/test_typing.py checks with mypy --strict. `error:` marks the expected errors."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Finding out who has a file open, and delaying a program that opens it."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Round trips and validation of the frames of feature `verify` (protocol §15)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Events are compressed only if that helps, and decompress to the same bytes (protocol §19)."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from support.laws import law

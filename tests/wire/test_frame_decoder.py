@@ -1,7 +1,5 @@
 """Frames: every key, type, size and range that a peer may get wrong ends in a ProtocolError with its code."""
 
-from __future__ import annotations
-
 import tracemalloc
 import zlib
 from collections.abc import Callable

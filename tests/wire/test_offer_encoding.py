@@ -1,7 +1,5 @@
 """Round trips and validation of the frames of feature `offer` (protocol §14)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

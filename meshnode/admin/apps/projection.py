@@ -7,8 +7,6 @@ disk, because the node resends whatever a power failure loses. Other tables in t
 the node erases a row until a snapshot has shown which row that was. The file is then rewritten, as the node's is.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

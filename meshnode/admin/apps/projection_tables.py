@@ -1,7 +1,5 @@
 """Write the tables of an attached app's database: their definitions, their rows and their change feed."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Live queries and indexes for programs that use the control API, and so have no typed tables."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ Acknowledgements to peers depend only on the log (protocol §8), never on an app
 app: an app that is too far behind, or at a position that this database never had, receives a snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 from functools import partial
 from typing import Final, NamedTuple

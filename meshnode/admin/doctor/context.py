@@ -1,11 +1,9 @@
 """What every check uses: the home, store and node that it inspects, and constructors of its findings."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.common import Status, TableView
@@ -16,8 +14,6 @@ from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.home.directory import Home
 from meshnode.model.problems import Remedy
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +58,7 @@ class DiagnosticContext:
     async def discovery(self) -> DiscoverView:
         return await self._once("discovery", partial(self.require_node.discover, seconds=0))
 
-    async def _once(self, name: str, query: Callable[[], Awaitable[T]]) -> T:
+    async def _once[T](self, name: str, query: Callable[[], Awaitable[T]]) -> T:
         """Run a query once, and share its result or error among all checks."""
         if name not in self._answers:
             try:

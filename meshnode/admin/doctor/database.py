@@ -1,7 +1,5 @@
 """Checks of the database file, free disk space and the WAL."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

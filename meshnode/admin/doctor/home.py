@@ -1,7 +1,5 @@
 """Checks of the home: its permissions, settings, keys and identity (protocol §3, §8, §9)."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable, Iterator
@@ -52,7 +50,7 @@ def check_home(context: DiagnosticContext) -> list[FindingView]:
         if path.is_file():
             return [failed("home", f"{path} is not a folder", "choose another --home, or move that file away")]
         os.listdir(path)  # only to find out whether that is permitted
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         todo = "create a mesh with `meshnode init`, or join one with `meshnode join INVITE`"
         return [failed("home", f"there is no node in {path}", todo)]
     except OSError as error:

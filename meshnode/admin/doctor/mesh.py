@@ -1,7 +1,5 @@
 """Checks of clocks, peer connections and membership (SSP/1 §5.1, protocol §8, §9, §11)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from meshnode.admin.doctor.context import DiagnosticContext, failed, or_passed, passed, warned

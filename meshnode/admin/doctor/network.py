@@ -3,8 +3,6 @@
 They announce nothing, start no process and contact no server.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

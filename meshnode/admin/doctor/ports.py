@@ -1,7 +1,5 @@
 """Checks of the node process and of the ports that it uses (protocol §7). Every port bound here is released."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -122,5 +120,5 @@ def _process_label(pid: int | None) -> str:
         return ""
     try:
         return f"process {pid} ({psutil.Process(pid).name()})"
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return f"process {pid}"

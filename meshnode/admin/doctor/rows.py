@@ -1,7 +1,5 @@
 """Checks of the data: schemas, adopted files, unapplied events, withheld rows, conflicts, streams and notices."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The `doctor` operation: the list of checks, in report order, and a runner that isolates their failures."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Checks for missing, untested or unsafe software versions."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import sys
@@ -18,7 +16,7 @@ from meshnode.home.database_file import adopted_paths
 from meshnode.store.sqlite.connection import UPGRADE_SQLITE, WAL_RESET_ADVICE, has_wal_reset_fix, version_problem
 from meshnode.store.sqlite.id_maps import TableNumbers
 
-TESTED = ((3, 11), (3, 14))  # oldest and newest tested Python
+TESTED = ((3, 14), (3, 15))  # oldest and newest tested Python
 PACKAGES = ("aioquic", "zeroconf", "PyNaCl", "cryptography", "cbor2", "blake3", "pycose", "starlette", "uvicorn")
 _OTHER_TABLES = (
     "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'meshnode_*' AND name NOT GLOB 'sqlite_*'"

@@ -1,7 +1,5 @@
 """The configuration in effect, compared with the file now and at startup."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

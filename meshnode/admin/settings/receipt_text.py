@@ -1,7 +1,5 @@
 """The wording of a settings receipt, shared by the `config` command and the dashboard."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator
 from pathlib import Path

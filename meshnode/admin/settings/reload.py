@@ -1,7 +1,5 @@
 """Reloading the settings of a running node, on request and when the file is saved."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence

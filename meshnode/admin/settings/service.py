@@ -1,7 +1,5 @@
 """Operations that read and change `config.toml`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Mapping, Sequence

@@ -4,8 +4,6 @@ A plain invitation needs evidence from every device that could change the file: 
 has this version, closed. Anything else, including a state that a later release adds, gives at least a caveat.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

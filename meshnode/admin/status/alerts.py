@@ -3,8 +3,6 @@
 The log, the notice streams and desktop notifications all follow from that notice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """List the databases and tables that other members' files have and this device lacks, from their definitions."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 from pathlib import Path
 
@@ -88,5 +86,5 @@ def _profile_name(definitions: Sequence[TableDefinition]) -> str:
     text = next((each.file.profile.json for each in definitions if each.file and each.file.profile), "{}")
     try:
         return msgspec.json.decode(text, type=_NamedProfile).name[:KEY_CHARACTERS]
-    except (msgspec.DecodeError, RecursionError):  # `adopt` explains a profile that cannot be read
+    except msgspec.DecodeError, RecursionError:  # `adopt` explains a profile that cannot be read
         return ""

@@ -1,7 +1,5 @@
 """Exchange the state of each database with the members: publish this device's, and read theirs (protocol §21.9)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from typing import Final

@@ -1,7 +1,5 @@
 """The `discover` operation: the devices on the network, and why each is or is not dialed (protocol §11)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING

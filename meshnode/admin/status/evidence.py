@@ -1,7 +1,5 @@
 """Sort the facts of a status into the evidence about each database on each device. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The status of adopted files, whether they sync by rows or whole. Reasons and problems are returned by path."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from msgspec.structs import replace

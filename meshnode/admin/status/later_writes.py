@@ -5,8 +5,6 @@ the mark, and the tables that are being written cannot be compared. This must ho
 has arrived by the first may have made this node write a repair or a merge.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final

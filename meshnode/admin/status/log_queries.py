@@ -1,7 +1,5 @@
 """Operations on retained events and notices (protocol §6)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
 

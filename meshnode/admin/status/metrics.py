@@ -4,8 +4,6 @@ Label values come from bounded sets: `peer` is the short id of one of at most PE
 names and addresses are never labels.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter
@@ -14,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from meshnode.api import states
 from meshnode.api.views.common import PeerView, Status
@@ -40,7 +38,7 @@ if TYPE_CHECKING:  # read-only commands must not load the network code
     from meshnode.mesh.replication.network import Network
 
 PEERS_SHOWN: Final = 256  # the maximum mesh size (limits.FRONTIER_SITES)
-Numbers: TypeAlias = dict[Labels, float]
+type Numbers = dict[Labels, float]
 
 
 def stored_metrics(mesh: MeshSnapshot, database: Path, *, running: bool) -> list[MetricView]:

@@ -1,7 +1,5 @@
 """The problems of this device that belong to no one database. Each code has a rule in `rules.py`. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

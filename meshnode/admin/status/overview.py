@@ -1,7 +1,5 @@
 """The part of `status` that comes from the store and needs no running node."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,11 +1,9 @@
 """The last step of `wait`: check that the connected members show the same rows."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Hashable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from meshnode.admin.status.later_writes import LaterWrites
 from meshnode.api.views.common import PeerView
@@ -17,7 +15,7 @@ ANSWER_S: Final = 2.0  # the least time that a member gets to answer, so that a 
 CHANGING_ROUNDS: Final = 20  # a member that never stops writing must not keep a wait from ending
 _CHANGING: Final = "some rows keep changing, and were not compared"
 
-_SeenChecksums: TypeAlias = tuple[set[Hashable], set[Hashable]]  # those of a table here, and on a member
+type _SeenChecksums = tuple[set[Hashable], set[Hashable]]  # those of a table here, and on a member
 
 
 class ComparedRows(NamedTuple):

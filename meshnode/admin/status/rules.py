@@ -3,8 +3,6 @@
 The *indicators* are `status`, `wait`, `verify`, `doctor`, `SyncStatus`, the metrics and the dashboard.
 """
 
-from __future__ import annotations
-
 from enum import Flag, auto
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Whether this device may be turned off: its changes have reached another device or the sync folder."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Operations that report a node's status and metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -20,8 +20,6 @@ Suppose that `desk` has saved a row, and this is its evidence about `lap`:
 `evidence.py` collects the evidence, and `verdicts.py` says what each condition means for each indicator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import Enum, StrEnum, auto
 from typing import Final

@@ -1,7 +1,5 @@
 """Sum up the verdicts: the state of the node, of each database and of each device, and a sentence for a person."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

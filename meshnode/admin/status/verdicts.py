@@ -1,7 +1,5 @@
 """Everything that keeps a status from being plainly up to date, each with its rule and its words. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import PurePath
 from typing import Final, NamedTuple

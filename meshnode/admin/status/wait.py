@@ -1,7 +1,5 @@
 """The `wait` operation: repeat the status until nothing remains to be synced, and then compare rows."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """What `wait` makes of a status. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

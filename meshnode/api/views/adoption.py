@@ -1,7 +1,5 @@
 """Result types of the operations on adopted files."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from meshnode.api.views.common import SuspectView

@@ -1,7 +1,5 @@
 """The messages exchanged between a node and an attached app."""
 
-from __future__ import annotations
-
 from typing import Final, Literal
 
 import msgspec

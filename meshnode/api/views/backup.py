@@ -1,13 +1,10 @@
 """The results and progress reports of backup and restore."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeAlias
 
 from meshnode.api.views.common import View
 
-Progress: TypeAlias = Callable[[str, int, int], object]
+type Progress = Callable[[str, int, int], object]
 """Called with the name of a step, the bytes done and the step's total. An exception from it cancels the operation."""
 
 

@@ -1,7 +1,5 @@
 """Views of attachments and the blob store."""
 
-from __future__ import annotations
-
 from meshnode.api.views.common import View
 from meshnode.model.blobs import Attachment
 

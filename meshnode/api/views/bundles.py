@@ -1,7 +1,5 @@
 """Progress and results of bundle export and import."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshnode.api.views.common import View

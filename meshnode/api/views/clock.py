@@ -1,7 +1,5 @@
 """Result types of the clock operations."""
 
-from __future__ import annotations
-
 from meshnode.api.views.common import View
 
 

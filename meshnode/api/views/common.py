@@ -4,9 +4,7 @@ Site ids, mesh tags and digests use their text forms (protocol §3). Row values 
 defines their JSON encoding.
 """
 
-from __future__ import annotations
-
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any
 
 import msgspec
 
@@ -22,13 +20,13 @@ from meshnode.model.policy import TableClass
 from meshnode.model.problems import Problem
 from meshnode.model.tokens import plain_name
 
-Value: TypeAlias = Annotated[Any, msgspec.Meta(extra_json_schema={"$ref": "#/components/schemas/Value"})]
+Value = Annotated[Any, msgspec.Meta(extra_json_schema={"$ref": "#/components/schemas/Value"})]
 """Null, bool, integer, float, text or bytes (protocol §4). The OpenAPI generator defines its JSON schema."""
 
-Values: TypeAlias = dict[str, Value]
+Values = dict[str, Value]
 """Column name to value."""
 
-Key: TypeAlias = Any
+Key = Any
 """A row's primary key: the value of the key column, or a mapping of column names to values for a composite key."""
 
 _SHOWN = 40  # characters of an invalid table name quoted in an error

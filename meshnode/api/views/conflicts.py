@@ -1,7 +1,5 @@
 """Result types of the conflict operations."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshnode.api.views.common import Value, Values, View

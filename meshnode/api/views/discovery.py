@@ -1,7 +1,5 @@
 """Result types of `discover`: interfaces, announcements and dial states (protocol §11)."""
 
-from __future__ import annotations
-
 from meshnode.api.views.common import View
 
 

@@ -1,7 +1,5 @@
 """Result types of `doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshnode.api.views.common import View

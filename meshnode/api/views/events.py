@@ -1,7 +1,5 @@
 """Queries and result types for the event log (SSP/1 §2)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

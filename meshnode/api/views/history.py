@@ -1,7 +1,5 @@
 """Result types of the history, revert and query operations."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

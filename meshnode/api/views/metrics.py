@@ -1,7 +1,5 @@
 """Metric types and their encoding in the Prometheus text format 0.0.4."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

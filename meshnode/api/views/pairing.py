@@ -1,7 +1,5 @@
 """Result types for invites and nearby pairing (protocol §10)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal, get_args
 

@@ -1,7 +1,5 @@
 """Result types of `verify`, which compares two members (protocol §15)."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from meshnode.api.views.common import Values

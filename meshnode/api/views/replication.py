@@ -1,7 +1,5 @@
 """Result types of `sync-state`, `frontier` and `sync-request` (NEOTH, operator commands), and of `follow-status`."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from meshnode.api.views.common import TransferView

@@ -1,7 +1,5 @@
 """Result types that describe how devices define a table."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

@@ -1,15 +1,13 @@
 """Result types for reading and changing settings. Settings never contain secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 import msgspec
 
 from meshnode.api.views.common import View
 
-PolicyName: TypeAlias = Literal[
+PolicyName = Literal[
     "scope",
     "replicate_raw_ingress",
     "replay_budget_days",
@@ -18,7 +16,7 @@ PolicyName: TypeAlias = Literal[
     "announce_on_unknown_networks",
     "announce_on_wired_networks",
 ]
-PolicyValue: TypeAlias = bool | int | Sequence[str]
+PolicyValue = bool | int | Sequence[str]
 
 
 class SettingView(View, frozen=True, kw_only=True):

@@ -1,7 +1,5 @@
 """Progress and results of exporting and importing table files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """What a program is told about the tables and rows of a database."""
 
-from __future__ import annotations
-
 from pathlib import PurePath
 from typing import Final
 

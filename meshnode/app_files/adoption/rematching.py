@@ -6,8 +6,6 @@ They are adopted afresh, as with `adopt --existing merge`, which gives colliding
 A file that returns to its former mesh after a reinstall is matched as a copy instead, with all its tables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 A hidden row is its conflict's *first* side.
 """
 
-from __future__ import annotations
-
 from meshnode.app_files.adoption.authoring import cycles, merged_rows
 from meshnode.app_files.adoption.authoring.row_changes import create_row
 from meshnode.app_files.adoption.authoring.user_views import unseen_by_user

@@ -1,7 +1,5 @@
 """The operations on adopted files, and the background work that keeps those files current."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os
@@ -11,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -46,8 +44,6 @@ from meshnode.tables.definitions import naming
 from meshnode.tables.definitions.naming import Candidate, Choice
 from meshnode.util.paths import absolute_as_written, path_of
 from meshnode.util.supervisor import BackgroundTasks, report_success
-
-T = TypeVar("T")
 
 _UNCHECKED: Final = "versions are not checked, so a data migration can apply twice: use `--version-check` before one"
 _CHOOSE_MODE: Final = (
@@ -364,7 +360,9 @@ class AdoptionService:
         lacking = (names.difference(each.key, each.columns, each.local) for each in bindings if each)
         return {name for each in lacking for name in each if not is_internal(name)}
 
-    async def run_for_table(self, table_no: int, job: Callable[[Workspace, Session], T], *, writes: bool = True) -> T:
+    async def run_for_table[T](
+        self, table_no: int, job: Callable[[Workspace, Session], T], *, writes: bool = True
+    ) -> T:
         """Run a job for the file that shows a table, between two rounds, and then write its changes to the file.
 
         Without `writes`, the job needs no new round, unless the file has had none. Raises BusyError if the file cannot

@@ -1,7 +1,5 @@
 """A node's change feed, which reports a change to an adopted table only once the file has it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial

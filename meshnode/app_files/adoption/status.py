@@ -1,7 +1,5 @@
 """Describe adopted files for `status`, `wait`, `check` and `doctor`. Importing this does not load the engine."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 Such a file is used only while no other program has it open. Even a read takes a lock, so capture waits too.
 """
 
-from __future__ import annotations
-
 import math
 import sqlite3
 import time

@@ -5,14 +5,12 @@ Notes are numbered, and an argument `after` is the number of the last one alread
 File paths in keys and rows are passed and returned in the mesh's form.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from meshnode.app_files.sqlite import newer_sqlite
 from meshnode.app_files.sqlite.setup_calls import RecordingConnection, SetupCalls
@@ -44,8 +42,8 @@ _BUSY_APP_S: Final = 1.0
 _BULK_NOTES: Final = 20
 _EPOCH_JULIAN_DAY: Final = 2440587.5
 _DAY_MS: Final = 86_400_000
-Key: TypeAlias = tuple[Any, ...]
-NoteId: TypeAlias = tuple[int, float]  # its number and time
+type Key = tuple[Any, ...]
+type NoteId = tuple[int, float]  # its number and time
 
 
 class Note(NamedTuple):
@@ -127,7 +125,7 @@ def store_errors(path: Path) -> Iterator[None]:
 def transaction(db: sqlite3.Connection, *, write: bool = False) -> Iterator[None]:
     """Hold a snapshot, or with `write` the application's write lock. A write is on disk when the block ends."""
     if write:
-        allow_schema_edits(sqlite3, db)  # adding or removing AUTOINCREMENT edits `sqlite_master`
+        allow_schema_edits(db)  # adding or removing AUTOINCREMENT edits `sqlite_master`
         db.execute("PRAGMA synchronous = EXTRA")  # FULL is not durable with a rollback journal
         db.execute("PRAGMA secure_delete = ON")  # a row that `forget` erases must not stay in free pages
     db.execute("BEGIN IMMEDIATE" if write else "BEGIN")

@@ -12,8 +12,6 @@ SQLite carries out ON UPDATE CASCADE between the write of a parent and its AFTER
 moment too, a table with triggers gets one more, which runs first and calls `Cascades`.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager

@@ -10,14 +10,12 @@ The rows that a table had before its triggers are its *seeds*. They get images t
 The last write to a row is always read from the file. A missing boundary can therefore join commits, but loses nothing.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import zlib
 from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import islice, pairwise
 from operator import length_hint
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from msgspec.msgpack import Decoder, decode, encode
 
@@ -31,10 +29,10 @@ from meshnode.store.tables.adopted_files import FileOptions
 IMAGE_ROWS: Final = 256  # a commit with more writes, or larger rows, has no images
 IMAGE_BYTES: Final = MIB
 
-Tables: TypeAlias = Mapping[int, AppTable]  # by their number in the notes
-NotedRow: TypeAlias = tuple[int, Key]  # such a number and a key
-Images: TypeAlias = dict[NotedRow, Values | None]  # None for a deleted row
-StaleCells: TypeAlias = dict[NotedRow, Values]  # what an editor had read, in cells that had changed when it saved
+type Tables = Mapping[int, AppTable]  # by their number in the notes
+type NotedRow = tuple[int, Key]  # such a number and a key
+type Images = dict[NotedRow, Values | None]  # None for a deleted row
+type StaleCells = dict[NotedRow, Values]  # what an editor had read, in cells that had changed when it saved
 
 CREATE: Final = (
     "CREATE TABLE IF NOT EXISTS meshnode_commits"
@@ -132,7 +130,7 @@ class Recorder:
                     images[number, key] = values = app_file.read_row(db, table, key)
                     if (size := size + _size(values)) > IMAGE_BYTES:
                         return {}
-        except (sqlite3.DataError, sqlite3.OperationalError):  # a value is too large or not UTF-8, or a column is gone
+        except sqlite3.DataError, sqlite3.OperationalError:  # a value is too large or not UTF-8, or a column is gone
             return {}
         finally:
             connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)

@@ -1,7 +1,5 @@
 """Read the fingerprint of an application's file."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection
 from contextlib import suppress

@@ -5,8 +5,6 @@ has. An *operand* is a part of an index's definition whose value is turned into 
 short enough for all versions to write it alike.
 """
 
-from __future__ import annotations
-
 import math
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence

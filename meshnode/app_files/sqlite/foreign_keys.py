@@ -1,7 +1,5 @@
 """Read a table's foreign keys: those that it declares, and those that its profile states."""
 
-from __future__ import annotations
-
 import sqlite3
 from itertools import groupby
 from typing import NamedTuple

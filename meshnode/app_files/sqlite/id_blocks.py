@@ -4,8 +4,6 @@ Ids are divided into blocks, which belong to 256 slots in turn, and each member 
 largest id it has seen, so a device that receives another's rows must move on to its own next block.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -4,8 +4,6 @@ The node lacks the application's collation code. In any other order a lookup mis
 deleted, and a write damages the index.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Mapping
 from typing import Final

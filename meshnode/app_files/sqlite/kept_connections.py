@@ -1,7 +1,5 @@
 """The connections of a file's rounds, which may stay open from one round to the next."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator

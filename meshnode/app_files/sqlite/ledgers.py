@@ -9,8 +9,6 @@ candidate, and its columns or rows decide. The file's options record each ledger
 Earlier releases went by the name alone. Their files keep that rule, because devices must agree on the version.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Collection, Iterable, Sequence

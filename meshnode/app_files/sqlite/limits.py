@@ -3,8 +3,6 @@
 A value that is too large for an event travels as a blob, and the event has only a *reference* to it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final

@@ -5,8 +5,6 @@ follow each update or delete of their parent at once, so that later triggers fin
 delete and an insert, they are parked under a value that no parent has, where a trigger that cleans up cannot find them.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 It is in the file, and not in the store, so that a power failure or a restored backup sets it back with the schema.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from enum import StrEnum
 from typing import Final

@@ -3,8 +3,6 @@
 They have no result code of their own, so only their text tells them from other errors.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """What the names of tables and columns suggest about references between them."""
 
-from __future__ import annotations
-
 import re
 from enum import IntEnum
 from typing import Final

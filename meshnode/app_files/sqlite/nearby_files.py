@@ -1,7 +1,5 @@
 """What lies around a database: files that its rows name, and the marks of a tool that syncs its folder."""
 
-from __future__ import annotations
-
 import os
 import re
 import sqlite3

@@ -4,8 +4,6 @@ A file does not say which version it needs, so the evidence is in this SQLite's 
 fault, nor a sign of damage.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterable

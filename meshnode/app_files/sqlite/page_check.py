@@ -5,8 +5,6 @@ the tokenizer of a full-text index. Such a failure says nothing about the file, 
 plain definitions of the same b-trees. A check that still cannot run raises.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -68,7 +66,7 @@ def _quick_check(db: sqlite3.Connection, limit: int) -> list[str]:
 
 def _load_plain_schema(db: sqlite3.Connection) -> None:
     """Make the connection see each b-tree as a table of one column, and nothing else. The file stays as it is."""
-    allow_schema_edits(sqlite3, db)
+    allow_schema_edits(db)
     db.text_factory = lambda data: data.decode(errors="replace")  # a definition need not be valid UTF-8
     db.execute("PRAGMA writable_schema = ON")  # also skips the definitions that this SQLite cannot parse
     db.execute("PRAGMA cache_spill = OFF")  # so that the edit never reaches the file

@@ -3,8 +3,6 @@
 The file may reject a row, for example in a trigger. The caller then rolls back, and plans again without it.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ With the root `music` at `/home/kim/Music`, the file's `/home/kim/Music/a.ogg` i
 the file holds converts to the mesh's form and back to exactly itself.
 """
 
-from __future__ import annotations
-
 import ntpath
 import posixpath
 from collections.abc import Callable, Mapping, Sequence

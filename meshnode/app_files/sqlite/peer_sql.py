@@ -4,8 +4,6 @@ An authorizer holds each statement to the one object that it names. SQLite does 
 a view until it runs, and it runs in the application, so bodies are checked by their words.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator

@@ -5,8 +5,6 @@ its segments are merged. That is done here, because the other ways change the in
 the application has left out, and FTS5's 'secure-delete' raises the format beyond what an older SQLite can read.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
 from types import ModuleType

@@ -1,7 +1,5 @@
 """Rows that share a key which the profile states and no index enforces. The first syncs, and the others stay here."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from typing import Any, Final

@@ -5,12 +5,10 @@ change, nor another device's file is read against the wrong folder. It is a view
 a round describe the tables again.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -24,7 +22,7 @@ from meshnode.store.tables.definition import quote
 
 VIEW: Final = "meshnode_roots"
 
-Roots: TypeAlias = dict[str, dict[str, Root]]
+type Roots = dict[str, dict[str, Root]]
 """By table and column."""
 
 

@@ -1,7 +1,5 @@
 """Evaluate a table's constraints for one row without touching the file, in an empty copy of the table."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Mapping
@@ -96,7 +94,7 @@ class RowChecks:
         values = [*map(self._table.paths.in_file({**row}).get, self._table.names), *self._table.blanks.values()]
         try:
             db.execute(self._insert, values)
-        except (sqlite3.IntegrityError, sqlite3.OperationalError):
+        except sqlite3.IntegrityError, sqlite3.OperationalError:
             if checked:
                 raise
             db.execute("PRAGMA ignore_check_constraints = ON")

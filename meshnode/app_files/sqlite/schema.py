@@ -1,7 +1,5 @@
 """Describe a file's tables, and say why some of them cannot sync."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

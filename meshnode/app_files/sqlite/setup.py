@@ -10,8 +10,6 @@ Each table's *trace* trigger does nothing, and only records renames. It lists th
 RENAME COLUMN rewrites and DROP COLUMN ignores, and in a string, which neither touches.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3
@@ -26,7 +24,6 @@ from meshnode.app_files.sqlite.tables import AppTable, table_number
 from meshnode.errors import BusyError, StoreError
 from meshnode.model import sql_tokens
 from meshnode.model.collations import fold_case
-from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.store.tables.affinity import Affinity
 from meshnode.store.tables.definition import Column, quote
@@ -254,7 +251,6 @@ def journal_mode(db: sqlite3.Connection) -> str:
 
 def use_wal(db: sqlite3.Connection) -> None:
     """Switch to WAL mode, in which capture does not block the application."""
-    allow_schema_edits(sqlite3, db)  # the changes that follow need it, so refuse before this one
     if journal_mode(db) not in ("wal", "memory") and db.execute("PRAGMA journal_mode = WAL").fetchall() != [("wal",)]:
         raise BusyError("the database cannot be switched to WAL mode: it must be on a local disk")
 

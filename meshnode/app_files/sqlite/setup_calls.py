@@ -3,8 +3,6 @@
 Constraints are evaluated in an empty copy of a table. `setup` itself cannot run there, since it may read the file.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from operator import methodcaller

@@ -4,8 +4,6 @@ SQLite has already accepted every statement seen here, so a tokenizer that track
 such as DESC, BEGIN and RAISE, can also be names, so only a reserved word means the same everywhere.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

@@ -4,14 +4,12 @@ Clashes and references are both found through claims. Values that SQLite takes f
 clash if they have a claim in common, and a foreign key leads to the row that has the claim of its values.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from meshnode.app_files.sqlite.paths import Paths
 from meshnode.codec.digest import blake3_256
@@ -24,7 +22,7 @@ from meshnode.store.tables.affinity import Affinity, reads_as_number
 from meshnode.store.tables.definition import Column, quote
 from meshnode.store.tables.file_rows import KEY_CLAIMS
 
-Values: TypeAlias = dict[str, Any]
+type Values = dict[str, Any]
 """A row's values, by column."""
 
 MERGED: Final = parent_name([":merged"])
@@ -84,7 +82,7 @@ class Unique:
         if self.own_collations:
             pairs = zip(values, map(self.own_collations.get, self.collations), strict=True)
             values = [simplest_equal(each, own) if own and type(each) is str else each for each, own in pairs]
-        claim = _encode(values if is_id else [*map(_comparable, values, self._compared_as)])
+        claim = _encode(values if is_id else [*map(_comparable, values, self._compared_as, strict=False)])
         return self.prefix + (claim if len(claim) <= _CLAIM_BYTES else blake3_256(claim))
 
     def claim_in(self, claims: Sequence[bytes]) -> bytes | None:

@@ -1,7 +1,5 @@
 """Find the parts of an SQL expression whose values SQLite may turn into text."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ the other's change, so that is a conflict even in a new row, or with only 0 and 
 SQLite tells its authorizer of each write as it compiles a statement, with the trigger that makes it, however nested.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

@@ -4,14 +4,12 @@ The capture triggers stay on meanwhile, so their notes tell which rows the appli
 the doubtful rows run alone, to find the totals that they concern. Then all edits run, to find the values of those.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from meshnode.app_files.sqlite import app_file, checkout_schema, write_order, writer
 from meshnode.app_files.sqlite.app_file import FileRow, Key, placeholder
@@ -26,7 +24,7 @@ from meshnode.store.tables.table_writer import is_row_level
 _RECENT_MS: Final = 60_000
 _LARGEST_DAY: Final = 1e7  # a larger number is no Julian day, and may be infinite
 
-_Place: TypeAlias = tuple[str, Key]  # a row's table and key
+type _Place = tuple[str, Key]  # a row's table and key
 
 
 class CannotRunError(Exception):

@@ -14,8 +14,6 @@ clue that fits several tables equally.
 A *suspect* is a column with a clue. A *plausible* clue is worth a question, and a *likely* one is the suggested answer.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections import defaultdict
@@ -24,7 +22,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from meshnode.app_files.sqlite import app_file, foreign_keys, ledgers, sql_text
 from meshnode.app_files.sqlite.naming import ColumnName, Match, TableName, split_words
@@ -36,7 +34,7 @@ from meshnode.model.profiles import Profile
 from meshnode.store.tables.affinity import Affinity, affinity_of
 from meshnode.store.tables.definition import quote
 
-ValueSets: TypeAlias = Mapping[str, Collection[Any]]
+type ValueSets = Mapping[str, Collection[Any]]
 """Values by table, or by `table.column`."""
 
 _SAMPLE_ROWS: Final = 512

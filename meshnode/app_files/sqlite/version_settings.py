@@ -13,8 +13,6 @@ Data that passes for a version would make the other devices wait for an upgrade 
 not enough in a table that has other data.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterable, Iterator

@@ -10,19 +10,17 @@ Where rows wait for each other, one makes a *detour* through a temporary value o
 Only triggers can tell, so a *plain* order ignores references, and ends a cycle with a delete and an insert.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from itertools import chain, count, filterfalse
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from meshnode.app_files.sqlite.row_checks import RowChecks
 from meshnode.app_files.sqlite.tables import AppTable, Reference, Values, differing
 from meshnode.app_files.sqlite.writer import Edit, unused_value
 
-_Claim: TypeAlias = tuple[str, bytes]  # with the name of its table
+type _Claim = tuple[str, bytes]  # with the name of its table
 
 _SEARCHED_WAITS: Final = 16  # of a cycle, for the best place to end it
 _CASCADE_DEPTH: Final = 32  # cascades nest on the stack, so deeper rows are written afterwards

@@ -3,8 +3,6 @@
 The local columns and the rowid of a row that is deleted and inserted again are read beforehand and put back afterwards.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Sequence
 from functools import lru_cache

@@ -3,8 +3,6 @@
 A conflict is not stored. It follows from the version table, so every device lists the same one for as long as it lasts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Choose a side of a conflict, or bring back an earlier version. Either adds a version, which every device installs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 A version may come from any member, so its views, triggers and generated columns are never run.
 """
 
-from __future__ import annotations
-
 import io
 import sqlite3
 import time
@@ -15,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice, zip_longest
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from meshnode.app_files.sqlite import page_check
 from meshnode.app_files.whole_files import inspection, pages, readable, version_table
@@ -41,7 +39,7 @@ _COLUMNS: Final = "SELECT name FROM pragma_table_info(?)"
 _UNIQUE: Final = """SELECT name FROM pragma_index_info(
     (SELECT name FROM pragma_index_list(?) WHERE "unique" AND NOT partial ORDER BY name))"""
 
-_Rows: TypeAlias = Iterable[Sequence[Any]]  # each starts with its key
+type _Rows = Iterable[Sequence[Any]]  # each starts with its key
 
 
 class _Cell(NamedTuple):
@@ -52,7 +50,7 @@ class _Cell(NamedTuple):
     is_text: bool  # the value itself is a string
 
 
-_Cells: TypeAlias = tuple[_Cell, ...]
+type _Cells = tuple[_Cell, ...]
 
 SCHEMA: Final = "(schema)"  # stands for a table's name
 

@@ -1,7 +1,5 @@
 """Run the rounds of one unit: when it has been quiet, when its versions change, and when a caller asks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

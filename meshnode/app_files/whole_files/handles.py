@@ -4,8 +4,6 @@ Only SQLite opens and closes them, and its descriptors are borrowed. The applica
 closing any other descriptor of a file would drop its POSIX locks.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """List the versions of whole files, save one, and plan to bring one back. Importing this does not load the engine."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress

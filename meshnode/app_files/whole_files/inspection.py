@@ -1,7 +1,5 @@
 """Check and describe the node's own copies of files, which nothing else uses."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Install a version, with a record in the store from which an interrupted installation is completed or paused."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from pathlib import Path

@@ -5,8 +5,6 @@ name would be a conflict, so the one from the later member takes its versions ba
 that the user has chosen is never checked, and where the evidence is uncertain, the conflict asks the user.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import PurePath
 

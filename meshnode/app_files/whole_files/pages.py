@@ -4,21 +4,19 @@ A delta is a sequence of pages in ascending order, each after its index as four 
 file has its own range of indexes, so that one can grow without moving the pages of the next.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, repeat
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 from meshnode.app_files.whole_files.versions import PAGE_SIZES, Content
 from meshnode.codec.digest import Digest
 from meshnode.errors import CodecError
 from meshnode.limits import BLOB_CHUNK_BYTES
 
-Write: TypeAlias = Callable[[bytes], object]
-Progress: TypeAlias = Callable[[int, int], object]  # gets the bytes done and the total, and may raise to stop the work
+type Write = Callable[[bytes], object]
+type Progress = Callable[[int, int], object]  # gets the bytes done and the total, and may raise to stop the work
 
 CHUNK_BYTES: Final = BLOB_CHUNK_BYTES  # a multiple of every page size
 HEADER_BYTES: Final = 100

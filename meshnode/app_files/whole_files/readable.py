@@ -4,8 +4,6 @@ Only the values count, never the name of a table or column. This decides what a 
 nothing else.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from enum import IntEnum

@@ -8,8 +8,6 @@ them, although no data is lost.
 Only the node's own copies are changed here. A repair is deterministic, and does nothing the second time.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from pathlib import Path

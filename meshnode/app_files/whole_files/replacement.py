@@ -8,8 +8,6 @@ will overwrite (sqlite.org/fileformat.html §3). Only those pages are then writt
 a crash, whichever program opens a database first rolls it back.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3
@@ -81,7 +79,7 @@ class Replacement(ExitStack):
                 self._lock(handles)
                 self.has_begun = True
                 self._write(handles)
-        except (MeshError, OSError):
+        except MeshError, OSError:
             for path in (path for path, each in self.staged.items() if each.journal and self.has_begun):
                 with suppress(MeshError), app_file.open_file(path) as db:
                     app_file.schema_version(db)  # rolls it back
@@ -133,7 +131,7 @@ class Replacement(ExitStack):
 
     def _record(self, handles: Mapping[Path, Handle], written: Mapping[Path, Stamp]) -> None:
         headers = (handles[path].header() if path in handles else self.staged[path].header for path in self._stamps)
-        self.identities = tuple(map(snapshots.identity_of, self._stamps, headers))
+        self.identities = tuple(map(snapshots.identity_of, self._stamps, headers, strict=False))
         is_known = not self._has_repaired and all(each.journal for each in self.staged.values())
         if is_known and snapshots.settles_in_s(written.values()) < _SETTLE_S:
             snapshots.settle(written.values())

@@ -4,8 +4,6 @@ The version table keeps only the latest, and any member prunes it for the whole 
 own history: a pin names a version's blobs, and keeps them from being collected. Pins thin out with age.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from itertools import chain, pairwise

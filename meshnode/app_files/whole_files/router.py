@@ -1,7 +1,5 @@
 """Choose between rows and the whole file, and pass each operation on adopted files to that service."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path

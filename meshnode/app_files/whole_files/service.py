@@ -1,7 +1,5 @@
 """Adopt and release whole files, and run their followers."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -5,8 +5,6 @@ copy counts only if nothing was being written before or after it, and the stamp 
 the copy could not replace that: half of a transaction is often a valid database.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import time

@@ -21,10 +21,7 @@ An unpublished save comes first, so an installation replaces one only if the fil
 pause.
 """
 
-from __future__ import annotations
-
 from enum import Enum, StrEnum, auto
-from typing import TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -66,7 +63,7 @@ class Defect(StrEnum):
     INCOMPLETE = "incomplete"  # only some files of the unit are missing or empty
 
 
-Reading: TypeAlias = Content | Defect
+Reading = Content | Defect
 
 
 class Installation(msgspec.Struct, frozen=True):
@@ -144,7 +141,7 @@ def load(tx: Tx, file: WholeFile) -> FileState:
     """Return a file's state. An unreadable one is forgotten, which can cause a conflict but no loss."""
     try:
         return msgspec.msgpack.decode(meta.read(tx, file.state_key), type=FileState)
-    except (msgspec.DecodeError, TypeError):
+    except msgspec.DecodeError, TypeError:
         return FileState()
 
 

@@ -1,7 +1,5 @@
 """Describe whole files for `status`, `wait`, `check` and `doctor`. This does not open them, or load the engine."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path

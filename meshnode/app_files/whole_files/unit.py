@@ -1,11 +1,8 @@
 """What the steps of a round share: the unit's state, and threads that report progress and can be cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import closing
-from typing import TypeVar
 
 from meshnode.app_files.whole_files import state
 from meshnode.app_files.whole_files.pages import Progress
@@ -16,8 +13,6 @@ from meshnode.runtime.storage import CLOSED_MESSAGE
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.whole_files import WholeFile
 from meshnode.util.tasks import start_in_thread
-
-T = TypeVar("T")
 
 
 class Unit:
@@ -34,7 +29,7 @@ class Unit:
             await self.runtime.storage.transact(lambda _context, tx: state.save(tx, self.file, changed))
             self.state = changed
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         """Run blocking work. If the caller is cancelled, the work fails at its next report of progress."""
         self._is_cancelled = False
         running = start_in_thread(work)
@@ -46,7 +41,7 @@ class Unit:
             raise
         return running.result()
 
-    async def read_in_thread(self, query: Callable[[Tx], T]) -> T:
+    async def read_in_thread[T](self, query: Callable[[Tx], T]) -> T:
         def read() -> T:
             with closing(self.runtime.storage.open_reader()) as reader, reader.snapshot() as tx:
                 return query(tx)

@@ -1,7 +1,5 @@
 """How a new file syncs unless the user says otherwise: as on the other devices, or as suits its application."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path, PurePath
 

@@ -3,8 +3,6 @@
 Any member can write any row, so all of it is untrusted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path

@@ -6,14 +6,12 @@ versions, each an ancestor of the next. Its name is random and lives only in the
 so a restored or copied home cannot fork one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import takewhile
 from operator import attrgetter, itemgetter
 from pathlib import Path
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
@@ -35,10 +33,10 @@ ID_BYTES: Final = 6
 _FEW_ROWS: Final = 4  # halving a smaller table is no news
 _MAX_COMPARED_HEADS: Final = 32  # bounds the search for redundant heads, which is quadratic
 
-Id: TypeAlias = Annotated[str, Meta(pattern=r"\A[0-9a-f]{12}\Z")]
-Number: TypeAlias = Annotated[int, Meta(ge=1, le=2**53)]
-Vector: TypeAlias = Annotated[dict[Id, Number], Meta(max_length=MAX_BRANCHES)]
-Counts: TypeAlias = Annotated[dict[str, int], Meta(max_length=MAX_TABLES)]  # by a hash of the table's name
+type Id = Annotated[str, Meta(pattern=r"\A[0-9a-f]{12}\Z")]
+type Number = Annotated[int, Meta(ge=1, le=2**53)]
+type Vector = Annotated[dict[Id, Number], Meta(max_length=MAX_BRANCHES)]
+type Counts = Annotated[dict[str, int], Meta(max_length=MAX_TABLES)]  # by a hash of the table's name
 
 
 class Content(Struct, frozen=True, omit_defaults=True):
@@ -173,8 +171,8 @@ class Version(Struct, frozen=True):
         return self.descends_from(other) or _includes(self.record.overruled, other)
 
 
-Side: TypeAlias = Sequence[Version]  # newest first
-Chain: TypeAlias = Sequence[Version]  # the snapshot first
+type Side = Sequence[Version]  # newest first
+type Chain = Sequence[Version]  # the snapshot first
 
 
 class Stored(Struct, frozen=True):

@@ -1,7 +1,5 @@
 """Write to a version table: sign its rows, store a version's content, and free that of deleted versions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import aclosing
 from pathlib import Path
@@ -126,7 +124,7 @@ def _write_delta(tx: Tx, chain: Chain, copies: Sequence[Path], content: Content,
                     room -= file.write(entry)
                     if room < 0:
                         return None
-    except (CodecError, DamagedError):
+    except CodecError, DamagedError:
         return None
     return chain[-1].id
 

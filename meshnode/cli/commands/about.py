@@ -1,7 +1,5 @@
 """Help and shell completion."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Starting and stopping the sync of an application's database."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

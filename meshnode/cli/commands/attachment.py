@@ -1,7 +1,5 @@
 """Attachments of rows."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Backing up and restoring this device."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

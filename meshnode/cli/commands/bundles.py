@@ -1,7 +1,5 @@
 """Carrying changes between devices in a file."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Checking and repairing this device's database and clock."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from functools import partial

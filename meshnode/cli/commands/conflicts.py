@@ -1,7 +1,5 @@
 """Listing and resolving conflicts."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

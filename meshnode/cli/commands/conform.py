@@ -1,7 +1,5 @@
 """Running protocol test vectors."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from importlib import import_module

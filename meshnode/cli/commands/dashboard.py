@@ -1,7 +1,5 @@
 """Opening the dashboard."""
 
-from __future__ import annotations
-
 import argparse
 import html
 import sys

@@ -1,7 +1,5 @@
 """The report on the local network."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The report of the health checks."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from collections import Counter

@@ -1,7 +1,5 @@
 """Listing what the node has recorded: events and notices."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Listing and undoing changes."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """This device's keys and identity."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

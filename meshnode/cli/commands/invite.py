@@ -1,7 +1,5 @@
 """Admitting a device, with an invite or by nearby pairing."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

@@ -1,7 +1,5 @@
 """Joining a mesh, with an invite or by nearby pairing."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -1,7 +1,5 @@
 """Creating, running and stopping the node."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

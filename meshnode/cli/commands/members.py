@@ -1,7 +1,5 @@
 """Listing the members of the mesh, and changing their membership."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Following and prompting the delivery of changes."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

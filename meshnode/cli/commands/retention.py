@@ -1,7 +1,5 @@
 """Removing history or rows from this device, and getting them back."""
 
-from __future__ import annotations
-
 import argparse
 
 from msgspec.structs import asdict

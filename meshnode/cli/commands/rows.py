@@ -1,7 +1,5 @@
 """Reading and writing rows."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import AsyncIterator
 from functools import partial

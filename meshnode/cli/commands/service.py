@@ -1,7 +1,5 @@
 """Running the node as a service."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

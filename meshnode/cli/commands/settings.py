@@ -1,7 +1,5 @@
 """Settings and the replication policy."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

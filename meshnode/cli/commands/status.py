@@ -1,7 +1,5 @@
 """The status report."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

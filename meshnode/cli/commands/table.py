@@ -1,7 +1,5 @@
 """Table definitions."""
 
-from __future__ import annotations
-
 import argparse
 
 from meshnode.api.views.common import TableDetails, TableView

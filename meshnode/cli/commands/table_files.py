@@ -1,7 +1,5 @@
 """Exporting and importing tables as files."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Comparing this device's rows with another's."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator, Sequence

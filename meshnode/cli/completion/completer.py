@@ -1,7 +1,5 @@
 """Answers the shell's completion requests with argcomplete, which also quotes the names that peers have chosen."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Iterable

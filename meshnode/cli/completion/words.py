@@ -4,8 +4,6 @@ A database that is not in use is opened `immutable`, so nothing is locked or cre
 because its key may need a passphrase.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs the vector files that need no engine: encodings, clocks, signatures, records, frames and membership."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Run `merge.json` and `events.json`, each case on a fresh engine with an in-memory database (protocol §4 to §6)."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import sqlite3

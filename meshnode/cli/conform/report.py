@@ -1,7 +1,5 @@
 """The value notation of the vectors, such as `[int,1]`, and the report of a vector file's passed and failed cases."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -92,7 +90,7 @@ def same_value(left: Any, right: Any) -> bool:
     if isinstance(left, float):
         return bool(left.hex() == right.hex())
     if isinstance(left, list):
-        return bool(len(left) == len(right) and all(map(same_value, left, right)))
+        return bool(len(left) == len(right) and all(map(same_value, left, right, strict=False)))
     if isinstance(left, dict):
         same_keys = {(type(name), name) for name in left} == {(type(name), name) for name in right}
         return bool(same_keys and all(same_value(item, right[name]) for name, item in left.items()))

@@ -1,7 +1,5 @@
 """The demo's node processes, driven through the ordinary commands and the control socket."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

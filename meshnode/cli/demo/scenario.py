@@ -1,7 +1,5 @@
 """The demo scenario: three devices pair, share a table, suffer a partition and a crash, and converge."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import dataclass, field

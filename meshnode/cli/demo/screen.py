@@ -1,7 +1,5 @@
 """The demo's output: a live table of nodes, a log of steps and the final result."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -3,8 +3,6 @@
 The manual pages and the command reference are built from this tree, so they cannot drift from the program.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from dataclasses import dataclass

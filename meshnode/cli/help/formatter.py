@@ -3,8 +3,6 @@
 Imported only for help, manual pages and completion, to keep startup fast.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import textwrap

@@ -3,8 +3,6 @@
 argparse-manpage has no wheel, so depending on it would break an installation that is offline or takes only wheels.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Exit codes, files, environment variables and examples, by command name. The empty name means the program itself."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

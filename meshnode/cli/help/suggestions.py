@@ -1,7 +1,5 @@
 """Suggest commands for an unknown word, by its meaning and then by its spelling."""
 
-from __future__ import annotations
-
 import difflib
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Installs, removes and inspects a service, using the files and commands that a Manager specifies."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

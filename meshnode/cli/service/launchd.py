@@ -1,7 +1,5 @@
 """The macOS LaunchAgent. The generated file is tested, but not against launchd itself."""
 
-from __future__ import annotations
-
 import plistlib
 from collections.abc import Sequence
 from pathlib import Path

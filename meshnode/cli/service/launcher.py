@@ -3,8 +3,6 @@
 It has no terminal, and the desktop logs its output. It therefore prints nothing, and shows an error in the browser.
 """
 
-from __future__ import annotations
-
 import asyncio
 import html
 import subprocess

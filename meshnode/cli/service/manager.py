@@ -1,7 +1,5 @@
 """A platform-independent service description, the interface of a service manager, and the runner for its tool."""
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 from collections.abc import Callable, Mapping, Sequence

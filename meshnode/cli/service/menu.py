@@ -1,7 +1,5 @@
 """The entry in the desktop's menu, as files for each platform. It runs `launcher`, and contains no secret."""
 
-from __future__ import annotations
-
 import plistlib
 import re
 import shlex

@@ -4,8 +4,6 @@ The Task Scheduler's restart setting may cover only a failure to launch. A repea
 would also undo `meshnode stop`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """The systemd user unit."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The Windows logon task. The generated file is tested, but not against the Task Scheduler itself."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -102,7 +100,7 @@ class Windows(Manager):
     def read(self, text: bytes, *, usual: bool) -> Service | None:
         try:
             task = ElementTree.fromstring(text.decode("utf-16").partition("?>")[2])  # noqa: S314 - the user's own file
-        except (ElementTree.ParseError, UnicodeError):
+        except ElementTree.ParseError, UnicodeError:
             return None
         exec_element = task.find(f".//{{{_NAMESPACE}}}Exec")
         if exec_element is None:

@@ -4,8 +4,6 @@ The app reads the copy on its own threads. Writes go to the node, which signs an
 Acknowledgements to peers depend only on the node's log, so a slow or crashed app never delays sync.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence

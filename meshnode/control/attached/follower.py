@@ -1,7 +1,5 @@
 """Keeps an attached app's database up to date by streaming pages of changes from the node."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing

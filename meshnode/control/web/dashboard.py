@@ -1,7 +1,5 @@
 """The dashboard's loopback server, its ASGI application, and the shell around every page."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -3,8 +3,6 @@
 A run scans the database and probes the network, so there is only one at a time, shared by all open pages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ Listening on loopback is not enough: pages of other origins can send requests th
 host names at it. A cookie alone is not enough either, because cookies are not isolated by port.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 from collections.abc import Callable, Mapping

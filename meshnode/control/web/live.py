@@ -4,8 +4,6 @@ Nothing is queued. A stream renders only when it can send, so a slow or sleeping
 one fragment of memory. Busy sources are sampled twice a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -1,11 +1,9 @@
 """Building blocks of a page: its declaration, cached reads, form parsing and action responses."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from msgspec.structs import replace
@@ -35,7 +33,6 @@ SHARE: Final = 10  # a read is cached for this multiple of its duration
 OVERVIEW: Final = "mesh"  # the names of the pages whose tabs have further pages
 ADVANCED: Final = "connections"
 
-T = TypeVar("T")
 Query = Mapping[str, str]
 Context = Mapping[str, Any]
 Form = Mapping[str, str]
@@ -68,7 +65,7 @@ class Invites:
         return states
 
 
-class CachedQuery(Generic[T]):
+class CachedQuery[T]:
     """A query result shared by all open pages for FRESH_S, or longer if the query is slow.
 
     Counting rows scans a table. Scaling the lifetime limits a query to a tenth of the node's time at any size.

@@ -1,7 +1,5 @@
 """Complete a path as the user types it, from the names in one folder."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Templates and static files. The latter have content-hashed URLs, so that browsers can cache them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from importlib.resources import files

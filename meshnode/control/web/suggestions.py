@@ -1,7 +1,5 @@
 """What the form for adding a database suggests: applications, and a file's mode, companions and name in the mesh."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Traffic rates, event arrivals and sync progress, derived from successive samples of the node's state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

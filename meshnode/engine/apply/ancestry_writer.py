@@ -20,8 +20,6 @@ Claims travel in an extra cell. A delete has no cells, so it is preceded by an a
 become two events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import reduce

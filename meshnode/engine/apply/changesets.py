@@ -22,11 +22,9 @@ So a changeset that may lack compacted events also waits for the other authors' 
 for all large values that are being downloaded, since `lap`'s write of B may be waiting for one of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache, partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from meshnode.engine.apply import early_edits
 from meshnode.engine.core.context import Context
@@ -52,8 +50,8 @@ GIVE_UP_MS: Final = 24 * 3_600_000  # after this long without another event, a c
 _GRACE_MS: Final = 5 * 60_000  # the extra wait after a missed deadline, enough to reconnect and get delayed offers
 _RESUMED: Final = "changesets_resumed_ms"  # meta key: when this device last found that it had missed a deadline
 
-_Marked: TypeAlias = list[tuple[Mark, NewEvent]]
-_Drained: TypeAlias = list[tuple[bytes, Hlc]]
+type _Marked = list[tuple[Mark, NewEvent]]
+type _Drained = list[tuple[bytes, Hlc]]
 
 
 def count_arrivals(

@@ -15,8 +15,6 @@ event a verdict, which decides what is kept of it:
 Events and rows are collected in memory and written at the end, so that a batch takes a few bulk statements.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Merge the waiting events once what they wait for has arrived, or will not arrive (protocol §4.6, §24.2)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meshnode.engine.apply.changesets import end_hopeless

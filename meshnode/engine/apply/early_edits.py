@@ -8,11 +8,8 @@ An edit does not name its author's own writes, since they are sent before it. So
 any write may be an edit, and the row waits until the author's earlier events have arrived.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from operator import itemgetter
-from typing import TypeAlias
 
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.core.context import Context
@@ -29,8 +26,8 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import waiting_events
 
-_Ranked: TypeAlias = Sequence[tuple[Rank, Event]]
-_ByRow: TypeAlias = Mapping[bytes, _Ranked]
+type _Ranked = Sequence[tuple[Rank, Event]]
+type _ByRow = Mapping[bytes, _Ranked]
 
 
 def waiting_among(tx: Tx, rows: Iterable[RowId]) -> list[RowId]:

@@ -13,8 +13,6 @@ as a lost value, which changes no cell and which every device lists as a conflic
 has published between A and C keeps the peers from compacting B (`engine/core/own_pauses.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from meshnode.engine.apply.local_changes import EVERYTHING, UNSEEN, LocalChange, View

@@ -16,8 +16,6 @@ copies. `lap` runs a newer application, and has set `due`, a column that `desk` 
 so that value conflicts with it, and is kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Any, Final
 

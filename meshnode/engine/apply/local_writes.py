@@ -8,12 +8,9 @@ compute differently. There are two entry points, which differ in whether the wri
 - `write_captured` serves adopted files. The application has already committed the rows, so those checks are skipped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice, pairwise, repeat
-from typing import TypeAlias
 
 import msgspec
 
@@ -47,7 +44,7 @@ from meshnode.store.tables import adopted_files, row_states, withholding
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.token_keys import birth_token, complete_key, shows_deleted_row
 
-Store: TypeAlias = Callable[[str | bytes], LargeValue]
+type Store = Callable[[str | bytes], LargeValue]
 
 _DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 

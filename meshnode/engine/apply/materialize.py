@@ -14,13 +14,11 @@ The state is saved even if a constraint or trigger refuses the row, which is the
 constraints thus still agree on the state, and the row is tried again with its next event.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from meshnode.codec import cbor
 from meshnode.engine.apply import early_edits
@@ -48,7 +46,7 @@ from meshnode.store.tables.table_writer import MergedRow, TableWriter, Upsert
 from meshnode.store.tables.withholding import Cause
 from meshnode.wire.frames import Stage
 
-Old: TypeAlias = Mapping[bytes, dict[str, Any]]
+type Old = Mapping[bytes, dict[str, Any]]
 """Previous column values, by encoded row key."""
 
 _FULL_ROW: Final = frozenset((changes.RESURRECT, changes.SHOW))  # these changes carry the full row

@@ -30,12 +30,10 @@ The batch with T2 completes the changeset. The gate then reviews the waiting eve
 yields T1 and E for Ann and T2 for Bob, which are merged in one transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import islice
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -60,7 +58,7 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.wire.frames import Stage
 
-Ranked: TypeAlias = list[tuple[Rank, Event]]
+type Ranked = list[tuple[Rank, Event]]
 
 LARGE_ROWS_PER_STEP: Final = 2  # each has at least a megabyte to write; rows in a changeset are not counted
 _ROWS_PER_READ: Final = 16  # released rows whose events are read together; each may have a megabyte

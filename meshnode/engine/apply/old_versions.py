@@ -4,8 +4,6 @@ A delta is lost with its source. So an event stays whole while its row or a conf
 also until a member has acknowledged it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import cache, partial
 from itertools import takewhile

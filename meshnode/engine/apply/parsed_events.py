@@ -1,9 +1,7 @@
 """Keep waiting events parsed, which shortens the one transaction that merges a catch-up or a large changeset."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from meshnode.engine.core.writer_state import Cache
 from meshnode.limits import KIB, MIB
@@ -15,7 +13,7 @@ from meshnode.store.sqlite.database import Tx
 KEPT_BYTES: Final = 32 * MIB
 _CELL_BYTES: Final = 128  # Python's overhead for a parsed cell
 
-Logged: TypeAlias = tuple[int, Event]  # with its log position
+type Logged = tuple[int, Event]  # with its log position
 
 
 class ParsedEvents(Cache):

@@ -5,10 +5,8 @@ cells together. Events that arrive meanwhile are merged in before any further ro
 remaining work starts over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from meshnode.codec import cbor
 from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
@@ -29,7 +27,7 @@ from meshnode.store.tables import row_states, shapes
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.rebuild_buffer import RebuildBuffer
 
-Choice: TypeAlias = Callable[[bytes, RowState], bool]
+type Choice = Callable[[bytes, RowState], bool]
 """Selects the rows to recompute, given the encoded key and the row state."""
 
 ROWS_LOOKED_AT: Final = 1024  # row states scanned per step

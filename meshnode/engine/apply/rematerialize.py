@@ -11,10 +11,8 @@ events may be gone.
 A row is *shown* as the table has it now. `TableWriter` takes a row's state and values as a `RowMerge`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -38,7 +36,7 @@ from meshnode.store.tables.queries import NOTHING, old_values, written_columns
 from meshnode.store.tables.table_writer import MergedRow, TableWriter, is_row_level
 from meshnode.store.tables.value_lookup import lookup_values
 
-Shown: TypeAlias = Mapping[str, tuple[Any, bool]]
+type Shown = Mapping[str, tuple[Any, bool]]
 """For each column, its value in the table and whether that equals the column's default."""
 
 _COLUMNS_AT_ONCE: Final = 500

@@ -5,8 +5,6 @@ entry to a balance, the balance would miss this one. The members publish which w
 device without the file refuses them too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from meshnode.engine.apply.local_changes import LocalChange

@@ -5,8 +5,6 @@ then its whole change, so one statement and one state layout serve every row. Th
 `materialize.py` had merged each row by itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from operator import itemgetter
 from typing import Final

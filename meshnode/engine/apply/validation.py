@@ -4,8 +4,6 @@ Checks run in a fixed order, starting at `retired-signer`, and the first match w
 `engine.core.signature_verification`. Validation writes nothing except new entries in the ID maps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from operator import lt
 from typing import Final
@@ -127,7 +125,7 @@ class EventValidator:
         clocks, table = [event.hlc for event in events], target.destination
         if not (
             (signer.newest is None or signer.newest < clocks[0])  # so none is a duplicate
-            and all(map(lt, clocks, clocks[1:]))
+            and all(map(lt, clocks, clocks[1:], strict=False))
             and not beyond_skew(clocks[-1].physical, self.now_ms)
             and self._membership.is_settled(signer.site, clocks[0])
             and table is not None

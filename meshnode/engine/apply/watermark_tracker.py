@@ -7,8 +7,6 @@ A member could name any number of tables that do not exist, so only a limited nu
 rest are *untracked*: they have no watermark, and share one record of their rejected events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -10,8 +10,6 @@ A conflict is *unlisted* (stored as 'agreed') while a merge has yet to be tried,
 that are still arriving. Each row has the sequence number of its last change, from which a subscriber can resume.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, cast

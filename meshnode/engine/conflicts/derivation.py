@@ -20,8 +20,6 @@ or a side is outdated (`merge/equal_inserts.py`). It then queues the row for `re
 merges the edits or lists the conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 

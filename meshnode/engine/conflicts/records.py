@@ -1,12 +1,10 @@
 """The two kinds of stored conflict."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, ClassVar, Literal, TypeAlias
+from typing import Any, ClassVar, Literal
 
 from meshnode.model.conflict import COMPUTED_TOTAL, INCOMPLETE, VALUE, WRITE, Detail, Kind, Side, Status, Version
 from meshnode.model.conflict import conflict_id as derive_id
@@ -176,4 +174,4 @@ class RowConflict(_Record):
         return self.active and self.detail.kind == INCOMPLETE
 
 
-Conflict: TypeAlias = EventConflict | RowConflict
+type Conflict = EventConflict | RowConflict

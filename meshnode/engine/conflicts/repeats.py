@@ -16,8 +16,6 @@ In the first two cases the repeat is also resolved. In the others it still follo
 open, and is listed if it outlasts the other conflict.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -5,10 +5,8 @@ out with an inverse (`engine/members/corrections.py`). Until one arrives, a noti
 cannot be taken out, or if that device lacked the valid write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from meshnode.codec import cbor
 from meshnode.engine.core.context import Context
@@ -27,7 +25,7 @@ from meshnode.store.tables.row_heads import HeadReader
 KIND: Final = "revoked-edit-merged"
 _LISTED: Final = "revoked_shares_{}"  # meta key, per table number
 
-Share: TypeAlias = tuple[bytes, str, bytes]
+type Share = tuple[bytes, str, bytes]
 """A row's key, a column, and the clock of a revoked write."""
 
 

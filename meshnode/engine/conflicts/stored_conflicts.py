@@ -4,8 +4,6 @@ Other devices may not have such a conflict, and this one cannot compute it again
 write names both sides, as a decision does (`derivation.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from meshnode.engine.conflicts import conflict_store

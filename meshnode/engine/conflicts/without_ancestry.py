@@ -13,8 +13,6 @@ A winner with claims does not name a write without them. Its author finds that c
 Only the two authors compare their writes, so a device that replays an old log lists nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import pairwise

@@ -1,10 +1,8 @@
 """Announce the periods in which this site's events have ancestry, and read those of the members (protocol §27.2)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, groupby
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import RESUMED
@@ -18,8 +16,6 @@ from meshnode.model.schema_records import VersionChange
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
-
-T = TypeVar("T")
 
 
 class OwnRange(NamedTuple):
@@ -62,7 +58,7 @@ def announce_from_the_start(context: Context, tx: Tx) -> None:
     _begin_period(context, tx, ZERO)
 
 
-def by_own_range(
+def by_own_range[T](
     context: Context, tx: Tx, changes: Iterable[tuple[int, T]]
 ) -> Iterator[tuple[OwnRange, Iterator[tuple[int, T]]]]:
     """Split changes, each given with its time, into runs that include the same earlier writes of this site.

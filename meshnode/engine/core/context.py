@@ -9,11 +9,9 @@ write thus becomes durable together with the frames that carry it to each peer. 
 alone. A joinable job must therefore be a single transaction with no other side effects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -45,9 +43,6 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.manifest import Manifest, ManifestKeeper
 from meshnode.store.tables.table_writer import TransactionLostError
-
-T = TypeVar("T")
-C = TypeVar("C", bound=Cache)
 
 
 class Hooks(msgspec.Struct, frozen=True):
@@ -129,7 +124,7 @@ class Context:
         if self._manifest is not None:
             self._manifest.committed(tx, self.clock.physical, self.schema.version)
 
-    def transact(self, work: Callable[[Tx], T]) -> T:
+    def transact[T](self, work: Callable[[Tx], T]) -> T:
         """Run `work` in a transaction, retrying if an application trigger aborts it with RAISE(ROLLBACK).
 
         The retry withholds the offending row. Code that commits events must use this instead of `transaction`.
@@ -149,7 +144,7 @@ class Context:
             if not self.pending.is_rewriting:  # a rewrite restarts after a rollback, and would hit the same row again
                 self.pending.barred.clear()
 
-    def run_sharing_commit(self, first: Callable[[], T], join: Callable[[], None]) -> T:
+    def run_sharing_commit[T](self, first: Callable[[], T], join: Callable[[], None]) -> T:
         """Call `first`, and if it is safe call `join` inside its transaction, so that both share one fsync."""
         self._join = join
         try:
@@ -215,7 +210,7 @@ class Context:
                 cache.log_changed()
         return stored_notices
 
-    def cache(self, kind: type[C]) -> C:
+    def cache[C: Cache](self, kind: type[C]) -> C:
         """Return the cache of this type, which is created on first use and dropped after a rollback."""
         if kind not in self._caches:
             self._caches[kind] = kind()

@@ -1,7 +1,5 @@
 """The injected dependencies of the engine and the store: clock, randomness and the SQLite module."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import ModuleType
 from typing import TYPE_CHECKING

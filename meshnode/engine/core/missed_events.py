@@ -32,8 +32,6 @@ The protocol's own exchanges handle the remaining cases:
 | A comparison finds differences                 | `recovery.reconcile`     | Exactly the missing events               |
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 

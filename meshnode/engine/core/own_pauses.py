@@ -5,8 +5,6 @@ for a snapshot that includes its memory, while it seemed idle. The events that i
 Any member that has one can thus recognize it, however the later events arrive, and keep it until its author has it too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Sign this site's schema records, and store any member's within its quota (protocol §21)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace

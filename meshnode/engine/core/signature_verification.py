@@ -1,9 +1,6 @@
 """The first, pure stage of ingest: check envelope, signer, signature and payload shape (protocol §6, SSP/1 §4)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TypeAlias
 
 import msgspec
 
@@ -27,7 +24,7 @@ class InvalidEvent(msgspec.Struct, frozen=True, gc=False):
     generation: int
 
 
-VerificationResult: TypeAlias = VerifiedEvent | InvalidEvent
+type VerificationResult = VerifiedEvent | InvalidEvent
 
 
 def verify_untrusted(events: Sequence[bytes], snapshot: Snapshot) -> list[VerificationResult]:

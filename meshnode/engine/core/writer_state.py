@@ -1,7 +1,5 @@
 """The parts of the writer's in-memory state. `Context` keeps them consistent across commits and rollbacks."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 

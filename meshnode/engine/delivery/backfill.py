@@ -6,8 +6,6 @@ merge/covering_set.py). That needs the events grouped by row, so they are first 
 streams share. A backfill's *place* is its stored resume point.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Final

@@ -4,8 +4,6 @@ Only a frame's events are cached; its epoch, number and clock differ per stream.
 change, as shown by `Tx.log_touched` or, for other connections, by `data_version`. Batches that expire are not cached.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 

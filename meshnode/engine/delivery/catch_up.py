@@ -18,8 +18,6 @@ Leaving out history is the one step that loses information. It waits until the p
 given up if the peer rejected or dropped any of it, or if no history cut can be signed to say what is missing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice
@@ -428,7 +426,7 @@ class StateScan:
                 of_row = state.ranks()
                 if rows.needs_history(table_no, state):
                     of_row = {event.rank for _, event in event_log.of_row(tx, table_no, key, annotations=True)}
-            except (CorruptStateError, EnvelopeError):
+            except CorruptStateError, EnvelopeError:
                 continue  # this row's events are sent in order
             ranks += of_row
             self.is_divisible = self.is_divisible and _stand_alone(of_row)

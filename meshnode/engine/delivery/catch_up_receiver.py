@@ -1,7 +1,5 @@
 """Follow a catch-up that a peer sends: its progress, and the history that is missing meanwhile (protocol §25)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

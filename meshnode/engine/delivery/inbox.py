@@ -13,8 +13,6 @@ Frames apply in order, so a membership record takes effect before the events tha
 apply last: they claim that everything up to them has been delivered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 

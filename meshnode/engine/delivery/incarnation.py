@@ -4,8 +4,6 @@
 identity; it keeps its rows and log, and relays the old site's undelivered events.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meshnode.engine.core.missed_events import RESUMED, request_site

@@ -1,7 +1,5 @@
 """Choose the new events of this node that may overtake a backlog (protocol §18)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 

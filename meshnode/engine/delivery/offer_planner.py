@@ -8,8 +8,6 @@ A peer is also offered its own events, without delay, up to the last one that ar
 have lost them (`store/log/relay_positions.py`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

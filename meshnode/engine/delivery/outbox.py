@@ -15,8 +15,6 @@ The stored stream is authoritative, because two sessions with one peer can overl
 nothing and returns None.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from math import inf
 from typing import Final

@@ -1,7 +1,5 @@
 """Filter outgoing events by the peer's scope and this node's policy (protocol §8.7)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 import msgspec

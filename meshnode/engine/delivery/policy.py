@@ -4,8 +4,6 @@ Narrowing discards staged frames. Widening durably requests the newly accepted t
 shared tables on streams that skipped them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 Adoption fails closed: a watermark that may cover events missing here is ignored. The next connection repeats it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from math import inf
 

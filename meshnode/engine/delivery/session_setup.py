@@ -1,7 +1,5 @@
 """Load a new session's state, store the peer's hello, and read pending requests (protocol §8)."""
 
-from __future__ import annotations
-
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import (
     request_everything,

@@ -26,8 +26,6 @@ Staging runs on the writer thread, so every scan is bounded, even if the peer's 
 `caught_up` and reports no watermarks, which would claim events that are not staged yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import msgspec

@@ -3,8 +3,6 @@
 A `signer` key is the mesh's recovery key, and defaults to this device's own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final

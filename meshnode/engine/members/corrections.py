@@ -4,8 +4,6 @@ Only the retiring device does this, so that each correction counts once. It does
 whose purge removes the events that an inverse needs. `conflicts/revoked_shares.py` reports what cannot be corrected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ A cut's *sums* are each author's event count and checksum, from which a receiver
 A cut is a schema record, so it always arrives before the events that lack their predecessors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 

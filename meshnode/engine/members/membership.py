@@ -3,8 +3,6 @@
 Records are untrusted input. An unusable one is dropped or rejected, and never raises.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING

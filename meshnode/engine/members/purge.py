@@ -13,8 +13,6 @@ Each node undoes its own omissions: it requests what it may lack, and resends wh
 recovered event takes a new log position, so replication carries it on. A node with complete history requests nothing.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final

@@ -4,8 +4,6 @@ A reissued event must beat everything that its author had seen, and must lose to
 only on what preceded it in this database, so a restored backup reissues the same bytes, which are duplicates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from heapq import merge

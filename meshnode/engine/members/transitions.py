@@ -1,7 +1,5 @@
 """Apply the effects of a membership change (protocol §9)."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Change a registered table: add, rename or retype columns, or stop replicating it (protocol §5.4)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace

@@ -6,8 +6,6 @@ outlive the device that declared them.
 A *declaration* is a column's rule with a revision number, of which the highest wins. An empty rule means none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Rewrite, once, the floats that releases up to 0.4.0 had SQLite 3.53 or later store as text with 17 digits."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -4,8 +4,6 @@ A peer accepts them through `engine.members.membership.add_records`. `store.log.
 their bytes.
 """
 
-from __future__ import annotations
-
 from msgspec import msgpack
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Create, check and register replicated tables, and apply their held events (protocol §5, §6)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial

@@ -11,8 +11,6 @@ A renamed column keeps its values and clocks, whether it was renamed on this dev
 that SQL has filled is recorded as *unsigned*, until `table add` signs its values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

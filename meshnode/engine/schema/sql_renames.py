@@ -4,8 +4,6 @@ The schema shows only that some columns have gone and others have come. A pair o
 the old one's logged value in every row. Where that fits several pairs, none of them counts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import product

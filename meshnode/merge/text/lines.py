@@ -1,10 +1,8 @@
 """Merge the content of each line, and check that it ends up under the parent that its author meant."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
-from typing import Final, TypeVar
+from typing import Final
 
 from meshnode.limits import MERGE_STEPS
 from meshnode.merge.differences import Budget, UnmergeableError
@@ -12,8 +10,6 @@ from meshnode.merge.text.order import arrange
 from meshnode.merge.text.outline import ORG, TITLE, TOP, Line, Outline, parents_of, render
 from meshnode.merge.text.pairing import Side
 from meshnode.merge.text.words import check_copies, letters_by_word, merge_words
-
-T = TypeVar("T")
 
 _LINE_STEPS: Final = 10
 
@@ -52,12 +48,12 @@ def _ending(text: str) -> str | None:
     return None if not lines else "\r\n" if text.count("\r\n") == lines else "\n"
 
 
-def _changed(old: T, winning: T, edited: T) -> T:
+def _changed[T](old: T, winning: T, edited: T) -> T:
     """Return the version that has changed, or the winner's if both have."""
     return edited if winning == old else winning
 
 
-def _agreed(old: T, winning: T, edited: T) -> T:
+def _agreed[T](old: T, winning: T, edited: T) -> T:
     """Return the version that has changed. Raises UnmergeableError if both have, in different ways."""
     if winning != edited and old not in (winning, edited):
         raise UnmergeableError("both changed the same line")
@@ -86,7 +82,10 @@ class _Merge:
         check_copies(*([line.text for line in each] for each in (*(each.lines for each in outlines), lines)))
         if not ids:
             return ""
-        gaps = [_changed(*("".join(each.gaps[:1]) for each in outlines)), *map(self._gap, ids, ids[1:], lines[1:])]
+        gaps = [
+            _changed(*("".join(each.gaps[:1]) for each in outlines)),
+            *map(self._gap, ids, ids[1:], lines[1:], strict=False),
+        ]
         body = "\n".join(gap + line for gap, line in zip(gaps, render(lines, parents), strict=True))
         return body + _changed(*(each.tail if each.lines else self._old.tail for each in outlines))
 

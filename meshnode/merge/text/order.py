@@ -1,7 +1,5 @@
 """Put the lines of both sides in order: first the shared ones, and then each run beside its neighbors."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import groupby

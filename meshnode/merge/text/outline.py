@@ -1,7 +1,5 @@
 """Split a text into lines with their markers and parents, and put it together again."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterator, Sequence
 from typing import Final

@@ -5,20 +5,16 @@ other. The rest are paired between the recognized lines that have not moved. A p
 guess, which `Side.is_certain` checks if it matters.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from functools import cache
 from itertools import pairwise, product
-from typing import Final, TypeVar
+from typing import Final
 
 from meshnode.merge.differences import Budget, hunks
 from meshnode.merge.text.outline import TOP, Outline
 from meshnode.merge.text.words import letters_by_word
-
-Key = TypeVar("Key", bound=Hashable)
 
 _MOST_COMPARED: Final = 2500  # pairs of lines, in the whole text or in one changed stretch
 _MARGIN: Final = 0.15  # by which a line must resemble its own version more than any other line
@@ -197,7 +193,7 @@ class Side:
         return 2 * self._common_letters(one, other) / (self._letters(one).total() + self._letters(other).total() or 1)
 
 
-def _unique(keys: Iterable[Key]) -> dict[Key, int]:
+def _unique[Key: Hashable](keys: Iterable[Key]) -> dict[Key, int]:
     """Return the index of each key that occurs once."""
     found = dict[Key, int]()
     for at, key in enumerate(keys):

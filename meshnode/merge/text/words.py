@@ -1,7 +1,5 @@
 """Merge two edits of one line, word by word."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

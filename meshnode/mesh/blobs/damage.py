@@ -1,7 +1,5 @@
 """Recover from damaged blobs: drop the bad chunks, and get them back from a row or from a peer."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meshnode.engine.core.context import Context

@@ -4,8 +4,6 @@ Requests run ahead of their answers, so that no blob costs a round trip. Parts t
 next. A commit has at most one chunk's bytes, so a row waits only briefly for the writer, and a kill loses little.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Container, Iterable

@@ -1,12 +1,10 @@
 """Run the blob tasks of every connection: serving, fetching and confirming (protocol §24.3)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from meshnode.api.views.common import TransferView
 from meshnode.engine.core.context import Context
@@ -39,8 +37,8 @@ LONGEST_RETRY_S: Final = 2.0
 _RETRY_GROWTH: Final = 1.5
 _REST_PER_BLOB_S: Final = 0.001  # listing the remaining blobs after every commit would take quadratic time
 
-_Work: TypeAlias = Callable[[], Awaitable[int | None]]  # returns the number of blobs that it still waits for
-_Links: TypeAlias = Callable[[], frozenset[bytes]]  # returns the sites that a peer is connected to
+type _Work = Callable[[], Awaitable[int | None]]  # returns the number of blobs that it still waits for
+type _Links = Callable[[], frozenset[bytes]]  # returns the sites that a peer is connected to
 
 
 class BlobExchange:

@@ -1,7 +1,5 @@
 """Find out which of the wanted blobs one peer has, and queue those for download."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A blob without a hash is being uploaded, or is partly removed. One with a hash a
 A local row may refer to it, so `collect` leaves it to `settle_attachments`, which follows a search of the rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 

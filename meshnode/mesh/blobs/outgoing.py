@@ -1,7 +1,5 @@
 """Decide which blobs a peer may receive, and which it may still lack. A blob follows the events that refer to it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

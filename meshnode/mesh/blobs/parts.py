@@ -3,8 +3,6 @@
 A blob's address verifies the digests in part 0, and they verify the chunks.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple

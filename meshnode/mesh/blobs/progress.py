@@ -1,7 +1,5 @@
 """Measure the progress of the blobs that travel in one direction. Sizes are those of the uncompressed content."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from math import ceil

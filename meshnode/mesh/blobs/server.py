@@ -1,12 +1,10 @@
 """Answer a peer's requests on its blob streams, in concurrent stages: receive, read and send (protocol §24.3)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.errors import ProtocolError, TransportError
@@ -34,8 +32,8 @@ from meshnode.wire.blob_frames import (
 
 _PARTS_PER_READ: Final = 64
 
-_Requested: TypeAlias = asyncio.Queue[tuple[Blob, int]]  # a part is done once it has been sent
-_Answers: TypeAlias = asyncio.Queue[list[Part]]
+type _Requested = asyncio.Queue[tuple[Blob, int]]  # a part is done once it has been sent
+type _Answers = asyncio.Queue[list[Part]]
 
 
 class BlobServer:

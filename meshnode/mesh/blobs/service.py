@@ -1,7 +1,5 @@
 """Operations that add, download and read attachments."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable

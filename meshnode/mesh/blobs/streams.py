@@ -1,7 +1,5 @@
 """Length-prefixed messages on a side stream, their pacing, and the requesting end of a blob stream (protocol §24.3)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -1,12 +1,10 @@
 """Store a file or stream as a blob, one chunk per transaction, so that its size does not matter."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, BinaryIO, Final, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
 from meshnode.errors import MeshError, UsageError, reason_of
 from meshnode.limits import ATTACHMENT_BYTES, BLOB_CHUNK_BYTES
@@ -22,8 +20,7 @@ if TYPE_CHECKING:  # read-only commands do not load the engine
     from meshnode.engine.core.context import Context
     from meshnode.runtime.engine import Engine
 
-Stream: TypeAlias = bytes | BinaryIO | Iterable[bytes] | AsyncIterable[bytes]
-T = TypeVar("T")
+type Stream = bytes | BinaryIO | Iterable[bytes] | AsyncIterable[bytes]
 
 _LANE: Final = b"blobs"  # all chunks share one turn at the writer, beside local writes and each peer's events
 
@@ -125,7 +122,7 @@ async def _pieces(source: Stream) -> AsyncIterator[object]:
         yield source
 
 
-async def write_chunk(
+async def write_chunk[T](
     storage: Storage, job: Callable[[Context, Tx], T], size: int, completes: Callable[[Tx], bool] = lambda _tx: False
 ) -> T:
     """Run a transaction that stores `size` bytes. It is durable only if `completes` returns True just before it.

@@ -3,8 +3,6 @@
 A blob has a `problem` if its download has stalled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 

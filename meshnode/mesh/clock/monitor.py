@@ -1,7 +1,5 @@
 """Compare a running node's clock with its peers' clocks, and start recovery once one confirms it (protocol §16)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """Recover from a clock that was ahead: void and reissue what it dated, and rewind the HLC (protocol §16)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 

@@ -1,7 +1,5 @@
 """Operations that inspect and repair this device's clock (protocol §16)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from meshnode.api.times import local_iso

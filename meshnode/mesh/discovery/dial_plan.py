@@ -8,8 +8,6 @@ than `max_links`, a node prefers its neighbours on the *ring* of sorted site ids
 static address. Its addresses are `seen` (announced now), `fixed` (configured), or those that `worked` before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import msgspec

@@ -3,8 +3,6 @@
 The QUIC plan ignores the other transports' links, so it keeps looking for a LAN path. The other plans count every link.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,10 +1,7 @@
 """The dial plan's data types: targets, attempts, backoff settings and diagnostics (protocol §11)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TypeAlias
 
 import msgspec
 
@@ -14,7 +11,7 @@ from meshnode.model.iroh_address import IrohAddress
 from meshnode.net.host.addresses import Address
 from meshnode.net.transport.interface import Tunnel
 
-DialAddress: TypeAlias = Address | IrohAddress | Tunnel
+DialAddress = Address | IrohAddress | Tunnel
 
 # Refusals that a quick retry cannot fix, because one of the two nodes has to change first.
 PERSISTENT_FAILURES = frozenset(

@@ -3,8 +3,6 @@
 Nodes that do not use iroh also store and forward them, so that two members need never have met.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Find and dial members, using mDNS, stored addresses and static peers (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping

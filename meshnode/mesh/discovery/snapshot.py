@@ -1,7 +1,5 @@
 """Snapshots of discovery state, and one-off browsing without a running node (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Issue the membership records that add, promote, demote and retire devices (protocol §9)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Container, Iterable

@@ -3,8 +3,6 @@
 Nothing here loads the engine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 

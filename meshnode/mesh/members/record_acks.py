@@ -1,7 +1,5 @@
 """Whether a peer has acknowledged a membership record."""
 
-from __future__ import annotations
-
 from meshnode.errors import CorruptStateError
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.sqlite.database import Tx

@@ -1,7 +1,5 @@
 """Operations that change the membership (protocol §9)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """List, approve and deny joiners whose invite requires confirmation (protocol §10.3)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from meshnode.api.views.pairing import CandidateView

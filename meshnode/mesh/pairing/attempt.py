@@ -1,19 +1,15 @@
 """One attempt to pair, on either side, as a series of states for an application's window."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import CandidateView, JoinStatus, JoinView, PairingState
 from meshnode.errors import MeshError, NotFoundError, PairingError, PairingOutcome
 from meshnode.mesh.pairing import dialogue
 from meshnode.util.tasks import cancel_and_wait, racing
-
-T = TypeVar("T")
 
 _INVITE_OUTCOMES: Final[dict[str, PairingOutcome]] = {"withdrawn": "cancelled", "expired": "timed out"}
 
@@ -69,7 +65,7 @@ class Attempt:
             if asked is question and not answer.done():
                 answer.set_result(yes)
 
-    async def _finish(self, following: Awaitable[T], stop: Callable[[], Awaitable[object]]) -> T:
+    async def _finish[T](self, following: Awaitable[T], stop: Callable[[], Awaitable[object]]) -> T:
         """Await the node's result even after a cancellation, because a device may have joined just before."""
         async with racing(following, self.cancelled.wait()) as (result, _):
             if not result.done():

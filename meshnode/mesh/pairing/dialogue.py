@@ -3,8 +3,6 @@
 These functions use only a node's operations, so they also work through the control socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Send and await frames on the single stream of a pairing handshake (protocol §10)."""
 
-from __future__ import annotations
-
 import asyncio
 
 from meshnode.codec.framing import FrameReader, frame

@@ -1,7 +1,5 @@
 """Encode and parse the text of an invite, which is also the content of its QR code (protocol §10)."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hmac

@@ -1,7 +1,5 @@
 """Run the state machines of `invite_protocol` over a connection, with timeouts and close codes (protocol §10)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
@@ -103,7 +101,7 @@ def run_inviter(
         except MeshError:
             code, reason = CloseCode.INTERNAL, "internal error"
             raise
-        except (LinkClosedError, TimeoutError):
+        except LinkClosedError, TimeoutError:
             pass  # the outcome so far stands, including an admission
         finally:
             link.close(code, reason)

@@ -1,7 +1,5 @@
 """Join a mesh with an invite: find the inviter, run the handshake and initialize the home (protocol §10)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import platform

@@ -1,7 +1,5 @@
 """The admitting side of pairing: the listener for invites, and the transactions that admit a device (protocol §10)."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Awaitable
 

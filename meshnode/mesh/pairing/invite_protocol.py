@@ -1,7 +1,5 @@
 """The invite handshake as two sans-I/O state machines (protocol §10)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

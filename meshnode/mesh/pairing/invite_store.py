@@ -1,7 +1,5 @@
 """Storage for the invites that this node created (protocol §10)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from meshnode import limits

@@ -1,7 +1,5 @@
 """Create, validate and redeem invites. Each step runs in one write transaction (protocol §10)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The guest's side of nearby pairing: find an open device and join by comparing six digits (protocol §10.4)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

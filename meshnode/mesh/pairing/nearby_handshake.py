@@ -1,7 +1,5 @@
 """Run the state machines of `nearby_protocol` over a connection, with prompts and timeouts (protocol §10.4)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress

@@ -4,8 +4,6 @@ Guests may connect until one reveals its nonce, so a silent guest cannot block t
 port, which the firewall already allows, but has its own authenticator and a certificate whose binding names no mesh.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

@@ -4,8 +4,6 @@ The guest commits to a nonce, the host commits, the guest reveals, and the host 
 a code is shown. No frame before `near-welcome` discloses anything about the mesh.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshnode.errors import PairingError, ProtocolError

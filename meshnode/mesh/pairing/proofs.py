@@ -3,8 +3,6 @@
 `ends` are the two parties, and `t` is the transcript. An `spki` is the hash of a TLS public key.
 """
 
-from __future__ import annotations
-
 import hmac
 from dataclasses import dataclass, field
 

@@ -1,12 +1,10 @@
 """Operations that add devices, by invite or by nearby pairing (protocol §10)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
 from meshnode.errors import EnvelopeError, NotFoundError, UsageError
@@ -33,7 +31,6 @@ if TYPE_CHECKING:  # keeps read-only commands fast
     from meshnode.mesh.pairing.nearby_host import PairingMode
     from meshnode.runtime.engine import Engine
 
-V = TypeVar("V", InvitedView, NearbyView)
 
 EXPIRY_POLL_S = 1.0  # an invite expires without a change notification
 OPEN = "open"
@@ -82,7 +79,9 @@ class PairingService:
 
         return await self._long_poll(lambda: self._runtime.storage.read(read), seen, timeout_s)
 
-    async def _long_poll(self, read: Callable[[], Awaitable[V]], seen: str, timeout_s: float) -> V:
+    async def _long_poll[V: (InvitedView, NearbyView)](
+        self, read: Callable[[], Awaitable[V]], seen: str, timeout_s: float
+    ) -> V:
         """Return a view once its state differs from the one that the caller has `seen`, or after the timeout."""
         changed = self._runtime.storage.changed
         return await changed.poll(

@@ -4,8 +4,6 @@ A node has one `Gossip` for all its connections. In each round, its driver runs 
 `mesh.progress.report_jobs.update_reports`, passes the result to `finished`, and sends every peer its `frame_for`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Mapping
 from typing import Final

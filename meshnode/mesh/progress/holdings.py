@@ -1,7 +1,5 @@
 """The events and records that this node holds, in the terms of a progress report."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import NamedTuple
 

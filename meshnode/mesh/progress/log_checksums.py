@@ -4,8 +4,6 @@ Sums are cached by *chunk*, a fixed range of log positions. Positions are never 
 events, and its sums are valid while its event count is unchanged. Appending to the log costs nothing extra.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final, NamedTuple
 

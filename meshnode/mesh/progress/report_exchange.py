@@ -1,7 +1,5 @@
 """Run the exchange of progress reports over a node's connections and its writer thread."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Verify and store other members' progress reports, and sign this node's own."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from heapq import nlargest
 from math import inf

@@ -4,8 +4,6 @@
 `cursor_sum` rises with a member's acks and falls if it lost data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cached_property
 from math import inf

@@ -1,7 +1,5 @@
 """The latest progress report of each member. Delivery never reads this table."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Interfaces through which the features above replication use the node's connections."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Final, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Block local writes while a restored node fetches its own missing events (protocol §8.8)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

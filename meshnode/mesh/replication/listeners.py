@@ -1,7 +1,5 @@
 """Start a node's enabled transports, and keep its published iroh address current (protocol §7)."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

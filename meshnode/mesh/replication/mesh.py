@@ -1,11 +1,9 @@
 """A node's view of the mesh: stored state, combined with the network's state while it is online."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -23,8 +21,6 @@ from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # a stopped node does not load QUIC
     from meshnode.mesh.replication.network import Network
-
-T = TypeVar("T")
 
 
 class FolderInbox(msgspec.Struct, frozen=True):
@@ -106,7 +102,7 @@ class Mesh:
         own = meta.read_bytes(tx, meta.SITE)
         return MeshSnapshot(tx, self._runtime.membership(tx), own, states, wall_ms(), self.own_name)
 
-    async def read(self, query: Callable[[MeshSnapshot], T]) -> T:
+    async def read[T](self, query: Callable[[MeshSnapshot], T]) -> T:
         states = self.peer_states
         return await self._runtime.storage.read(lambda tx: query(self.snapshot(tx, states)))
 

@@ -15,8 +15,6 @@ received events. A connection passes through these callbacks, all on the event l
 A driver's store jobs can outlast its link, so it stays in `_closing` until they have finished.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

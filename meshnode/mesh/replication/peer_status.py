@@ -4,8 +4,6 @@ There are two sources: the acks and watermarks that a peer sent to this node, an
 relay (protocol §20). A peer that reported no watermark for a group counts as lacking all of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from heapq import nsmallest
 from math import inf

@@ -1,7 +1,5 @@
 """Send a retired site the records that retired it, then close with code 4 (protocol §7.4, §9.5)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

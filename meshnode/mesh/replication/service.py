@@ -1,7 +1,5 @@
 """Operations that inspect and prompt delivery."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 The driver follows the contract of `meshnode.sync`, and sends stream bytes at once. No driver state outlives the link.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping

@@ -5,12 +5,9 @@ the keyring, whose generation is checked again at commit (protocol §6.1). Verif
 that would otherwise be rejected.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from typing import TypeAlias
 
 from msgspec.structs import asdict
 
@@ -25,9 +22,9 @@ from meshnode.sync.session import SyncSession
 from meshnode.wire.frames import BatchFrame, Live
 from meshnode.wire.stream_state import PATH, CommitResult, ReceivedFrame
 
-OutboundJob: TypeAlias = Advance | Resend | NewEpoch | Answer
+type OutboundJob = Advance | Resend | NewEpoch | Answer
 
-Reply: TypeAlias = Callable[[SyncSession, int], list[Effect]]
+type Reply = Callable[[SyncSession, int], list[Effect]]
 """Gives a session the outcome of its job, and the time. Call it only once the job is on disk."""
 
 PendingResults = Future[Sequence[VerificationResult]]

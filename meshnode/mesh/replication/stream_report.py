@@ -4,10 +4,8 @@ Unreadable parts are listed as faults without hiding the rest. A dry run of the 
 stall the stream, even when the node is not running.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from meshnode.api.views.common import table_text
 from meshnode.api.views.replication import RequestView, StagedView, SyncStateView
@@ -26,8 +24,6 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.stream_state import BUNDLE_PATH, PATH
 
-T = TypeVar("T")
-
 _KINDS: Final = {
     outbound_stream.EVENTS: "events",
     outbound_stream.RECORDS: "records",
@@ -44,7 +40,7 @@ _ERRORS: Final = ("unreadable-state", "request-limit", "frontier-full")  # notic
 
 
 class _Faults(list[str]):
-    def read(self, query: Callable[[], T]) -> T | None:
+    def read[T](self, query: Callable[[], T]) -> T | None:
         """Return the result of `query`. If the data is unreadable, note that and return None."""
         try:
             return query()

@@ -1,7 +1,5 @@
 """The copies that adoption makes of applications' files: where they go, and which have a forgotten row."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing

@@ -4,8 +4,6 @@ Local tables and columns have no events, so only their rows tell what they need.
 database, the adopted files and those of attached applications. Text that merely contains an attachment counts too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Fetch from members the last values of the deleted rows that conflicts may bring back (protocol §28)."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import Counter

@@ -8,8 +8,6 @@ The asking ends when the row is *whole*: a member has said that its answer is co
 the *sources* that have contributed, so that nothing more can be found. `deleted_row_exchange.py` does the networking.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ empties the WAL and clears the mark. If a crash or a reader prevents that, an `e
 maintenance task retries. Other devices, and copies that the application has made itself, are not affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -15,8 +15,6 @@ and makes a later purge of revoked events (protocol §9) depend on peers for the
 that resends its whole log brings compacted events back, which is harmless.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from meshnode.engine.apply.rebuild import drop_horizon

@@ -1,7 +1,5 @@
 """The `history_days` setting: compact old history in the background (protocol §5.6)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, NamedTuple
 
@@ -91,7 +89,7 @@ def _is_due(tx: Tx, days: int, now_ms: int) -> bool:
 def _last_pass(tx: Tx) -> _Pass:
     try:
         return msgspec.msgpack.decode(meta.read(tx, _META_KEY), type=_Pass)
-    except (msgspec.DecodeError, TypeError):  # missing or damaged, which costs one more pass
+    except msgspec.DecodeError, TypeError:  # missing or damaged, which costs one more pass
         return _Pass()
 
 

@@ -1,7 +1,5 @@
 """Running retention work in small steps from the event loop, and resuming it after an interruption."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

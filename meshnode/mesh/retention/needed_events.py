@@ -1,7 +1,5 @@
 """Select the events of a row that compaction and eviction keep (protocol §5.6)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from functools import cached_property
 

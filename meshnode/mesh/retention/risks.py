@@ -1,7 +1,5 @@
 """Read-only previews of the data that a retirement, an eviction or a compaction puts at risk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from meshnode.api.views.common import RetirementPreview, table_text

@@ -1,12 +1,10 @@
 """Operations that remove and restore history (protocol §5.5 to §5.7)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from functools import partial
 from types import ModuleType
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import ForgetReport, HistoryRequest, RetentionReport, Values, parse_table, table_text
@@ -23,7 +21,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.definition import ReplicatedTable
 
-EraseRemnants: TypeAlias = Callable[[Tx, ModuleType, Collection[str]], dict[str, list[str]]]
+type EraseRemnants = Callable[[Tx, ModuleType, Collection[str]], dict[str, list[str]]]
 """Cleans an application's full-text indexes, and returns the tables that may still hold each given table's rows."""
 
 

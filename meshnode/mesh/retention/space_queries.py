@@ -1,7 +1,5 @@
 """Shrink the database file: measure it, trim its change feed, and rewrite it without changing any rowid."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ It first groups the events by row. It then visits each row's events from the hig
 skipped. An interrupted sweep leaves the log consistent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ A pass over the history cannot be resumed. So that closing stays quick and a lon
 doubles whenever it has run out, and returns to its least after a close that finished the work.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

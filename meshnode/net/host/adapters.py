@@ -1,7 +1,5 @@
 """Read network interfaces from the operating system: their addresses and, on Linux, their device types."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Iterable
@@ -68,7 +66,7 @@ def _lower_devices(path: Path) -> list[str]:
 def _read_attribute(path: Path) -> str:
     try:
         return path.read_text(encoding="ascii").strip()
-    except (OSError, UnicodeDecodeError, ValueError):
+    except OSError, UnicodeDecodeError, ValueError:
         return ""
 
 

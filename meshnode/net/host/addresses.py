@@ -1,7 +1,5 @@
 """Parse addresses, choose which to announce, and order them for dialing (protocol §11)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address

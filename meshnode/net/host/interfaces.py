@@ -1,7 +1,5 @@
 """Select the interfaces to use for discovery, with a reason for each one skipped. No I/O (protocol §11)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

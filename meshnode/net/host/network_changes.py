@@ -1,19 +1,14 @@
 """Detect network changes and wake from sleep, both of which break connections silently (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
 import sys
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 import msgspec
 
 from meshnode.net.host.interfaces import Interface
-
-T = TypeVar("T")
 
 POLL_S = 1.0
 TRUSTED_S = 30.0  # cache lifetime while the kernel reports changes
@@ -38,7 +33,7 @@ def changed(before: NetworkSnapshot, after: NetworkSnapshot) -> bool:
     return before.interfaces != after.interfaces or late >= SLEPT_S
 
 
-class InterfaceCache(Generic[T]):
+class InterfaceCache[T]:
     """Caches an interface scan until the kernel reports a change.
 
     A scan reads many sysfs files, takes milliseconds and is needed every second. Without kernel notifications nothing

@@ -4,8 +4,6 @@ An unanswered lookup blocks its thread for about 30 s. The event loop's default 
 a small machine, so a few such lookups there would block dials, database reads and process exit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Sequence

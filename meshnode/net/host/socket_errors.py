@@ -1,7 +1,5 @@
 """Describe socket errors to users."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Run a system command without a shell or stdin, with limits on its time and output."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Enforce the Wi-Fi policy, querying the current networks only when the policy depends on them."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 

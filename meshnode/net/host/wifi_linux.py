@@ -1,7 +1,5 @@
 """Read the current Wi-Fi networks on Linux, from NetworkManager and sysfs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Recent releases report the SSID as `<redacted>` to programs without location permission.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 No I/O: `wifi_linux`, `wifi_macos` and `wifi_windows` query the platform, and `wifi_guard` decides when.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

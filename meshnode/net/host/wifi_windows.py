@@ -4,8 +4,6 @@ netsh output is localized, so the parser relies only on the label `SSID`, which 
 interface lists its name, description and GUID in that order. meshnode identifies an interface by its description.
 """
 
-from __future__ import annotations
-
 import codecs
 import ctypes
 import re

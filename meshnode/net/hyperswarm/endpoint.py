@@ -1,7 +1,5 @@
 """A QUIC endpoint whose datagrams travel through Hyperswarm tunnels instead of a socket (protocol §7.8)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

@@ -4,8 +4,6 @@ Pipes are used rather than loopback ports, so that no other process can inject d
 for a peer, and the forwarder ends when the node does. A frame is its kind, a tunnel's number and a payload.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

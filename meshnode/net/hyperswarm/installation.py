@@ -1,7 +1,5 @@
 """Find Node.js and npm's `hyperswarm` package, without running either."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -37,7 +35,7 @@ def locate() -> tuple[str, Path]:
     if node is None:
         commands = (f"run `{command}`" for manager, command in _INSTALL_NODE.items() if shutil.which(manager))
         then = "" if package else f", then run {install_package}"
-        advice = next(commands, "install version 22.14 or later from nodejs.org") + then
+        advice = next(commands, "install version 26 or later from nodejs.org") + then
         raise TransportError(Problem("no-node-js", "Node.js is not on PATH", detail=advice))
     if package is None:
         text = f"the npm package hyperswarm {MAJOR_VERSION} is not installed"

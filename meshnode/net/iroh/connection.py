@@ -1,7 +1,5 @@
 """One iroh connection, as a `Connection` of the transport interface (protocol §7.7)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

@@ -3,8 +3,6 @@
 iroh authenticates endpoint ids. Each side then starts its control stream with a greeting that binds its id to its site.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -4,8 +4,6 @@ This is the only module that uses the package's private names or parses its mess
 them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import re

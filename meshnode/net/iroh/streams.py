@@ -4,8 +4,6 @@ Cancelling an iroh call can lose bytes that it has already taken, so each call r
 callers wait for that task.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Parse an mDNS announcement and verify its attestation. No I/O (protocol §11)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from enum import StrEnum
 

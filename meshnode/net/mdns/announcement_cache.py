@@ -1,7 +1,5 @@
 """Track and verify the announcements on the network, and merge them by site. No I/O (protocol §11)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -4,8 +4,6 @@ Failures (no interface, no multicast, port 5353 in use, changing addresses) neve
 its state and retried with jittered exponential backoff.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """Test which interfaces can currently use multicast DNS (protocol §11, RFC 6762)."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

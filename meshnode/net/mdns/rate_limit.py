@@ -4,8 +4,6 @@ A datagram costs far more to parse than to send. Datagrams over budget are dropp
 retransmits. A host that floods the network loses only its own datagrams.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A zeroconf instance that announces, browses and resolves on a fixed set of interfaces (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping
@@ -121,7 +119,7 @@ class Responder:
         try:
             async with asyncio.timeout(PROBE_S):
                 sent = await self._zeroconf.async_register_service(info, allow_name_change=True)
-        except (TimeoutError, zeroconf.Error):
+        except TimeoutError, zeroconf.Error:
             # The site id makes honest names unique, so announce anyway rather than let a dispute silence us.
             info = self._service_info(service, addresses, f"{instance_label(service)}.{SERVICE_TYPE}")
             sent = await self._zeroconf.async_register_service(info, cooperating_responders=True)

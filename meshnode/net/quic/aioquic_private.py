@@ -15,8 +15,6 @@ aioquic has no public API for the following:
   bursts are so small that the event loop's 1 ms timer resolution limits LAN throughput.
 """
 
-from __future__ import annotations
-
 import logging
 import ssl
 from collections.abc import Iterable

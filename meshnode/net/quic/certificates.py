@@ -4,8 +4,6 @@ A certificate proves possession of a TLS key, and the transport binding inside i
 Certificate authorities and dates are ignored: only retirement ends a site's access.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 

@@ -22,8 +22,6 @@ An ended connection stays routed until it is released, so that a peer that misse
 skips that, and sends nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Feed datagrams and timers to one QuicConnection, transmit its output and keep it alive (protocol §7, §7.5)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

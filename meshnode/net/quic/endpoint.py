@@ -1,7 +1,5 @@
 """A QUIC endpoint that dials and accepts many connections on one UDP socket (protocol §7)."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """User-facing descriptions of QUIC and TLS errors (RFC 9000 §20, RFC 9001 §4.8, RFC 8446 §6)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

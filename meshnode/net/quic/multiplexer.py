@@ -11,8 +11,6 @@ loop's next iteration. A burst of input thus causes one transmission, and a writ
 event processing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

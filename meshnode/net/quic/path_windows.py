@@ -5,8 +5,6 @@ therefore keeps in flight only what the path delivers in a little more than its 
 window applies as well, so this never sends more than the controller allows.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 from typing import Final

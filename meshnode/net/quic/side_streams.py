@@ -4,8 +4,6 @@ Each has its own receive window, which advances as it is read. Its bytes return 
 on arrival, so an unread side stream never blocks the control and event streams.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from aioquic.quic import events

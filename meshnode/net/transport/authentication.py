@@ -21,8 +21,6 @@ Unadmitted connections (handshaking, awaiting an introduction, or pairing) are l
 the limit, the oldest one from the busiest address is dropped, since a genuine handshake takes only a few round trips.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """Verify the signed binding between a site and the key that its transport proved (protocol §7.2)."""
 
-from __future__ import annotations
-
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 

@@ -1,7 +1,5 @@
 """Endpoint limits, ALPN values and admission types (protocol §7, §12)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum

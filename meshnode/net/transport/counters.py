@@ -1,7 +1,5 @@
 """Traffic and handshake counters for metrics (protocol §7)."""
 
-from __future__ import annotations
-
 from meshnode.errors import CloseCode
 from meshnode.model.counters import Counts
 

@@ -1,21 +1,15 @@
 """Race several addresses of one peer, so that a stale address does not cost a full timeout (RFC 8305)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import TypeVar
 
 from meshnode.util.tasks import cancel_and_wait
 
 STAGGER_S = 0.25  # delay between attempts (RFC 8305 §5); the first usually succeeds within it
 
-A = TypeVar("A")
-R = TypeVar("R")
 
-
-async def race(
+async def race[A, R](
     addresses: Iterable[A], dial: Callable[[A, Callable[[], None]], Awaitable[R | None]], stagger_s: float
 ) -> R | None:
     """Dial the addresses `stagger_s` apart, and return the first result, or None if all attempts fail.

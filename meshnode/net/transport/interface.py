@@ -4,8 +4,6 @@ A transport proves which site is at the other end of a `Connection` and gives it
 as a `Link` or closes it. Nothing above the link depends on the transport.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import NamedTuple, Protocol
 

@@ -5,8 +5,6 @@ bounded by a window that advances as bytes are consumed, and `pause` stops it fr
 data by checking `buffered` before sending.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

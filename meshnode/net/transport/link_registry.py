@@ -8,8 +8,6 @@ detect a dead older link, including the time for which its acks were already ove
 The node sees a replaced link end immediately, but its connection stays open briefly to detect a twin.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from enum import Enum

@@ -1,7 +1,5 @@
 """Tell a transport when it must start afresh because this device has moved to another network."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 

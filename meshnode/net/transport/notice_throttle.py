@@ -1,7 +1,5 @@
 """Rate-limit the endpoint's notices (protocol §6.3, §7)."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ distant link to make room for one. These local decisions close the ring, so ever
 that members can reach each other and allow at least two links.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 

@@ -1,7 +1,5 @@
 """The node's UDP socket: dual-stack where possible, with batched reads and writes (protocol §7)."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ipaddress
@@ -29,8 +27,6 @@ _ANY = ("", "::", "0.0.0.0")  # noqa: S104
 
 # A socket address: (host, port) or (host, port, flow, scope).
 Address = tuple[str, int] | tuple[str, int, int, int]
-
-_IP_PKTINFO = getattr(socket, "IP_PKTINFO", 8)  # Linux's number; the socket module names it from Python 3.12 on
 
 Datagram = tuple[bytes, Address]
 Ancillary = tuple[int, int, bytes]
@@ -212,7 +208,7 @@ class DatagramSocket:
         for _ in range(DRAIN_DATAGRAMS):
             try:
                 read(batch)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 break
             except OSError:  # an ICMP error of an earlier datagram; there may be more to read
                 continue
@@ -338,8 +334,8 @@ def _enable_packet_info(sock: socket.socket) -> tuple[int, int]:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         return socket.IPPROTO_IPV6, socket.IPV6_PKTINFO
     if sys.platform.startswith("linux"):
-        sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
-        return socket.IPPROTO_IP, _IP_PKTINFO
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
+        return socket.IPPROTO_IP, socket.IP_PKTINFO
     raise OSError("packet info is not supported on this platform")
 
 

@@ -4,8 +4,6 @@ A row gets its note when its blob is opened for writing. The blob holds the writ
 possible until it is closed, so the note commits with whatever is written.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import suppress
 from typing import Final

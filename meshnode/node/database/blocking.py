@@ -1,7 +1,5 @@
 """`BlockingDatabase`: the handle to an application's own file, for `BlockingNode`."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

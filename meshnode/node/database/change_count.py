@@ -5,8 +5,6 @@ application's triggers and foreign keys. It must run before the transaction ends
 from the file but not from SQLite's count, and after a commit the node may clear them.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

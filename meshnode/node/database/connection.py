@@ -9,8 +9,6 @@ It does not wait for the node, except as `new_tables.py` says. It steps in at th
   transaction for that.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections import deque
@@ -18,7 +16,8 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial
 from itertools import islice
-from typing import Any, ClassVar, Final, Self, TypeVar
+from sqlite3 import LEGACY_TRANSACTION_CONTROL
+from typing import Any, ClassVar, Final, Self
 from weakref import WeakSet, proxy
 
 from meshnode.app_files.adoption.embedding import Barrier
@@ -36,10 +35,7 @@ from meshnode.node.database.own_file import OwnFile
 from meshnode.node.database.statements import NO_BEGIN, READ, ROW_VERBS, Authorizer, Statement, Statements
 from meshnode.store.sqlite.connection import flush_fully
 
-T = TypeVar("T")
-
 BUFFERED_ROWS: Final = 250_000  # a cursor with more rows left keeps its snapshot
-_LEGACY: Final = -1  # the `autocommit` mode in which `isolation_level` applies, and the only one before Python 3.12
 
 
 class Connection(sqlite3.Connection):
@@ -155,10 +151,6 @@ class Connection(sqlite3.Connection):
         super().close()
         self._report_closed()
 
-    @property
-    def _mode(self) -> int:
-        return getattr(self, "autocommit", _LEGACY)
-
     def _plain(self) -> sqlite3.Cursor:
         return self._statements.own_cursor(self)
 
@@ -199,7 +191,7 @@ class Connection(sqlite3.Connection):
         return self._running_writes > 0 or self._writable_blobs.any()
 
     def _begins_implicitly(self, statement: Statement) -> bool:
-        return statement.is_dml and self._mode == _LEGACY and self.isolation_level is not None
+        return statement.is_dml and self.autocommit == LEGACY_TRANSACTION_CONTROL and self.isolation_level is not None
 
     def _buffer_reads(self) -> bool:
         """Buffer the unfinished reads, except one whose function is the caller. Return whether there were any."""
@@ -239,7 +231,7 @@ class Connection(sqlite3.Connection):
 
         One that has only read counts too if it would reach into or out of a migration block.
         """
-        if self._mode is not False or sqlite_total(self) != self._earlier_changes:
+        if self.autocommit is not False or sqlite_total(self) != self._earlier_changes:
             return False
         return not self._begun_by or (self._has_only_read and self._block is not self.file.shared.block)
 
@@ -265,7 +257,7 @@ class Connection(sqlite3.Connection):
             if commits:
                 self._record_boundary()
             end()
-            if self._mode is not True:  # in which `commit` and `rollback` do nothing
+            if self.autocommit is not True:  # in which `commit` and `rollback` do nothing
                 self._reset_transaction("")
                 self._statements.end_transaction()
 
@@ -420,7 +412,7 @@ class _Cursor(sqlite3.Cursor):
         if not isinstance(sql, str) or "\0" in sql:
             return super().executescript(sql)  # raises
         with db._lock, closing(_Cursor(db)) as cursor:
-            if db._mode == _LEGACY:  # a script commits first, and opens no implicit transaction
+            if db.autocommit == LEGACY_TRANSACTION_CONTROL:  # a script commits first, and opens no implicit transaction
                 db.commit()
             db._prepare_for(Statement("BEGIN"))
             cursor._is_in_script = True
@@ -482,7 +474,7 @@ class _Cursor(sqlite3.Cursor):
         with self.connection._lock:
             return self._running(super().fetchall) if self._buffered is None else list(self._rows())
 
-    def _running(self, method: Callable[..., T], *args: object) -> T:
+    def _running[T](self, method: Callable[..., T], *args: object) -> T:
         self._is_running = True
         try:
             return method(*args)
@@ -499,7 +491,7 @@ class _Cursor(sqlite3.Cursor):
         super().close()
 
 
-def _unlocking(lock: threading.RLock, rows: Iterator[T]) -> Iterator[T]:
+def _unlocking[T](lock: threading.RLock, rows: Iterator[T]) -> Iterator[T]:
     """Yield rows while holding `lock`, but release it to get each, since another thread may have to produce it."""
     while True:
         lock.release()

@@ -1,7 +1,5 @@
 """`Database`: the handle to an application's own file, for `Node`."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections import Counter

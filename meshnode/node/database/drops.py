@@ -5,19 +5,15 @@ by dropping it, and expect foreign keys to be off. And SQLite refuses to drop a 
 as the node's do with a key that is not the primary one.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from meshnode.model.collations import fold_case
 from meshnode.node.database.statements import Statements
 from meshnode.store.tables.definition import quote
-
-T = TypeVar("T")
 
 _NODES_OBJECT: Final = re.compile(r"error in (trigger|index) (meshnode_\w+) after drop column")
 _REFERENCES: Final = (
@@ -28,7 +24,7 @@ _REFERENCES: Final = (
 )
 
 
-def run_drop(statements: Statements, db: sqlite3.Connection, execute: Callable[[], T]) -> T:
+def run_drop[T](statements: Statements, db: sqlite3.Connection, execute: Callable[[], T]) -> T:
     """Call `execute`, which runs a DROP statement. A table of the main file is dropped only at the second try."""
     tables: list[str] = []
     is_virtual = False  # such a table drops those that store it while the statement runs
@@ -50,7 +46,7 @@ def run_drop(statements: Statements, db: sqlite3.Connection, execute: Callable[[
         return execute()
 
 
-def run_alter(db: sqlite3.Cursor, execute: Callable[[], T]) -> T:
+def run_alter[T](db: sqlite3.Cursor, execute: Callable[[], T]) -> T:
     """Call `execute`, which runs an ALTER TABLE that may drop a column."""
     while True:
         try:

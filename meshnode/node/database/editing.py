@@ -6,13 +6,11 @@ and the node signs the save as concurrent with that change.
 If the row has been deleted since, the file has no place for the edit. It then goes to the store, like a typed table's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import closing
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from meshnode.app_files.sqlite.app_file import Key
 from meshnode.app_files.sqlite.commits import StaleCells
@@ -32,7 +30,7 @@ from meshnode.tables.typed.save_bases import fields_as_read
 from meshnode.tables.typed.seen_rows import Source
 from meshnode.util import own_connections
 
-WriteRows: TypeAlias = Callable[[Sequence[RequestedWrite]], Awaitable[object]]
+type WriteRows = Callable[[Sequence[RequestedWrite]], Awaitable[object]]
 
 # What each object had when it was last saved or was a base, and what was saved from it.
 _EARLIER_VALUES: Final = EarlierSaves()

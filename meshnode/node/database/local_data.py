@@ -5,8 +5,6 @@ whether it did. A trigger's write to local data does not count if an undo runs t
 index. But no trigger brings back the rows that one has deleted from an ordinary table.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterable

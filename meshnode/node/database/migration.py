@@ -1,13 +1,11 @@
 """One run of `Database.migration`: hand the file to the application, and take it back."""
 
-from __future__ import annotations
-
 import sqlite3
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from meshnode.api.views.table_warnings import SyncWarning, TableWarning
 from meshnode.app_files.adoption.embedding import Follower, blocks, empty_file, findings
@@ -20,8 +18,6 @@ from meshnode.node.database.own_file import OwnFile
 from meshnode.store.sqlite.database import BUSY_MS
 from meshnode.store.tables.adopted_files import FileOptions
 from meshnode.util.public_errors import public
-
-T = TypeVar("T")
 
 DANGLING: Final = "dangling-references"
 """The notice kind for rows that a migration has left without their parent."""
@@ -115,7 +111,7 @@ class MigrationBlock:
         )
 
 
-async def _in_file(follower: Follower, work: Callable[[sqlite3.Connection, FileOptions], T]) -> T:
+async def _in_file[T](follower: Follower, work: Callable[[sqlite3.Connection, FileOptions], T]) -> T:
     """Run blocking work on the file, once its current round is over."""
 
     def run() -> T:

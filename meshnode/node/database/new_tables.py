@@ -3,8 +3,6 @@
 An application without `Database.migration` may create a table, and then seed it unless it has rows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Adopt an application's own file, with what the application declares about it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

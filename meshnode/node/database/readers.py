@@ -3,8 +3,6 @@
 They do not stay open for longer, so that an application that has closed its own can move or replace the file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sqlite3

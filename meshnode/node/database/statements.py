@@ -5,19 +5,17 @@ the statement is compiled under an authorizer. That is not left installed, becau
 of every new statement, and a cached statement would not call it anyway.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final, NamedTuple, Self, TypeAlias
+from typing import Any, Final, NamedTuple, Self
 
 from meshnode.app_files.sqlite import app_file, sql_text
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.util import own_connections
 
-Authorizer: TypeAlias = Callable[[int, str | None, str | None, str | None, str | None], int]
+type Authorizer = Callable[[int, str | None, str | None, str | None, str | None], int]
 
 ROW_VERBS: Final = frozenset({"INSERT", "UPDATE", "DELETE", "REPLACE", "WITH"})
 NO_BEGIN: Final = ";"  # before a write, it keeps sqlite3 from beginning a transaction

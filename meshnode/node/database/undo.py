@@ -1,7 +1,5 @@
 """Undo and redo an application's commits. Both revert a step of one stack, and put the revert on the other."""
 
-from __future__ import annotations
-
 from meshnode.api.views.history import RevertReport
 from meshnode.app_files.adoption.embedding import Barrier, Follower, UndoStep
 from meshnode.app_files.sqlite.app_file import NoteId
@@ -44,7 +42,7 @@ async def revert_step(file: OwnFile, services: Services, *, redo: bool) -> Rever
             )
         try:
             report, written = await services.reverts.revert_commit(step.span)
-        except (UsageError, NotFoundError):
+        except UsageError, NotFoundError:
             stack.refused = step, file.storage.engine.context.next_position
             raise
         stack.reverted(step, written if report.changed else None, redo=redo)

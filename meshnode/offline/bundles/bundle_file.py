@@ -5,8 +5,6 @@ read twice, because nothing may be used before the seal is verified. Only one fr
 memory; the digests detect a drive that returns different bytes on the second pass.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -27,10 +27,8 @@ cursor, but never past a frame with a rejected item, which the next bundle then 
 position in `after` requests the full history, and treats the stream as incomplete until it arrives.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from meshnode import limits
 from meshnode.codec import cbor, cose
@@ -81,7 +79,7 @@ def seal(key: SiteKey, mesh_id: bytes, digest: bytes) -> bytes:
     return encode_bundle_frame(Seal(cose.seal(SEAL_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)))
 
 
-Part: TypeAlias = frames.Introduce | BundleRequests | frames.EventFrame | frames.Watermarks
+type Part = frames.Introduce | BundleRequests | frames.EventFrame | frames.Watermarks
 
 _SITE: Final = field_decoder.byte_string(SITE_BYTES)
 _EPOCH: Final = field_decoder.byte_string(frames.EPOCH_BYTES)

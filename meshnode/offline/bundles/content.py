@@ -3,8 +3,6 @@
 Both travel in extra `introduce` frames before the real one. A reader without blobs keeps only the last of those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, groupby
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ blocks neither the writer nor checkpoints. The end position and watermarks are f
 might depend on a record that the bundle lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 

@@ -1,12 +1,9 @@
 """Read a verified bundle: check the order of its frames, count the results and store its blobs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeAlias
 
 from meshnode.api.views.bundles import IntakeView
 from meshnode.engine.apply import deferred_merges
@@ -27,7 +24,7 @@ from meshnode.runtime.storage import Storage
 from meshnode.wire.frames import Answered, BatchFrame, Introduce, Open, Records, Watermarks, digest
 from meshnode.wire.stream_state import ReceivedFrame
 
-Read: TypeAlias = tuple[Part, ReceivedFrame | None, Sequence[VerificationResult]]
+type Read = tuple[Part, ReceivedFrame | None, Sequence[VerificationResult]]
 """A decoded frame, its stored form if it is numbered, and the verification results of its events."""
 
 

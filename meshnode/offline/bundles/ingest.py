@@ -4,8 +4,6 @@ The seal has been verified, but the contents are validated like anything receive
 transaction, and the cursor advances together with its frame.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 

@@ -12,8 +12,6 @@ That covers any rollback, but only between two devices. If either the lost or th
 author's published pauses reveal the lost ones (`store/log/pauses.py`), whose clocks are then sent as probes too.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Operations that export and import event bundles, with file access off the event loop (protocol §8.12)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable

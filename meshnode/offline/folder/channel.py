@@ -3,8 +3,6 @@
 Files are encrypted with libsodium's secretstream, and bound to their names.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re
@@ -13,7 +11,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from nacl import bindings as sodium
 from nacl.exceptions import CryptoError
@@ -35,7 +33,6 @@ _FINAL: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_FINAL
 _HEADER_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_HEADERBYTES
 _OVERHEAD_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
 
-_File = TypeVar("_File", "EncryptedInput", "EncryptedOutput")
 
 RETIREMENT_NAME: Final = "last.records"
 
@@ -159,7 +156,7 @@ def is_authentic(path: Path, key: bytes, drive: Drive) -> bool:
         with closing(EncryptedInput(path, key, drive)) as file:
             while file.read(CHUNK_BYTES):
                 pass
-    except (BundleError, NotFoundError):  # its writer may just have replaced it
+    except BundleError, NotFoundError:  # its writer may just have replaced it
         return False
     return True
 
@@ -255,7 +252,7 @@ class Channel:
 
 
 @asynccontextmanager
-async def _opened(open_file: Callable[[], _File]) -> AsyncIterator[_File]:
+async def _opened[File: ("EncryptedInput", "EncryptedOutput")](open_file: Callable[[], File]) -> AsyncIterator[File]:
     file = await in_thread(open_file)
     try:
         yield file

@@ -3,8 +3,6 @@
 Such a call cannot be interrupted. So it runs on a daemon thread, which the caller and the process can leave behind.
 """
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Callable
@@ -12,11 +10,9 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from meshnode.util.tasks import start_in_daemon_thread
-
-T = TypeVar("T")
 
 PATIENCE_S: Final = 10.0
 NO_ANSWER: Final = "its drive does not answer"
@@ -36,7 +32,7 @@ class Drive:
         called_at = self._called_at
         return called_at is not None and time.monotonic() - called_at > PATIENCE_S
 
-    def call(self, work: Callable[..., T], *arguments: object, timeout_s: float | None = None) -> T:
+    def call[T](self, work: Callable[..., T], *arguments: object, timeout_s: float | None = None) -> T:
         """Block until `work` returns. Raises TimeoutError after `timeout_s`, or once the drive is abandoned."""
         if self._abandoned.done():
             raise TimeoutError(errno.ETIMEDOUT, NO_ANSWER)

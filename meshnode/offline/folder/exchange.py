@@ -7,8 +7,6 @@ In a `FolderState`, `written` is our latest bundle, `read` is the peer's latest 
 `read_by_peer` is our latest that it has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from contextlib import suppress

@@ -3,8 +3,6 @@
 This needs no network, so it also works while the node is stopped or offline.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

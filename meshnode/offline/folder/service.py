@@ -1,7 +1,5 @@
 """The background task behind `sync_folder`. It polls, because network drives send no change notifications."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -3,8 +3,6 @@
 `ArchiveReader` parses untrusted input: it uses bounded memory and raises CodecError for every defect.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping

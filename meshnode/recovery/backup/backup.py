@@ -1,7 +1,5 @@
 """Writes a verified backup of a device. It only reads the home, so a node may be running in any process."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

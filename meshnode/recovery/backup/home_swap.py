@@ -4,8 +4,6 @@ The folder itself stays: it may be a mount point or hold the user's files, and i
 leaves first and the new one arrives last, so a swap interrupted by a crash leaves a home that refuses to start.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Restores a backup: builds and checks a complete home in a temporary folder, then swaps it in."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import tempfile

@@ -1,7 +1,5 @@
 """Prepares a database from a backup to continue as its device."""
 
-from __future__ import annotations
-
 from meshnode.engine.conflicts import repeats
 from meshnode.engine.core.context import Context, Hooks
 from meshnode.engine.core.environment import Environment

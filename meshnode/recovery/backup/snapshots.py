@@ -1,7 +1,5 @@
 """Consistent copies of the store and of the adopted files, for backups and identity exports."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing

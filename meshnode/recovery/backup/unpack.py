@@ -1,7 +1,5 @@
 """Turns a backup or an identity export into a home. `restore` and `identity import` both use this."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

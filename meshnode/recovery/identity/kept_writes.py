@@ -4,8 +4,6 @@ Each keeps its time, its transaction and what its author had seen. The mesh ther
 writes of a device that was merely offline.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from functools import partial

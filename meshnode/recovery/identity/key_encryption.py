@@ -3,8 +3,6 @@
 The site key is rewritten last, so an interrupted change can be repeated.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -5,8 +5,6 @@ Like joining, this needs an invite, and the new key is vouched for before the da
 retried.
 """
 
-from __future__ import annotations
-
 import secrets
 from contextlib import closing
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The `resume` operation, which declares this copy to be the device (protocol §8.8)."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ The databases are included because no other device may have their rows. Both hom
 running.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import closing, suppress

@@ -5,8 +5,6 @@ difference. State whose events are below a horizon, evicted, forgotten, compacte
 accepted and counted as `assumed`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from types import ModuleType
@@ -313,9 +311,9 @@ class ShadowTable:
     def differences(self, values: Mapping[str, Any], found: tuple[Any, ...]) -> list[tuple[str, Any, Any]]:
         """Return `(column, expected, found)` where the log's `values` and the SQL row differ. A missing one is null."""
         written = tuple(map(values.get, self._names))
-        if all(map(_is_same, written, found)):  # affinity does not change a stored value again
+        if all(map(_is_same, written, found, strict=False)):  # affinity does not change a stored value again
             return []
-        self._connection.execute(self._update, tuple(map(convert, written, self._affinities)))
+        self._connection.execute(self._update, tuple(map(convert, written, self._affinities, strict=False)))
         stored = self._connection.execute("SELECT * FROM shadow").fetchone()
         columns = zip(self._names, self._affinities, written, stored, found, strict=True)
         return [

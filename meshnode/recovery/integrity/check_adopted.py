@@ -1,7 +1,5 @@
 """Check the applications' files: each is intact and current, and agrees with its base rows or its versions."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import suppress

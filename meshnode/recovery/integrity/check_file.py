@@ -4,8 +4,6 @@ SQLite 3.40.0 to 3.41.0 reads the wrong column of a WITHOUT ROWID table whose ke
 valid rows as damaged.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 from types import ModuleType

@@ -3,13 +3,11 @@
 A log row's *labels* are the columns that repeat parts of its event for indexing: site, clock, id prefix and table.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from types import ModuleType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from meshnode.codec.cose import check_signature
 from meshnode.errors import EnvelopeError
@@ -32,8 +30,8 @@ from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.util import own_connections
 
-KeyLookup: TypeAlias = Callable[[bytes], bytes | None]
-_Part: TypeAlias = tuple[int, int, int]  # a range of log positions, a site and a table
+type KeyLookup = Callable[[bytes], bytes | None]
+type _Part = tuple[int, int, int]  # a range of log positions, a site and a table
 
 _BATCH_BYTES: Final = 32 * KIB
 _UNINDEXED: Final = "the index by row lacks the event"

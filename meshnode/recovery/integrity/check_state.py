@@ -1,7 +1,5 @@
 """Check the internal state that only a rebuild can repair: table layouts, meta values, records and conflicts."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Check and reset delivery state. All of it can be discarded: the stream restarts, and repeated events are ignored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING

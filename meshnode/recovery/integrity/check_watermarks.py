@@ -6,10 +6,7 @@ watermark that does not end at a logged event (a relay reported it, or the event
 verified and is counted as `assumed`.
 """
 
-from __future__ import annotations
-
 import struct
-from typing import TypeAlias
 
 from meshnode.api.views.common import table_text
 from meshnode.model.conflict import SITE_OF_RANK
@@ -24,7 +21,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 from meshnode.wire.stream_state import GroupName
 
-_Key: TypeAlias = tuple[int, int]  # site and table by number
+type _Key = tuple[int, int]  # site and table by number
 
 
 class WatermarkChecker:

@@ -4,8 +4,6 @@ The damaged files are copied into the home first. The new database is built as `
 `NAME.rebuilt` when complete. The old database is removed before its WAL, so that it is never opened without it.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os

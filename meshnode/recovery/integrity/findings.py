@@ -1,15 +1,11 @@
 """The results of a check. All differences are counted, and the first few are listed."""
 
-from __future__ import annotations
-
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from meshnode.api.views.common import DifferenceView
 from meshnode.model.blobs import Blob
-
-T = TypeVar("T")
 
 DIFFERENCES_NAMED: Final = 100  # further ones are only counted
 REPAIRED_AT_ONCE: Final = 10_000  # limit per kind of damage in one round of repair
@@ -75,6 +71,6 @@ class Findings(msgspec.Struct):
             self.differences.append(DifferenceView(table=table, where=where[:200], what=what[:300]))
 
 
-def append_bounded(items: list[T], item: T) -> None:
+def append_bounded[T](items: list[T], item: T) -> None:
     if len(items) < REPAIRED_AT_ONCE:
         items.append(item)

@@ -3,8 +3,6 @@
 SQLite stops at the first bad page, and Python's builds lack its recovery extension. Nothing here trusts the file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import struct
@@ -126,7 +124,7 @@ class Pages:
         for at in page.cells if page.kind != _TABLE_INTERIOR else ():
             try:
                 yield self._decode_cell(page, at)
-            except (IndexError, ValueError, struct.error):
+            except IndexError, ValueError, struct.error:
                 yield None
 
     def _decode_cell(self, page: TreePage, at: int) -> Cell:

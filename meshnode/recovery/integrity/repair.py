@@ -6,8 +6,6 @@ asked for the repair (protocol §8), and each peer is asked for its full history
 §14.2).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Final
 

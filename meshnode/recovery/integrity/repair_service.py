@@ -1,7 +1,5 @@
 """`check --repair`: repair in place where possible, and rebuild the database otherwise."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from functools import partial
@@ -93,7 +91,7 @@ async def _repair(
     try:
         if not await run_in_thread_shielded(lambda: _needs_rebuild(home, key)):
             return await repair_files_and_rows()
-    except (DamagedError, CorruptStateError):
+    except DamagedError, CorruptStateError:
         pass  # the repair in place has run into damage that needs a rebuild after all
     rebuilt.append(await replace_file())
     return await repair_files_and_rows()

@@ -7,8 +7,6 @@ Up to database format 7, the store lived inside the adopted file. *Old* refers t
 `meshnode_captured` queues the keys of rows that the application has written and the node has not signed yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Encoding and signing are deterministic, and a row's clocks contain the ids of it
 therefore the original, byte for byte, and does not reuse an HLC.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -270,7 +268,7 @@ def _load(context: Context, tx: Tx, table_no: int, key_bytes: bytes) -> Survivin
         return None
     try:
         state, withheld = row_states.load(tx, table_no, [key_bytes])[key_bytes]
-    except (KeyError, CorruptStateError):
+    except KeyError, CorruptStateError:
         return None
     shown = Rematerializer(context, tx, entry, destination).shown([key[column.name] for column in destination.key])
     return None if withheld else SurvivingRow(entry, key, state, shown)

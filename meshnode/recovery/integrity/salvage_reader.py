@@ -1,7 +1,5 @@
 """Recover the schema and the rows of a damaged database from its pages, and copy them into a new one."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -202,7 +200,7 @@ class TableCopier:
         for table in (each for each in tables if each.name not in created_by_fts5):
             # A table without a root page is virtual. The node's search indexes are rebuilt instead of copied.
             if not table.root and table.name not in search_tables:
-                tx.allow_schema_edits(self._sqlite)
+                tx.allow_schema_edits()
                 _declare_virtual(tx, table)
             elif error := self._create(tx, table):
                 raise StoreError(

@@ -1,7 +1,5 @@
 """The `check` operation, which verifies the database against its log, and the adopted files against the database."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from typing import Final

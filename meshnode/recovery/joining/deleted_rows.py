@@ -3,8 +3,6 @@
 The cells that the edit left alone are only in the log, below the tombstone, and a merge discards that part of the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from meshnode.engine.apply.rebuild import key_values

@@ -4,8 +4,6 @@ These are rows whose large values or attachments have not arrived (§24), and *f
 device as the only one that may sign them (§5.11).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

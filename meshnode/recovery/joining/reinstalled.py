@@ -3,8 +3,6 @@
 The old key is gone, so the rows move into the new home's mesh as in any join, and keep their times.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

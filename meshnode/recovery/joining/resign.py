@@ -3,8 +3,6 @@
 The tables keep their values and the change feed gets no entries: only the ranks in the row states change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain, groupby

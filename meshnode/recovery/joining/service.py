@@ -1,7 +1,5 @@
 """Operations that move a device, with its rows, into another mesh or back into its own (protocol §10.5, §9.5)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import secrets

@@ -1,7 +1,5 @@
 """Back a home up, and move its database to another mesh within one transaction (protocol §10.5). This code blocks."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import closing
 from typing import Any, Final

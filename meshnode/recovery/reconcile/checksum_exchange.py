@@ -4,14 +4,12 @@ Two devices never take their checksums at the same moment, so one difference pro
 `_Step` each time the same difference is found again while neither side has anything left to send.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Collection, Hashable, Sequence
 from enum import IntEnum
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import msgspec
 
@@ -46,7 +44,7 @@ from meshnode.wire.comparison import ID_BYTES, Checksum, TableChecksums, shape_d
 from meshnode.wire.frames import ChecksumsRequest, ChecksumsResponse
 from meshnode.wire.stream_state import PATH
 
-_Name: TypeAlias = tuple[str, str]
+type _Name = tuple[str, str]
 
 
 class _Step(IntEnum):

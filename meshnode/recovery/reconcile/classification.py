@@ -1,7 +1,5 @@
 """Group the differences that a comparison found by row, and classify their cause (protocol §15). Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ bound the load, a few members are served at once, with one comparison each. Befo
 as its last one took, up to half a minute.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

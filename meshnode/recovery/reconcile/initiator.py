@@ -1,7 +1,5 @@
 """The initiator's side of a comparison with a peer (protocol §15)."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ side lacks them. The reasons are HORIZON (removed by retention), POLICY (not rep
 table), WAITED_FOR (in transit) and UNEXPLAINED (a fault). A name gives its table as an index into the agreed tables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -263,7 +261,7 @@ class ItemLookup:
             key = cbor.decode_untrusted(name.key)
             # A key that names a device as its origin fits only in an event from that device.
             return isinstance(key, dict) and replicated_table.resolves(key) and may_sign(name.site, key)
-        except (CodecError, TypeError):
+        except CodecError, TypeError:
             return False
 
     def _is_superseded(self, name: EventName, entry: TableEntry) -> bool:

@@ -5,12 +5,10 @@ both answers to `take`. Differing ranges are subdivided until they are small, so
 differences and the logarithm of the set size. An answer that does not fit its query raises ProtocolError.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -19,8 +17,6 @@ from meshnode.limits import COMPARE_NAMED, COMPARE_NAMES_BYTES, COMPARED_BYTES, 
 from meshnode.wire import comparison
 from meshnode.wire.comparison import ITEM_BYTES, Name, Range, TableTotals, name_bytes
 from meshnode.wire.range_tree import DEPTH, subranges, unpack_totals
-
-T = TypeVar("T")
 
 LISTED: Final = 32  # a range with up to this many items on both sides together is listed, not subdivided
 
@@ -192,7 +188,7 @@ def _ask_both(what: str, of: Iterable[Any]) -> SearchStep:
     return SearchStep(asked, asked)
 
 
-def _prefix_that_fits(sized: Iterable[tuple[T, int]]) -> tuple[T, ...]:
+def _prefix_that_fits[T](sized: Iterable[tuple[T, int]]) -> tuple[T, ...]:
     """Return as many entries as fit in one frame, and at least one. Each comes with its size in bytes."""
     chosen: list[T] = []
     total = 0

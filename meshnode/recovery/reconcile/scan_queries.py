@@ -6,10 +6,8 @@ A row's *clocks* are the rank of its last delete (`tombstone`) and its `groups`:
 the columns that it won.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -31,10 +29,10 @@ _SHORT: Final = 32  # short key lists are padded to this length, so that prepare
 _SHORT_TEXT: Final = 0x60  # plus the length, this is the CBOR header of text under 24 bytes
 _SHORT_TEXT_BYTES: Final = 24
 
-LoggedRow: TypeAlias = tuple[int, int, "int | bytes", "int | bytes", bytes]
+type LoggedRow = tuple[int, int, int | bytes, int | bytes, bytes]
 """Position, table number, the HLC as stored in SQLite, and the event in its stored form."""
 
-_Groups: TypeAlias = list[tuple[Rank, list[str]]]
+type _Groups = list[tuple[Rank, list[str]]]
 
 
 def scan_log(tx: Tx, first: int, last: int) -> Any:
@@ -200,7 +198,7 @@ def _key_reader(replicated_table: ReplicatedTable) -> Callable[[bytes], Any]:
         try:
             key = cbor.load_untrusted(key_bytes)
             values = tuple([key[name] for name in names])
-        except (CodecError, KeyError, TypeError):
+        except CodecError, KeyError, TypeError:
             return None
         if len(key) > len(values):
             return None

@@ -1,7 +1,5 @@
 """Run a comparison's scan and queries on their own thread and database connection (protocol §15)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

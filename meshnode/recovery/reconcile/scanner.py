@@ -4,8 +4,6 @@ The scan reads one snapshot on the caller's thread. It keeps two bytes per item,
 every 32nd item. Listing a range rereads only the slices that contain its items.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from bisect import bisect_right

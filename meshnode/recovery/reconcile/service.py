@@ -1,7 +1,5 @@
 """`verify`: compare this node with a connected member, report the differences and repair them (protocol §15)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

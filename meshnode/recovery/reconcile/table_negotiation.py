@@ -1,7 +1,5 @@
 """Decide which tables to advertise for a comparison, and which of the peer's to accept (protocol §15)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from math import inf
 from typing import Final

@@ -4,8 +4,6 @@ Its choices keep what is shown, add up equal counts, or take what a file had bef
 also has a card of its own, with the usual choices.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

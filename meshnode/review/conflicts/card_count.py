@@ -4,15 +4,13 @@ Grouping a conflict takes far longer than counting it, so the cause and link of 
 rows that have changed are grouped again. Of the rows of a bulk write, one stands for all that have its pattern.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Hashable
 from contextlib import suppress
 from itertools import chain
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from meshnode.api.views.common import ConflictCounts
 from meshnode.app_files.whole_files import conflicts as whole_conflicts
@@ -34,7 +32,7 @@ _MANY: Final = 1000  # grouping more conflicts than this would hold up other rea
 # been traced, further ones are taken to be on the card of a row with their pattern.
 _TRACED_ROWS: Final = 1000
 
-_Linked: TypeAlias = tuple[tuple[Hashable, Link], ...]
+type _Linked = tuple[tuple[Hashable, Link], ...]
 """The cause and link of each open conflict of a row."""
 
 

@@ -1,7 +1,5 @@
 """Explain a group of conflicts to a person, with the choices that settle it and what each one does."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property
 from typing import Any, Final

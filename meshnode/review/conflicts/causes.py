@@ -3,8 +3,6 @@
 This module does not load the engine.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Container, Hashable, Iterable, Sequence
 from functools import cache, cached_property

@@ -1,7 +1,5 @@
 """Operations that list and follow conflicts. They do not load the engine."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from itertools import islice

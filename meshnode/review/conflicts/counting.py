@@ -1,7 +1,5 @@
 """Work out the choice "Count both" for the conflicts over one number (`merge/counts.py`)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import combinations
 from typing import Final

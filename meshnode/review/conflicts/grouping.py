@@ -4,12 +4,10 @@ A *run* is a transaction as far as the clocks of its events tell (`history.trans
 engine.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Hashable, Iterable, Mapping, Sequence
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple
 
 from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.conflicts.records import Conflict
@@ -21,8 +19,6 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.pending_rows import RowId
 
 _JOINED_KINDS: Final = (Kind.CELL, Kind.DELETE, Kind.ORPHAN)  # each side of these is what one transaction did
-
-Cause = TypeVar("Cause", bound=Hashable)
 
 
 class Moment(NamedTuple):
@@ -40,7 +36,7 @@ class Between(NamedTuple):
     moments: frozenset[Moment]
 
 
-Link: TypeAlias = Batch | Between | None
+type Link = Batch | Between | None
 """What can put a conflict on one card with those of other causes. None if nothing can."""
 
 
@@ -125,7 +121,7 @@ def _link(causes: Causes, entry: Conflict, deleted: Container[RowId]) -> Link:
     return Between(place, frozenset(_moment(side.rank, entry.table_no) for side in entry.sides))
 
 
-def card_keys(tx: Tx, linked: Iterable[tuple[Cause, Link]]) -> dict[Cause, object]:
+def card_keys[Cause: Hashable](tx: Tx, linked: Iterable[tuple[Cause, Link]]) -> dict[Cause, object]:
     """Take the cause and link of each conflict, and map each cause to a value that is equal for those of one card."""
     by_cause, more = dict[Cause, Link](), defaultdict[Cause, list[Link]](list)
     for cause, link in linked:

@@ -1,7 +1,5 @@
 """The card for several causes that lie between the same transactions, which one choice decides together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final

@@ -5,8 +5,6 @@ new key, because restoring the old one would make a second copy. This needs ance
 A conflict about a cell also stays under the old key, and its choice is written to the new one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from meshnode.app_files.adoption.resolution import mark_key_change, trace_key, write_version

@@ -20,8 +20,6 @@ deletes a list with its tasks Milk and Tea, while `lap` renames Milk to Oat milk
 | The delete     | A delete of Oat milk, marked so that it conflicts with an opposite choice elsewhere      |
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -4,10 +4,8 @@ Resolving writes the preferred value as an ordinary event that includes both sid
 device (protocol §27). The stored conflict keeps both values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshnode.app_files.sqlite.limits import payloads
 from meshnode.codec import cbor
@@ -34,7 +32,7 @@ from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import load_side, lookup_reference_cells, lookup_values
 from meshnode.tables.typed.reinserts import insert_over
 
-Choice: TypeAlias = Side | dict[str, Cell]
+type Choice = Side | dict[str, Cell]
 """The preferred side, or the conflict's column with a value of the caller's own."""
 
 

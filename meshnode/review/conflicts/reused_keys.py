@@ -4,8 +4,6 @@ A row that comes back, through a choice, a repair or a revert, is signed as a de
 values that its key has had before, and an insert with any other value counts as another row.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

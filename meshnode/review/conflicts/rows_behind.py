@@ -3,8 +3,6 @@
 They do not if both have changed one such row: two devices that correct an entry from 5 to 7 have added 2, and not 4.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import cache
 

@@ -1,7 +1,5 @@
 """A conflict in a cell with a merge rule: why the rule did not merge it, and what choosing a side writes."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from meshnode.engine.apply.local_writes import may_write

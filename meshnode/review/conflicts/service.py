@@ -1,12 +1,10 @@
 """Operations that explain, resolve and acknowledge conflicts (protocol §5.9)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Container, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -43,8 +41,6 @@ from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.tables import whole_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import lookup_side
-
-T = TypeVar("T")
 
 _CELLS_AT_ONCE: Final = 100  # settled in one transaction
 _REASONS: Final = 3  # cells per card whose merge is explained
@@ -107,7 +103,9 @@ class ConflictService:
             causes = Causes(tx, self._runtime.membership(tx))
             return [
                 batch_card.view(causes, key, named[key], view) if isinstance(key, Batch) else view
-                for key, view in zip(first, map(partial(_with_reasons, tx), views, first.values()), strict=True)
+                for key, view in zip(
+                    first, map(partial(_with_reasons, tx), views, first.values(), strict=False), strict=True
+                )
             ]
 
         return [*cards.values(), *await self._runtime.storage.read_isolated(complete)]
@@ -172,7 +170,7 @@ class ConflictService:
         """Return the batch of which each card is a part, or None."""
         return await self._read(lambda causes: [causes.batch(card[0].entries) for card in cards])
 
-    async def _read(self, job: Callable[[Causes], T]) -> T:
+    async def _read[T](self, job: Callable[[Causes], T]) -> T:
         return await self._runtime.storage.read(lambda tx: job(Causes(tx, self._runtime.membership(tx))))
 
     async def acknowledge_conflict(self, conflict_id: str) -> ConflictReceipt:
@@ -212,7 +210,9 @@ class ConflictService:
 
         return await self._runtime.storage.read(read)
 
-    async def _for_each_card(self, cards: Sequence[list[Group]], job: Callable[[Card], T], *, writes: bool) -> list[T]:
+    async def _for_each_card[T](
+        self, cards: Sequence[list[Group]], job: Callable[[Card], T], *, writes: bool
+    ) -> list[T]:
         """Run a job on each card, and return the results in their order."""
 
         def run(indexes: list[int], scope: Scope) -> dict[int, T]:
@@ -232,7 +232,7 @@ class ConflictService:
             results |= await self._in_scope(table_no, partial(run, indexes), writes=writes)
         return [results[at] for at in sorted(results)]
 
-    async def _in_scope(self, table_no: int, job: Callable[[Scope], T], *, writes: bool) -> T:
+    async def _in_scope[T](self, table_no: int, job: Callable[[Scope], T], *, writes: bool) -> T:
         """Run a job with the file that shows a table, or without it if there is none that can be used."""
         try:
             return await self._adoption.run_for_table(
@@ -337,7 +337,7 @@ def _find_by_any_id(tx: Tx, text: str) -> Conflict:
     """Return the conflict with this ID or ID prefix, or else with this content ID: its row's key as text."""
     try:
         return _find_conflict(tx, text)
-    except (UsageError, NotFoundError):
+    except UsageError, NotFoundError:
         # An earlier choice between origins can be changed, so decided pairs count too.
         found = [pair for each in versions.contested(tx, content_id=text) for pair in each.pairs()[:1]]
         # The limit is ignored if a content ID is given.

@@ -7,8 +7,6 @@ A clash between two rows that the application does not see is let through, becau
 becomes a conflict, as it would have without the delete that hid them, and the card says so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Mapping
 from typing import Final
 

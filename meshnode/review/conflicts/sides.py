@@ -1,7 +1,5 @@
 """The versions that a card shows side by side."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Sequence

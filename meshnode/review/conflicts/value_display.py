@@ -1,7 +1,5 @@
 """Format a conflict's values, and mark where two texts or JSON documents differ."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final
@@ -69,7 +67,7 @@ def _indented(text: str) -> str:
         return text
     try:
         return msgspec.json.format(text, indent=2)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 

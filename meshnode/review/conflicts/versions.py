@@ -6,8 +6,6 @@ Open conflicts are computed from the rows, so no path that changes a row can lea
 one record per pair of values, with both rows. This module does not load the engine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby

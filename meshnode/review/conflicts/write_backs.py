@@ -7,8 +7,6 @@ write-back includes more edits than the value that it replaces, so the process e
 A column without a rule gets a write-back only if one side is outdated (`merge/equal_inserts.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -113,7 +111,7 @@ class WriteBacks:
             await self._runtime.storage.transact(
                 lambda context, tx: _carry_out(context, tx, self._runtime.files, plans, delay_ms)
             )
-        except (UsageError, NoRoomError, NotFoundError, MembershipError):  # a constraint or the quota refuses a result
+        except UsageError, NoRoomError, NotFoundError, MembershipError:  # a constraint or the quota refuses a result
             if all(each.view is None for each in plans):  # nothing was to be written, so no result is to blame
                 raise
             # One refused row rolls back the whole page, so retry the rows singly to find it.
@@ -139,7 +137,7 @@ def _plan_page(tx: Tx) -> Iterator[_Plan]:
     for queued in merge_queue.due(tx, wall_ms(), _PAGE_ROWS):
         try:
             plan = _plan(tx, queued, schema, rows_behind)
-        except (CorruptStateError, EnvelopeError):
+        except CorruptStateError, EnvelopeError:
             plan = _Plan(queued)
         yield plan
         if (size := size + plan.size) > _PAGE_BYTES:

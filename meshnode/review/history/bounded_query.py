@@ -5,8 +5,6 @@ here with small values only. One that needs more runs in a child process, where 
 the node's writes. Rows are streamed and cannot be tried twice, so a condition's text decides where it runs.
 """
 
-from __future__ import annotations
-
 import importlib
 import io
 import pickle

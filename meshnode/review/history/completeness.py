@@ -3,8 +3,6 @@
 An adopted file that is not current matters too: the log may lack its writes, and a revert cannot reach it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 from pathlib import PurePath

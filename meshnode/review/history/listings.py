@@ -1,7 +1,5 @@
 """List the changes of one row with their old and new values, or the recent transactions with their first rows."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache

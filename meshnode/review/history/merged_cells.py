@@ -1,7 +1,5 @@
 """Work out what a revert does to the cells with a merge rule, where it takes edits out instead of going back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple

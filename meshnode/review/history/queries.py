@@ -1,7 +1,5 @@
 """Operations that read history and run queries. They do not load the engine or wait for the writer."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Sequence

@@ -18,8 +18,6 @@ have its values. Values decide rather than events, so that transactions can be u
 A cell with a merge rule does not go back to a value. The undone edits are taken out of it (`merged_cells.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import cache, cached_property
 from itertools import groupby

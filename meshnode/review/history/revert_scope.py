@@ -1,7 +1,5 @@
 """Turn the arguments of a revert into a plan for each table that it covers, and summarize their steps."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Filter and sort a table's current or past rows, and split them into pages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
 from typing import Any, Final, NamedTuple

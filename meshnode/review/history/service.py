@@ -1,7 +1,5 @@
 """The operation that writes a revert."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from functools import cache, partial

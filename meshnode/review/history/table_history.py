@@ -6,8 +6,6 @@ read newest first, and only as far back as the answer needs.
 The events of a row that waits for content are part of its history, so the states here include them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property
 from heapq import merge

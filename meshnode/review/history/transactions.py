@@ -8,8 +8,6 @@ Another application's file does not record its commits, and all that was written
 becomes one changeset. Its events keep their times, so it is split wherever the application paused.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator
 from heapq import merge

@@ -1,7 +1,5 @@
 """Choose the value for a cell that had no event at the time to which a row is reverted."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import TYPE_CHECKING
 

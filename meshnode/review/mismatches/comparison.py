@@ -1,7 +1,5 @@
 """Compare this device's definition of a table with one other member's, and word the differences."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from difflib import SequenceMatcher

@@ -1,10 +1,8 @@
 """List the mismatches between this device's tables and the definitions that active members published."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Mapping
 from functools import cache
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -31,7 +29,7 @@ from meshnode.tables.definitions.mesh_schema import MeshSchema, is_behind
 
 MISMATCHES_SHOWN: Final = 100  # in a status or the result of `wait`
 
-Tables: TypeAlias = Mapping[str, TableDefinition]
+type Tables = Mapping[str, TableDefinition]
 """One device's definitions, by the names that the commands use."""
 RECENT_MS: Final = 30 * DAY_MS  # reports of ignored columns expire, since no definition may ever explain them
 

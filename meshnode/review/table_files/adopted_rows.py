@@ -4,8 +4,6 @@ A cell without an event is null in the store, while the file may show a default,
 Importing that null would erase the value on every device.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 

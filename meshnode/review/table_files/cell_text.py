@@ -1,7 +1,5 @@
 """How spreadsheets write numbers and booleans, and which text needs a mark to stay text."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

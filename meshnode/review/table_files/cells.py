@@ -1,7 +1,5 @@
 """Converts the values in a file to the types of their columns."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final

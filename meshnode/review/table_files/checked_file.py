@@ -1,7 +1,5 @@
 """Checks a whole file before any of it is written, and then supplies its valid rows in batches."""
 
-from __future__ import annotations
-
 import hashlib
 import marshal
 import secrets

@@ -1,7 +1,5 @@
 """Matches the column names in a file to those of a table, and finds the header with them below any titles."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterable, Sequence

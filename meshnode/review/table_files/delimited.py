@@ -1,7 +1,5 @@
 """Splits CSV and TSV text into records."""
 
-from __future__ import annotations
-
 import importlib.util
 import re
 from collections import Counter
@@ -105,7 +103,7 @@ def _bounded(lines: Iterable[str], taken: bytearray, delimiter: str) -> Iterator
 
 
 def _quoted(source: str, cells: list[str], *, padded: bool) -> list[bool]:
-    """Return which cells were in quotes, which Python 3.11's `csv` does not report."""
+    """Return which cells were in quotes, which `csv` reports only for empty ones."""
     found, at = [], 0
     for cell in cells:
         while padded and source.startswith(" ", at):

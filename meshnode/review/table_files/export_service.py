@@ -1,13 +1,11 @@
 """Operations that export a table. Each reads one snapshot, on its own thread and connection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, closing
 from pathlib import Path
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -24,11 +22,9 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.store.tables import pending_rows, queries
 from meshnode.util.tasks import shielded
 
-T = TypeVar("T")
-
 CHUNK_CHARACTERS: Final = 256 * KIB
 _ALL_ROWS: Final = 2**62
-_Rows: TypeAlias = Generator[RowView]
+type _Rows = Generator[RowView]
 
 
 class ExportService:
@@ -104,7 +100,7 @@ def _read_chunks(
         table = queries.Table(tx, *parse_table(name))
         view, count = row_queries.table_view(tx, table.entry, _ALL_ROWS), 0
 
-        def counted(items: Iterator[T], rows_in: Callable[[T], int] = lambda _: 1) -> Iterator[T]:
+        def counted[T](items: Iterator[T], rows_in: Callable[[T], int] = lambda _: 1) -> Iterator[T]:
             nonlocal count
             for item in items:
                 count += rows_in(item)

@@ -1,7 +1,5 @@
 """The names, extensions and media types of table file formats."""
 
-from __future__ import annotations
-
 from pathlib import PurePath
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Turns the records below a header into rows, leaving out blank rows, repeated headers and a footer."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain

@@ -4,8 +4,6 @@ An export has the winners of open conflicts, and an adopted table's also has hid
 those again would pass for a user's choice, so in such a table only the cells that differ from the export are written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshnode.engine.apply.local_changes import LocalChange

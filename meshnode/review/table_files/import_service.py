@@ -1,7 +1,5 @@
 """The operation that imports a file, with the writes that need the node's own transactions."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence

@@ -1,11 +1,9 @@
 """Imports a file through a node's operations, so it can run in the node or in a client."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from meshnode.api.column_values import suggestion
 from meshnode.api.interface import Operations
@@ -18,8 +16,6 @@ from meshnode.review.table_files.columns import folded
 from meshnode.review.table_files.records import BadRow, UnreadableError
 from meshnode.review.table_files.source import check_options
 from meshnode.util.tasks import run_in_thread_shielded
-
-T = TypeVar("T")
 
 WriteRows = Callable[[str, Sequence[RowChange]], Awaitable[object]]
 """Writes rows to a table in one transaction."""
@@ -111,7 +107,7 @@ async def _create(node: Operations, table: TableView, report: TableImportBuilder
     report.created = key | columns
 
 
-async def _on_thread(items: Iterator[T]) -> AsyncGenerator[T]:
+async def _on_thread[T](items: Iterator[T]) -> AsyncGenerator[T]:
     """Advance a blocking iterator off the event loop."""
     while (item := await run_in_thread_shielded(partial(next, items, None))) is not None:
         yield item

@@ -1,7 +1,5 @@
 """Reads rows from JSON: an array of objects, one object per line, or indented objects one after another."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The values that pass from a file's reader to the importer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Chooses the reader for a file, and its delimiter or worksheet."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 from functools import cached_property, partial

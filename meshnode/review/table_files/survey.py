@@ -1,7 +1,5 @@
 """Looks at all of a column's values to find its decimal mark and, in a new table, its type."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from typing import Any, Final

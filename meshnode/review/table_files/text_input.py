@@ -1,7 +1,5 @@
 """Decodes a text file. Files are untrusted, so line length is bounded."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ openpyxl reads the list of sheets and the styles. Its reader of rows is not used
 order, unescapes text in part, shows a formula or its result but not both, and cannot read Strict Open XML.
 """
 
-from __future__ import annotations
-
 import datetime
 import re
 import warnings
@@ -166,7 +164,7 @@ class Workbook:
         try:
             days = float(text) if kind == "n" else self._days(text)
             return _date_text(from_excel(days, self._epoch, timedelta=format.is_duration), format)
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             return BadCell(f"cell {name} is formatted as a date, but {text:.40} is not one")
 
     def _is_placeholder(self, result: str) -> bool:

@@ -1,7 +1,5 @@
 """Streams the parts of a workbook within limits, because a small file can unpack to any size."""
 
-from __future__ import annotations
-
 import zipfile
 from collections.abc import Iterator
 from typing import Final

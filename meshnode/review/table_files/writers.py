@@ -1,7 +1,5 @@
 """Turns rows into the text of a CSV, TSV, JSON or JSONL file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
@@ -28,7 +26,7 @@ def render_delimited(
 ) -> Iterator[str]:
     """Yield the text of a CSV or TSV file, a page at a time. Each row has its key first, then the other columns.
 
-    All text is quoted and nothing else, so that null differs from empty text. Python 3.11's `csv` cannot do this.
+    All text is quoted and nothing else, so that null differs from empty text.
     """
     delimiter, columns = DELIMITERS[format], (*table.key, *table.columns)
     names = (column.name for column in columns)
@@ -37,7 +35,7 @@ def render_delimited(
     yield delimiter.join(_quote(MARK + name if FORMULA.match(name) else name) for name in names) + "\r\n"
     in_key = [column in table.key for column in columns]
     for page in filter(None, pages):
-        cells = map(_column, zip(*page, strict=True), columns, in_key)
+        cells = map(_column, zip(*page, strict=True), columns, in_key, strict=False)
         yield "\r\n".join(map(delimiter.join, zip(*cells, strict=True))) + "\r\n"
 
 

@@ -6,8 +6,6 @@ up and erased with it. A chunk is verified when it arrives and again each time i
 An *upload* adds a blob a chunk at a time. It has no address, and is invisible, until the last chunk is stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple

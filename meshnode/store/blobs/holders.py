@@ -1,7 +1,5 @@
 """The blobs that each peer is known to have, or not to want. `wait` and bundles deliver the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshnode.store.sqlite.database import Tx

@@ -1,7 +1,5 @@
 """Convert between large values and the references that stand for them in events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

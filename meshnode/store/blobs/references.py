@@ -1,7 +1,5 @@
 """The index of the logged events that refer to blobs. A trigger removes an event's entries with the event."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

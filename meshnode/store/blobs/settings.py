@@ -1,7 +1,5 @@
 """The stored copy of the settings for blobs, and the quota check."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 
@@ -30,7 +28,7 @@ def read(tx: Tx) -> BlobSettings:
     """Return the settings. Unreadable ones count as the defaults until the next start writes them again."""
     try:
         return msgspec.json.decode(meta.read(tx, _KEY) or b"{}", type=BlobSettings)
-    except (msgspec.DecodeError, TypeError):
+    except msgspec.DecodeError, TypeError:
         return BlobSettings()
 
 

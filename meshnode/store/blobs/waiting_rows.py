@@ -1,15 +1,13 @@
 """The applied events that are not merged into their rows yet, for lack of a large value or of other events."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from meshnode.model.hlc import Rank
 from meshnode.store.sqlite.bulk import values_lists
 from meshnode.store.sqlite.database import Tx, fetch_cached
 
-Entry: TypeAlias = tuple[int, bytes, Rank]  # the table number, the encoded key and the event
+type Entry = tuple[int, bytes, Rank]  # the table number, the encoded key and the event
 
 _BLOCKED: Final = "blob_no IN (SELECT no FROM meshnode_blobs WHERE missing)"
 _IN_TRANSIT: Final = (

@@ -3,8 +3,6 @@
 A backfill can cover any number of events. It feeds the resend queue in bounded steps as the peer consumes them.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

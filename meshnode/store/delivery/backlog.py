@@ -3,8 +3,6 @@
 The queries are read-only and work on any connection. No cursor depends on their results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Final
 

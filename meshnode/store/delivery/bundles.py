@@ -1,7 +1,5 @@
 """Store exported bundles and each peer's bundle cursor (see `offline/bundles/bundle_format.py`)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

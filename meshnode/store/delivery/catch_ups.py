@@ -1,8 +1,6 @@
 """Store the progress of catch-ups that send current state before history, in both directions (protocol §25)."""
 
-from __future__ import annotations
-
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -14,8 +12,6 @@ from meshnode.wire.frames import Phase
 # Prefixes of names in `meshnode_meta`; the peer's site id follows.
 _SENDING: Final = "catch_up_to_"
 _RECEIVING: Final = "catch_up_from_"
-
-T = TypeVar("T")
 
 
 class Sending(msgspec.Struct, frozen=True):
@@ -66,7 +62,7 @@ def _save(tx: Tx, name: str, progress: Sending | Receiving | None) -> None:
         meta.write(tx, name, msgspec.msgpack.encode(progress))
 
 
-def _decode(stored: object, kind: type[T]) -> T | None:
+def _decode[T](stored: object, kind: type[T]) -> T | None:
     """Decode stored progress, or return None if there is none or it is damaged."""
     try:
         return msgspec.msgpack.decode(stored, type=kind) if isinstance(stored, bytes) else None

@@ -1,7 +1,5 @@
 """What this device has written to the sync folder for each peer, and read from it (protocol §8.13)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshnode.store.delivery import bundles
@@ -29,7 +27,7 @@ def read(tx: Tx, peer: bytes) -> FolderState:
     """Return the stored state, or the initial one if it is missing or unreadable."""
     try:
         return msgspec.json.decode(meta.read(tx, _name(peer)) or b"{}", type=FolderState)
-    except (msgspec.DecodeError, TypeError):
+    except msgspec.DecodeError, TypeError:
         return FolderState()
 
 

@@ -3,8 +3,6 @@
 The frontier is diagnostic only; no decision depends on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError

@@ -1,7 +1,5 @@
 """Store an inbound stream: its high-water mark, recent acks and this node's unanswered requests (protocol §8)."""
 
-from __future__ import annotations
-
 from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.errors import ProtocolError
 from meshnode.limits import STORED_ACK_WINDOWS, WINDOW_FRAMES
@@ -47,7 +45,7 @@ def read_checked(tx: Tx, stream: Stream) -> InboundStream | None:
     for stored in state.acks if state else ():
         try:
             ack = decode_control_untrusted(stored.cbor)
-        except (ProtocolError, TypeError):
+        except ProtocolError, TypeError:
             stream.unreadable(f"the stored ack {stored.no}")
         if not isinstance(ack, Ack) or (ack.no, ack.digest) != (stored.no, stored.digest):
             stream.unreadable(f"the stored ack {stored.no}")

@@ -5,8 +5,6 @@ event that the cursor passes is not looked at again. So a damaged event, or a mi
 does not explain, raises CorruptStateError instead of being skipped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import islice, takewhile
@@ -29,7 +27,7 @@ SCAN_BYTES: Final = 16 * MIB  # the same limit for the bytes of filtered-out eve
 SKIP_ROWS: Final = 2_048  # the same limit for events that a catch-up examines one by one
 _POSITIONS_PER_QUERY: Final = 16
 
-Allowed = Callable[[int, "int | bytes"], bool]
+Allowed = Callable[[int, int | bytes], bool]
 """Returns whether the peer may receive an event, given its table number and stored physical time."""
 
 Wanted = Callable[[int, int, int, Hlc], bool]

@@ -3,8 +3,6 @@
 Every function runs in the caller's transaction. An unreadable row is never silently reset.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, NoReturn
@@ -317,7 +315,7 @@ def _unpack_replaced(stream: Stream, packed: object) -> tuple[ReplacedEpoch, ...
     try:
         entries: Any = cbor.decode_untrusted(packed)  # type: ignore[arg-type]
         return tuple(ReplacedEpoch(*entry) for entry in entries)
-    except (CodecError, TypeError):
+    except CodecError, TypeError:
         stream.unreadable("the list of replaced epochs")
 
 

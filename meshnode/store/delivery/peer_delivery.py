@@ -3,8 +3,6 @@
 A cursor alone does not say: an event behind it may be in flight, queued to be sent again, or part of a backfill.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from meshnode.model.hlc import ZERO, Hlc

@@ -6,8 +6,6 @@ A peer's hello and its offers name events before its watermarks do. The newest c
 too, under the table name `ALL_TABLES`, until the first report on a connection replaces everything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Store each peer's latest hello and addresses, and this device's iroh port (protocol §8, §11, §23)."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from meshnode.codec import cbor

@@ -3,8 +3,6 @@
 Streams were filtered by the stored policy, so comparing it with a new one shows what was widened or narrowed.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from meshnode.codec import cbor

@@ -3,8 +3,6 @@
 An entry is *due* if it can be sent now. One that the peer rejected is *waiting* until the next retry cycle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

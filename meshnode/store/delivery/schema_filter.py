@@ -1,7 +1,5 @@
 """Decide which schema records a peer may receive, and resend them when that changes (protocol §21)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from typing import Final
 

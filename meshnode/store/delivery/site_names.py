@@ -1,7 +1,5 @@
 """The current name of a device. Its vouch keeps the name that it joined with, so a rename is stored elsewhere."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from meshnode.errors import CorruptStateError

@@ -13,12 +13,10 @@ A new *epoch* starts each time the database is opened for writing, because a res
 subscriber stores the epoch with its position, and the pair shows whether that is part of this database's history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from operator import is_
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -51,7 +49,7 @@ _TRIM_EVERY: Final = 1024  # changes between two trims
 
 _WITH_SOURCE: Final = "meshnode_changes AS c LEFT JOIN meshnode_log AS log ON log.position = c.position"
 
-ChangeRow: TypeAlias = tuple[int, int, int | None, bytes]
+type ChangeRow = tuple[int, int, int | None, bytes]
 
 EPOCH_BYTES: Final = 8
 EPOCHS_KEPT: Final = 256  # bounds the stored list; a subscriber with an older epoch starts over
@@ -104,7 +102,7 @@ def is_effect_of(values: dict[str, Any], event: Event) -> bool:
     """Return whether `values` are exactly the event's columns, in the same order."""
     columns = event.columns or {}
     # Compared by identity, because 1, 1.0 and True are equal.
-    return list(values) == list(columns) and all(map(is_, values.values(), columns.values()))
+    return list(values) == list(columns) and all(map(is_, values.values(), columns.values(), strict=False))
 
 
 def append(tx: Tx, rows: list[ChangeRow]) -> None:

@@ -1,7 +1,5 @@
 """The changesets of which only some events have arrived (protocol §4.6)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

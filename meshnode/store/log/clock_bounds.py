@@ -4,8 +4,6 @@ A *leap* is a forward jump of the HLC by more than SKEW_MS. A *bound* is the ear
 follow it. Recovery cancels future-dated events with a *void* record, and signs them again just above their bounds.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -1,9 +1,7 @@
 """Query the log by clock, and handle what is dated in the future after a wrong clock (protocol §16)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.hlc import ZERO, Hlc
@@ -19,9 +17,9 @@ _AFTER: Final = (
 )
 
 
-Bound: TypeAlias = tuple[int, int] | None
+type Bound = tuple[int, int] | None
 
-FoundEvent: TypeAlias = tuple[int, int, int, int]
+type FoundEvent = tuple[int, int, int, int]
 """Position, table, state and size of one event in the log."""
 
 

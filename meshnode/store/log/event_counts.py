@@ -4,8 +4,6 @@ Appends are counted once per batch. Triggers count deletions and state changes (
 query therefore scans at most one chunk, however long the log is.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Final, NamedTuple

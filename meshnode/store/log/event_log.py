@@ -1,12 +1,10 @@
 """The event log: the exact bytes of each event, at positions that are never reused (SSP/1 §2, protocol §1)."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
+from typing import Any, Final, NamedTuple, NoReturn
 
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CorruptStateError, EnvelopeError
@@ -42,7 +40,7 @@ _CLOCKS: Final = (
     " AND typeof(physical) IN ('integer', 'blob') AND typeof(logical) IN ('integer', 'blob')"
 )
 
-NewEvent: TypeAlias = tuple[int, int, int, int, Event]
+type NewEvent = tuple[int, int, int, int, Event]
 """The position, site number, table number and state of an event to append, and the event."""
 
 

@@ -1,7 +1,5 @@
 """Bookkeeping for incomplete history: why the log has gaps, and the purges, which resume after a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

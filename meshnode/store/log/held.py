@@ -1,7 +1,5 @@
 """Track held events (those for missing tables), ignored columns and forgotten rows (protocol §6)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 A gap lists what the log would hold without it, where that is known. It closes when those events arrive, by any path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

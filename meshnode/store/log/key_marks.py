@@ -1,7 +1,5 @@
 """Read from the log whether a delete was part of a key change (protocol §4.7)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from meshnode.model.changeset import mark_of

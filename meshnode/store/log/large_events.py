@@ -7,8 +7,6 @@ versions. Damage to a delta loses only itself.
 An event is *due* if it may have become an old version. `engine/apply/old_versions.py` decides whether it has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 

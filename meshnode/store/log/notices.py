@@ -1,7 +1,5 @@
 """Store a bounded set of notices for the operator, aggregated by kind, site and table (protocol §6)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 An event that a peer returns can be either, because the store may have removed it.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from typing import Final

@@ -4,8 +4,6 @@ A site's store has never had an event of its own within one of its pauses. Such 
 copy of that store, and is *lost*: its author needs it back, and may have overwritten it unseen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from meshnode.errors import CorruptStateError

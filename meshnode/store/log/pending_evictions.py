@@ -3,8 +3,6 @@
 An eviction removes a table's old events. With `everything`, that includes those that hold current values.
 """
 
-from __future__ import annotations
-
 from meshnode.store.sqlite.database import Tx
 
 

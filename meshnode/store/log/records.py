@@ -1,7 +1,5 @@
 """Store membership records and the keyring derived from them (protocol §9)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

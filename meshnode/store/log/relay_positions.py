@@ -4,8 +4,6 @@ A site restored from a backup can tell from a hello that it has lost frames of i
 state does not reveal events that arrived by other routes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from meshnode.store.sqlite import meta

@@ -3,8 +3,6 @@
 Only these positions may be skipped. Any other missing position means data loss, and stops the code that finds it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple

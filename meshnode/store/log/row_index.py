@@ -3,8 +3,6 @@
 It lives on the write connection, outside the database file, and holds only hashes, ranks and positions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 They share their positions with the membership records, so one cursor per peer delivers both in order.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import lru_cache
 from typing import Any, Final, NamedTuple

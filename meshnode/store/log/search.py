@@ -1,7 +1,5 @@
 """Search the log by metadata, without reading event bytes."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 import msgspec

@@ -1,10 +1,8 @@
 """Store each group's applied watermark: the clock up to which no event is missing (SSP/1 §14.2, protocol §6)."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -31,7 +29,7 @@ HOLE: Final = "hole"  # later events have arrived, but earlier ones may be missi
 
 LATEST_LOOKED_AT: Final = 256  # newest events scanned per site, so that status never reads the whole log
 
-_Key: TypeAlias = tuple[int, int]  # site and table by number
+type _Key = tuple[int, int]  # site and table by number
 
 
 class Watermark(NamedTuple):

@@ -5,8 +5,6 @@ lengths are used, so prepared statements are reused. Use `insert` for appends on
 multi-row statement touches, which makes scattered inserts slower.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Any, Final

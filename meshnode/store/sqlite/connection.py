@@ -6,8 +6,7 @@ temporary data (sorts, savepoints) stays in memory.
 Errors are classified by result code (sqlite.org/rescode.html), or by message if the DB-API module has no codes.
 """
 
-from __future__ import annotations
-
+import sqlite3
 import weakref
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -30,7 +29,6 @@ MEMORY_COPY_BYTES: Final = 256 * MIB
 _SIZE_PRAGMAS: Final = ("page_count", "freelist_count", "page_size")
 _OLDEST_SQLITE: Final = (3, 37)  # for STRICT tables and `PRAGMA table_list`
 _DEFERRED_CHECKPOINT_PAGES: Final = 16_000
-_DBCONFIG_DEFENSIVE: Final = 1010
 _COPY_PAGES: Final = 1024  # pages copied between progress reports
 
 _Inode = tuple[int, int]
@@ -150,24 +148,13 @@ def has_wal_reset_fix(version: tuple[int, ...]) -> bool:
     return version >= (3, 51, 3) or (3, 44, 6) <= version < (3, 45) or (3, 50, 7) <= version < (3, 51)
 
 
-def allow_schema_edits(sqlite: ModuleType, connection: Any) -> None:
+def allow_schema_edits(connection: Any) -> None:
     """Take a connection out of defensive mode, in which `writable_schema` fails and `schema_version` cannot be set.
 
-    The system library of macOS starts in that mode. Raises StoreError if this Python cannot leave it.
+    The system library of macOS starts in that mode. SQLCipher's never does.
     """
-    if hasattr(connection, "setconfig"):  # from Python 3.12 on
-        connection.setconfig(_DBCONFIG_DEFENSIVE, False)
-        return
-    # Older versions cannot change the mode, so check that it is off by default.
-    with closing(own_connections.connect(":memory:", sqlite)) as probe:
-        probe.execute("PRAGMA writable_schema = ON")
-        try:
-            probe.execute("DELETE FROM sqlite_master")
-        except sqlite.OperationalError as error:
-            raise StoreError(
-                "this Python's SQLite runs in defensive mode, which forbids the schema changes that meshnode needs: "
-                "use Python 3.12 or later, or a build with its own SQLite, such as one from python.org or uv"
-            ) from error
+    if isinstance(connection, sqlite3.Connection):
+        connection.setconfig(sqlite3.SQLITE_DBCONFIG_DEFENSIVE, False)
 
 
 def flush_fully(connection: Any) -> Any:

@@ -1,7 +1,5 @@
 """The write connection: one per node, used by one thread, with one transaction per batch of work."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
@@ -153,9 +151,9 @@ class Tx:
                 self._connection.create_collation(name, compare)
             defined.update(functions)
 
-    def allow_schema_edits(self, sqlite: ModuleType) -> None:
+    def allow_schema_edits(self) -> None:
         """Let `writable_schema` take effect. Raises StoreError if the connection cannot leave defensive mode."""
-        allow_schema_edits(sqlite, self._connection)
+        allow_schema_edits(self._connection)
 
     @contextmanager
     def interrupting(self, should_stop: Callable[[], bool]) -> Iterator[None]:

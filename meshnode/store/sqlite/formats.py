@@ -4,8 +4,6 @@ Unsigned 64-bit clock parts are encoded by `store/sqlite/u64.py`. Scripts are sp
 so a comment must not end with one.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _FORMAT_1 = """

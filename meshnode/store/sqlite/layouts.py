@@ -5,8 +5,6 @@ layout: a tag, and the layout's CRC-32. Layouts are never changed or removed, so
 change to its table's columns. The checksum detects a damaged layout, and a second table holds a spare copy of each.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

@@ -1,20 +1,16 @@
 """Named values in `meshnode_meta`: the mesh and site identity, the clock and counters."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from contextlib import suppress
 from itertools import chain
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.model.hlc import ZERO, Hlc, Stride
 from meshnode.store.sqlite.database import Queryable, Tx, fetch_cached
-
-T = TypeVar("T")
 
 MESH_ID: Final = "mesh_id"
 FOUNDER: Final = "founder"  # public key
@@ -52,7 +48,7 @@ def read_bytes(tx: Tx, name: str) -> bytes:
     return value
 
 
-def read_records(tx: Tx, kind: type[T], prefix: str) -> dict[str, T]:
+def read_records[T](tx: Tx, kind: type[T], prefix: str) -> dict[str, T]:
     """Decode the MessagePack values whose names have a prefix, by name. An unreadable one is left out."""
     records = {}
     for name, value in tx.execute("SELECT name, value FROM meshnode_meta WHERE instr(name, ?) = 1", (prefix,)):

@@ -4,8 +4,6 @@ The tables may live in an application's database, so the format number is stored
 `user_version` and `application_id` to the application.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 
@@ -59,7 +57,7 @@ def detail_columns(packed: Any) -> dict[str, Any]:
     try:
         detail = msgspec.msgpack.decode(packed)
         values = detail["first"][0], detail["second"][0], detail["column"], detail.get("rival")
-    except (ValueError, TypeError, LookupError, msgspec.DecodeError):  # `check` reports a damaged conflict
+    except ValueError, TypeError, LookupError, msgspec.DecodeError:  # `check` reports a damaged conflict
         values = b"", b"", None, None
     return dict(zip(("ours", "theirs", "column_name", "rival"), values, strict=True))
 

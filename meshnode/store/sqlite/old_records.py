@@ -4,10 +4,8 @@ A record that is in the current form stays as it is, and so does a damaged one, 
 below are what earlier releases stored in place of codes, so they must never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -16,7 +14,7 @@ from meshnode.model.profiles import ANY, Ids, Profile, TableProfile, overlay
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-_Record: TypeAlias = dict[str, Any]
+type _Record = dict[str, Any]
 
 _WITHHOLDING_CAUSES: Final = {
     "the content of a large value is missing or damaged": "meshnode:no-content",
@@ -70,7 +68,7 @@ def _rewrite(tx: Tx, table: str, column: str, change: Callable[[_Record], None])
         try:
             record = msgspec.msgpack.decode(stored, type=_Record)
             change(record)
-        except (msgspec.DecodeError, ValueError, TypeError, AttributeError):
+        except msgspec.DecodeError, ValueError, TypeError, AttributeError:
             continue
         tx.execute(update, (msgspec.msgpack.encode(record), no))
 
@@ -112,7 +110,7 @@ def _move_passed_profiles(tx: Tx) -> None:
             profile = msgspec.msgpack.decode(meta.read(tx, key), type=Profile)
             options = msgspec.msgpack.decode(stored_options, type=_Record)
             state = msgspec.msgpack.decode(stored_state, type=_Record)
-        except (msgspec.DecodeError, TypeError):  # it has none, or is damaged
+        except msgspec.DecodeError, TypeError:  # it has none, or is damaged
             continue
         # As at a program's first declarations, the tables that had no key stay local until it lists them.
         keyless = [name for name, reason in state.get("local", {}).items() if reason == _NO_KEY]

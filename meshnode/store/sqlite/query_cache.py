@@ -5,19 +5,17 @@ names one of them changes a row. All results are dropped after any other change:
 rollback, a schema change, or a write by a trigger, which SQLite counts in `total_changes` but not in `rowcount`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from itertools import chain
 from sys import getsizeof
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from meshnode.limits import KIB
 
-Parameters: TypeAlias = tuple[Any, ...]
-Rows: TypeAlias = Sequence[tuple[Any, ...]]
+type Parameters = tuple[Any, ...]
+type Rows = Sequence[tuple[Any, ...]]
 
 _RESULTS: Final = 1024  # kept per query
 _RESULT_BYTES: Final = 8 * KIB  # a larger result is not kept

@@ -1,7 +1,5 @@
 """Read-only connections for other threads and processes. They do not block the writer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path

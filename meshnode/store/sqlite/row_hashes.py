@@ -5,13 +5,11 @@ is. A lookup takes one seek per range. Within a range, a row's entries are in cl
 callers compare the keys of the events that they find.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from meshnode.errors import EnvelopeError
 from meshnode.model.event import key_bytes_untrusted
@@ -36,7 +34,7 @@ _ROW_IN_LOG: Final = """ranges
     CROSS JOIN meshnode_log_rows AS entry ON range_no = ranges.no AND row_hash = ?
     CROSS JOIN meshnode_log AS log ON log.position = entry.position AND table_no = ?"""
 
-Entry: TypeAlias = tuple[int, int, "int | bytes", "int | bytes", int]
+type Entry = tuple[int, int, int | bytes, int | bytes, int]
 """The range, the row's hash, the two parts of the clock, and the log position."""
 
 

@@ -1,7 +1,5 @@
 """Rewrite the records of adopted tables in their short forms, for the migration to format 15."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -5,8 +5,6 @@ a short record instead (`layouts.py`): the reference, and a `_Short` array. A ro
 settled, so the only record of such a change depends on nothing else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, Final
@@ -80,7 +78,7 @@ def shorten(references: layouts.References, stored: bytes) -> bytes:
         fields = _decode_full(stored)
         fields += _DEFAULTS[len(fields) - 1 :]  # an earlier release had fewer fields
         return short_form(references, fields) or stored
-    except (msgspec.DecodeError, ValueError, TypeError, AttributeError):
+    except msgspec.DecodeError, ValueError, TypeError, AttributeError:
         return stored
 
 

@@ -12,17 +12,13 @@ tells the forms apart:
 The encoded row key is never cut, so SQL's `instr` finds it in any form. To search for other bytes, use `may_contain`.
 """
 
-from __future__ import annotations
-
 import struct
-from typing import Final, TypeGuard, TypeVar
+from typing import Final, TypeGuard
 
 from meshnode.codec import deltas
 from meshnode.codec.digest import blake3_256
 from meshnode.limits import EVENT_BYTES
 from meshnode.store.sqlite.database import Queryable
-
-T = TypeVar("T")
 
 # These strings are part of the stored format, so they are not derived from the codec.
 _HEADER: Final = b"\x84\x58\x28\xa3\x01\x27\x03\x71sovm/ssp-event-v1\x04\x50"
@@ -82,7 +78,7 @@ def source_of(stored: object) -> int:
     return int(_DELTA_HEAD.unpack_from(stored)[1]) if is_delta(stored) else 0
 
 
-def load(tx: Queryable, stored: T) -> T | bytes:
+def load[T](tx: Queryable, stored: T) -> T | bytes:
     """Return a logged event's original bytes. Damage to it or its source yields something `verified` rejects."""
     if not (position := source_of(stored)):
         return unpack(stored)
@@ -90,7 +86,7 @@ def load(tx: Queryable, stored: T) -> T | bytes:
     return unpack(stored, unpack(row and row[0]) or b"")
 
 
-def unpack(stored: T, source: bytes = b"") -> T | bytes:
+def unpack[T](stored: T, source: bytes = b"") -> T | bytes:
     """Return the bytes that were packed, given those of the `source_of` event, if any. Never raises."""
     if not isinstance(stored, bytes) or not stored.startswith(_TAGS):
         return stored

@@ -4,8 +4,6 @@ It is a tag, the key without the strings that the tag stands for, and the length
 columns keep their order. A key without a token has no short form, and starts with a CBOR map rather than a tag.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 # The start of a key, and what precedes its token, by tag. These strings are part of the stored format.

@@ -4,17 +4,13 @@ A row of an adopted table that one upsert wrote has a short record (`layouts.py`
 and id. Its layout is the site id, followed by the packed column names. Any other state is stored as it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from meshnode.merge.rows import AFTER_ONE_RANK, ONE_WRITE
 from meshnode.store.sqlite import layouts
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.layouts import REFERENCE_BYTES, TAG
-
-T = TypeVar("T")
 
 _HLC_BYTES: Final = 16
 _SITE_BYTES: Final = 16
@@ -31,7 +27,7 @@ def shorten(references: layouts.References, packed: bytes) -> bytes:
     return reference + packed[_HLC_AT:_SITE_AT] + packed[_ID_AT:AFTER_ONE_RANK] if reference else packed
 
 
-def expand(tx: Tx, stored: T) -> T | bytes:
+def expand[T](tx: Tx, stored: T) -> T | bytes:
     """Return the packed state. If it or its layout is damaged, the result cannot be unpacked."""
     if not isinstance(stored, bytes) or stored[:1] != TAG:
         return stored

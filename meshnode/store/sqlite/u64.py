@@ -4,8 +4,6 @@ Values below 2^63 are stored as INTEGER, and larger ones as 8 big-endian bytes. 
 BLOB, so a column without affinity sorts correctly and common values stay small.
 """
 
-from __future__ import annotations
-
 _SIGNED_END = 2**63
 
 

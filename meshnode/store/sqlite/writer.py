@@ -5,25 +5,20 @@ job. A peer's next job waits for at most one job per other peer and as many loca
 lane.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from functools import partial
 from threading import RLock
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
-
-T = TypeVar("T")
-J = TypeVar("J")
 
 OWN: Final = None
 """The lane for local jobs. Every other lane is a peer's site id."""
 
 
-class Turns(Generic[J]):
+class Turns[J]:
     """A queue that alternates between local and peer jobs, and rotates among peers."""
 
     __slots__ = ("_own", "_own_was_last", "_peers")
@@ -111,7 +106,7 @@ class Writer:
         self._lock = RLock()  # reentrant, because an inline executor runs jobs on the submitting thread
         self._turns: Turns[Job] = Turns()
 
-    def submit(self, work: Callable[[], T], lane: bytes | None = OWN, *, joinable: bool = False) -> Future[T]:
+    def submit[T](self, work: Callable[[], T], lane: bytes | None = OWN, *, joinable: bool = False) -> Future[T]:
         """Queue `work`. A local job that finds the queue empty runs next. Raises RuntimeError after shutdown."""
         job = Job(work, joinable)
         with self._lock:

@@ -1,7 +1,5 @@
 """The list of adopted files, with the options and the position of each."""
 
-from __future__ import annotations
-
 import re
 from enum import IntEnum, StrEnum
 from functools import cached_property, lru_cache

@@ -4,8 +4,6 @@ The rules are in https://www.sqlite.org/datatype3.html §3 and https://www.sqlit
 the predictions against SQLite.
 """
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 from typing import Final

@@ -1,13 +1,9 @@
 """The adopted files of both modes, for the code that only copies or moves them."""
 
-from __future__ import annotations
-
-from typing import TypeAlias
-
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, whole_files
 
-ApplicationFile: TypeAlias = adopted_files.AdoptedFile | whole_files.WholeFile
+type ApplicationFile = adopted_files.AdoptedFile | whole_files.WholeFile
 
 
 def read_all(tx: Tx) -> list[ApplicationFile]:

@@ -5,9 +5,7 @@ Dropping and recreating a table or column may leave no trace in `sqlite_master`,
 remain unexplained to hide a drop and a recreate, no table counts as unchanged.
 """
 
-from __future__ import annotations
-
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -16,7 +14,7 @@ from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-Objects: TypeAlias = dict[str, tuple[int, bytes]]
+type Objects = dict[str, tuple[int, bytes]]
 """Maps an object's type and name to its rowid in `sqlite_master` and a digest of its definition."""
 
 _SEEN: Final = "catalog"

@@ -1,7 +1,5 @@
 """Query the names of tables, members, conflicts and notices for shell completion."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, Protocol
 

@@ -8,8 +8,6 @@ An acknowledged conflict keeps its deleted rows, and the attachments that it des
 (`row_heads.py`), for the devices that still list it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from functools import cached_property

@@ -5,8 +5,6 @@ bit of a float that it reads from text, also depend on the version and the proce
 SQLite sees them. It is left only the conversions that are exact: of integers, and of floats that are whole numbers.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

@@ -5,8 +5,6 @@ and it holds only 0, 1 and null. Finding that out scans the table, so the answer
 when an event gives a flag another value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import Final
@@ -100,7 +98,7 @@ class CountedColumns:
         stored = meta.read(self._tx, _FLAGS.format(self._table.no))
         try:
             return {} if stored is None else _decode(stored)
-        except (msgspec.DecodeError, TypeError, UnicodeDecodeError):
+        except msgspec.DecodeError, TypeError, UnicodeDecodeError:
             return {}  # the columns are scanned again
 
     @cached_property

@@ -1,7 +1,5 @@
 """Store the winning declaration of each column's merge rule (protocol §21.1)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
@@ -29,7 +27,7 @@ def read(tx: Tx, table_no: int | None, aliases: Mapping[str, str]) -> dict[str, 
     stored = meta.read(tx, _key(table_no))
     try:
         found = {} if stored is None else _decode(stored)
-    except (msgspec.DecodeError, TypeError, UnicodeDecodeError):
+    except msgspec.DecodeError, TypeError, UnicodeDecodeError:
         return {}  # they are learned again from the signed definitions
     # In ascending order, so that the greatest declaration wins if several names stand for one column.
     return {aliases.get(name, name): found[name] for name in sorted(found, key=found.__getitem__)}

@@ -1,7 +1,5 @@
 """Describe the SQLite tables to which events are applied (protocol §5)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

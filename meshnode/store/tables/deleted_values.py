@@ -14,8 +14,6 @@ The writes that `evict --all` erases are remembered by *fingerprint*, so that it
 that leaves out its nulls could otherwise not be told from an edit of a row whose insert was erased.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """Check that a table can be replicated: at registration, at startup and after each schema change (protocol §5)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, NoReturn
 

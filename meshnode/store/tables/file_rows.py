@@ -3,8 +3,6 @@
 `meshnode_claims` indexes the file's rows by their unique values. A *claim* is one such value.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

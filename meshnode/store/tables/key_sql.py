@@ -3,8 +3,6 @@
 Each conversion calls a Python function, except for the usual key, one short text, which SQLite converts by itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

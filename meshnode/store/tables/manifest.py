@@ -3,8 +3,6 @@
 It includes an upper limit on the clock, so that a rebuilt node never reuses a reading.
 """
 
-from __future__ import annotations
-
 from types import ModuleType
 from typing import Any, Final, NamedTuple, Protocol
 

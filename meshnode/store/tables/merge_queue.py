@@ -1,7 +1,5 @@
 """The rows whose concurrent edits have yet to be merged, or found to be in conflict (protocol §27.6)."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from meshnode.store.sqlite.database import Tx

@@ -1,7 +1,5 @@
 """Mark the rows of an adopted file in which a user may have undone a migration's write before capture read it."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from meshnode.codec.digest import blake3_256

@@ -1,7 +1,5 @@
 """Remember which tables were created from a member's definition, and which columns each table has had."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The rows that changed in the store and have yet to be checked out, and the changesets that they belong to."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Container, Iterable, Iterator
 from typing import Final, NamedTuple

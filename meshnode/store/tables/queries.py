@@ -4,8 +4,6 @@ An unmaterialized column is omitted, whatever its SQL cell holds. A cleared colu
 withheld rows are not live.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from copy import copy

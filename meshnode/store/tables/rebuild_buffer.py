@@ -3,8 +3,6 @@
 The table lives on the write connection, outside the database file. After a restart it is rebuilt from the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

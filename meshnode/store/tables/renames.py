@@ -3,18 +3,14 @@
 Events are signed, so they keep the column names that their author used (protocol §5.4).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError, UsageError
 from meshnode.limits import FORMER_NAMES, RENAMES_PER_TABLE
 from meshnode.store.sqlite.database import Tx
-
-V = TypeVar("V")
 
 
 class Rename(NamedTuple):
@@ -86,7 +82,7 @@ def latest_names(renamed: Mapping[str, str]) -> dict[str, str]:
     return latest
 
 
-def with_current_names(values: Mapping[str, V], aliased: Mapping[str, str]) -> Mapping[str, V]:
+def with_current_names[V](values: Mapping[str, V], aliased: Mapping[str, str]) -> Mapping[str, V]:
     """Replace the aliases in an event's columns. If an event sets a column twice, its current name wins."""
     if aliased.keys().isdisjoint(values):
         return values

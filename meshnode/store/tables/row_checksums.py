@@ -5,8 +5,6 @@ hashes already, and a state is taken out by adding it again, so a write costs th
 Compaction and eviction leave the checksums alone (protocol §26).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
@@ -64,7 +62,7 @@ def read(tx: Tx, table_no: int) -> Checksums:
     """Return a table's stored checksums. If unreadable, return zeros, which are complete only for an empty table."""
     try:
         return _decode(meta.read(tx, _NAME.format(table_no)))
-    except (msgspec.DecodeError, TypeError):  # missing or damaged
+    except msgspec.DecodeError, TypeError:  # missing or damaged
         has_rows = tx.execute("SELECT 1 FROM meshnode_rows WHERE table_no = ? LIMIT 1", (table_no,)).fetchone()
         return Checksums(complete=has_rows is None)
 
@@ -74,7 +72,7 @@ def update(tx: Tx, table_no: int, states: Sequence[bytes]) -> None:
     checksums = read(tx, table_no)
     try:
         checksums.toggle(states)
-    except (msgspec.DecodeError, TypeError):  # a repair is replacing a damaged state
+    except msgspec.DecodeError, TypeError:  # a repair is replacing a damaged state
         checksums = Checksums()
     meta.write(tx, _NAME.format(table_no), msgspec.msgpack.encode(checksums))
 

@@ -3,14 +3,12 @@
 A row is identified by its table number and encoded key. A cascading delete is all in one changeset.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import takewhile
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from meshnode.codec import cbor
 from meshnode.merge.rows import RowState
@@ -34,7 +32,7 @@ from meshnode.store.tables.queries import key_of
 _TOGETHER_MS: Final = 1000
 _QUICK_EVENTS: Final = 5000
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,18}")  # up to 18 digits always fit in 64 bits
-Key: TypeAlias = dict[str, Any]
+type Key = dict[str, Any]
 
 _KEYS_AT_ONCE: Final = 1000
 
@@ -104,7 +102,7 @@ class RowFamily:
         columns = ", ".join(map(quote, [*key_names, *reference.columns]))
         rows = self._tx.execute(f"SELECT {columns} FROM {table.quoted}")  # noqa: S608
         start = len(key_names)
-        matching = (row for row in rows if _refers_to(tuple(map(fold, names, row[start:])), wanted))
+        matching = (row for row in rows if _refers_to(tuple(map(fold, names, row[start:], strict=False)), wanted))
         return [RowId(table_no, cbor.encode(dict(zip(key_names, row, strict=False)))) for row in matching]
 
     def deleted_with(self, row: RowId, delete: Rank) -> list[RowId]:

@@ -4,8 +4,6 @@ Most rows have no entry in `meshnode_heads`. Their winners are their only heads,
 their authors. Any other row's entry lists the further events that its heads follow from, which retention must keep.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final

@@ -1,10 +1,8 @@
 """Store each row's merge state by table and key (protocol §5)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -16,9 +14,9 @@ from meshnode.store.tables import pending_rows, row_checksums
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.withholding import Cause
 
-StoredRow: TypeAlias = tuple[int, bytes, bytes, str | None]
-PackedRow: TypeAlias = tuple[bytes, bytes, str | None]
-Loaded: TypeAlias = dict[bytes, tuple[RowState, str | None]]
+type StoredRow = tuple[int, bytes, bytes, str | None]
+type PackedRow = tuple[bytes, bytes, str | None]
+type Loaded = dict[bytes, tuple[RowState, str | None]]
 
 _SIZES: Final = (1, 8, 64, 512)  # keys per query; few sizes, so that prepared statements are reused
 _DELETED_BYTES: Final = len(RowState(bytes(64)).pack())

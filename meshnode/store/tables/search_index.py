@@ -4,8 +4,6 @@ FTS5 finds a row only by an integer, which replicated tables lack, so a second t
 own copy of the text, so that a write which misses the triggers cannot corrupt it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ An added column is rebuilt from the log, a dropped column loses its clocks, and 
 (protocol §5). Storing the shape also reveals changes made while the node was stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

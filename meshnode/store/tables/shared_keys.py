@@ -4,8 +4,6 @@ Two devices may each create invoice 5 with a line `(5, 1)`. The invoices have to
 merges them into one row. Each insert names its parent's token, though, and each later write names what it has seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from itertools import combinations

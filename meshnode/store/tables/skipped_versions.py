@@ -4,8 +4,6 @@ Capture reads a row as it is now. If the application wrote it several times sinc
 the earlier writes are known, and the row's history must not present an older version for that period.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -6,13 +6,11 @@ undoes only itself. A trigger's RAISE can break that rule, so tables with trigge
 a savepoint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import chain
 from operator import length_hint
 from types import ModuleType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -30,8 +28,8 @@ from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.value_lookup import lookup_values
 from meshnode.store.tables.withholding import Cause
 
-Parameters: TypeAlias = tuple[Any, ...]
-Barred: TypeAlias = Mapping[tuple[int, bytes | None], int]
+type Parameters = tuple[Any, ...]
+type Barred = Mapping[tuple[int, bytes | None], int]
 """How often each (table, row version) has rolled back this job's transaction. None stands for every row."""
 
 # SQLite result codes caused by a statement or its values, rather than by the database or the disk.
@@ -169,7 +167,7 @@ class TableWriter:
 
     def _cells(self, names: Collection[str], values: Mapping[str, Cell]) -> Parameters:
         """Return the parameters for these columns. A missing value is null."""
-        return tuple(map(convert, map(values.get, names), self._affinities(names)))
+        return tuple(map(convert, map(values.get, names), self._affinities(names), strict=False))
 
     def _assignments(self, merge: RowMerge) -> tuple[tuple[str, ...], Parameters]:
         """Return the columns and values for an UPDATE. A newly merged delete nulls each column not written after it."""

@@ -1,7 +1,5 @@
 """Find the rows of a token-keyed table by their plain key (protocol §5.10)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Remember the new columns that an SQL migration has filled with values which no event has written."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Look up column values in the log by rank, which identifies the event that wrote them (protocol §5)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK, Side, WrittenValue

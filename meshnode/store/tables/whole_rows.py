@@ -8,8 +8,6 @@ that deleted it wrote it, or if it has every column that its writer knew. A devi
 therefore signs a delete of its own first. For older releases, which do not, `_looks_inserted` makes an estimate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cached_property
 from itertools import islice

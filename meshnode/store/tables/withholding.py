@@ -4,8 +4,6 @@ A stored reason is free text, such as SQLite's error message, unless the node mu
 starts with a code, and `describe` turns it into text for the user.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

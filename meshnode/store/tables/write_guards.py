@@ -4,8 +4,6 @@ They are in the file, so they also hold while the node is stopped. They use no f
 still read, copy and alter the database. The node's own connection, `Database`, compiles them to nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """List the files that the members sync, with the name in the mesh and the fingerprint of each."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

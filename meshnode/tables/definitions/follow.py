@@ -3,12 +3,10 @@
 The SQL is generated from validated names and types. Nothing is dropped, and an incompatible definition changes nothing.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema import alter, registry
@@ -31,7 +29,7 @@ from meshnode.store.tables.origins import Origin
 from meshnode.store.tables.renames import Rename
 from meshnode.store.tables.table_writer import is_row_level
 
-Sources: TypeAlias = Mapping[tuple[str, str], Sequence[TableDefinition]]
+type Sources = Mapping[tuple[str, str], Sequence[TableDefinition]]
 _GENERATED_END: Final = '")) WITHOUT ROWID'  # how the node's own CREATE TABLE statements end
 
 

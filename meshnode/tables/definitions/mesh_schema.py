@@ -1,7 +1,5 @@
 """What the members have published about their tables and files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from struct import Struct
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ it, and in turn their partners. The others are *foreign*. A name is *mixed* if a
 with the name of one of ours, so that its rows would arrive in our file.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import zlib

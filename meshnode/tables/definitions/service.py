@@ -4,8 +4,6 @@ An *exchange* applies the members' table definitions and publishes ours, in one 
 definition, a table, the policy or the membership changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

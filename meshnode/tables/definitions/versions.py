@@ -4,8 +4,6 @@ A file's version says which of the application's migrations it has had. Events c
 version changes. They divide its events into periods, by their clocks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto

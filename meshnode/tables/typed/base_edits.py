@@ -1,7 +1,5 @@
 """Keep an edit that names a base from silently overwriting what was written since that base was read."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Mapping
 from operator import length_hint

@@ -1,9 +1,7 @@
 """A row change, with its values converted to the table's row type (SSP/1 §2)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from meshnode.api.views.common import ChangeView, RowView
 from meshnode.errors import RowError
@@ -11,10 +9,8 @@ from meshnode.store.log import changes
 from meshnode.tables.typed.row_types import RowType
 from meshnode.tables.typed.seen_rows import Origin
 
-T = TypeVar("T")
 
-
-class Change(Generic[T]):
+class Change[T]:
     """A change to one row, as yielded by `Table.changes`."""
 
     __slots__ = ("_hidden", "_now", "_origin", "_row_type", "view")

@@ -5,11 +5,9 @@ all rows instead, then resumes the feed from where the snapshot began. Rows chan
 twice, which is harmless because each change is self-contained. Only one page is in memory at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -30,10 +28,10 @@ from meshnode.store.tables.definition import ReplicatedTable
 ROWS_AT_ONCE: Final = 16  # row states per read; each key may be up to a megabyte
 _NEEDS_SNAPSHOT: Final = -1
 
-Wanted: TypeAlias = Callable[[str], bool]
+type Wanted = Callable[[str], bool]
 """Selects the tables that a subscriber follows, by name."""
 
-ChangePage: TypeAlias = list[tuple[ChangeView, RowView | None]]
+type ChangePage = list[tuple[ChangeView, RowView | None]]
 """Changes, each with its current row if requested."""
 
 CHANGE_PAGE: Final = 256  # changes, or rows, read at a time for one subscriber

@@ -5,8 +5,6 @@ and a parameter has none, so those expressions are *marked*. The mark's CAST tur
 comparison into text, and its collation then compares the two.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from decimal import Decimal

@@ -4,8 +4,6 @@ SSP/1 §2 adds three logical types to CBOR's: timestamps (ISO-8601 text in UTC w
 (byte strings). Dates, UUIDs, paths and attachments are stored as text, and enum members as their values.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -72,7 +70,7 @@ def enum_codec(python: type[Enum]) -> FieldCodec | None:
     def member(value: Any) -> Enum:
         try:
             return python(value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise ValueError(f"{format_value(value)} is not a member of {python.__name__}") from None
 
     return replace(
@@ -214,7 +212,7 @@ def _read_datetime(value: Any) -> datetime:
         moment = datetime.fromisoformat(value)
         if moment.utcoffset() is not None:
             return moment.astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         pass
     raise ValueError(f"{format_value(value)} is not an ISO-8601 timestamp with a time zone")
 

@@ -4,12 +4,10 @@ An empty partial index lists the table's Decimal columns, for queries that lack 
 the list follows renames, survives repairs and is seen by other processes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from decimal import Decimal
 from types import ModuleType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
@@ -21,7 +19,7 @@ from meshnode.store.tables.table_writer import is_row_level
 from meshnode.tables.typed.field_types import FIELD_CODECS
 from meshnode.tables.typed.row_types import RowType
 
-Names: TypeAlias = str | Sequence[str]
+type Names = str | Sequence[str]
 
 _PREFIX: Final = "meshnode_index_"
 _DECIMALS_PREFIX: Final = "meshnode_decimals_"

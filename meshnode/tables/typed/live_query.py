@@ -4,8 +4,6 @@ Each has its own thread and read-only connection. If every table that it reads o
 decides when to rerun it. Otherwise, as for a view, any commit does.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 A later event may complete such a row, so live queries and change feeds report it and continue.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from contextlib import suppress

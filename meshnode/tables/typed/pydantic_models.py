@@ -1,15 +1,11 @@
 """Support for pydantic models. pydantic is optional, and is imported only once the application has used it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from copy import deepcopy
 from datetime import date, datetime
 from functools import lru_cache
-from typing import Annotated, Any, Final, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Annotated, Any, Final, cast
 
 _CONSTRAINED: Final[Mapping[str, type]] = {
     "AwareDatetime": datetime,
@@ -42,7 +38,7 @@ def is_text(python: type) -> bool:
     """Return whether a pydantic type is a string in JSON, and not a secret, which pydantic would mask."""
     try:
         schema = _adapter(python).json_schema()
-    except (TypeError, RuntimeError):
+    except TypeError, RuntimeError:
         return False
     return schema.get("type") == "string" and not schema.get("writeOnly")
 
@@ -72,7 +68,7 @@ def build(model: Any, values: Mapping[str, Any]) -> Any:
     return _mapped(row)
 
 
-def copy_row(row: T) -> T:
+def copy_row[T](row: T) -> T:
     """Return a deep copy of a row of any type."""
     return cast(T, _mapped(deepcopy(row))) if _is_sqlmodel(type(row)) else deepcopy(row)
 

@@ -1,7 +1,5 @@
 """Operations that read tables and rows. They do not load the engine or wait for the writer."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

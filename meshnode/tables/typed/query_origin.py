@@ -1,7 +1,5 @@
 """Find the table whose rows a query returns, so that they can be saved back like those of `Table.get`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from typing import Any, Final

@@ -3,10 +3,8 @@
 Each snapshot begins by checking SQLite's count of commits, so nothing here outlives the data that it describes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from meshnode.merge.rows import RowState
 from meshnode.store.log import changes
@@ -17,8 +15,6 @@ from meshnode.store.tables import adopted_files, file_rows, pending_rows, querie
 from meshnode.store.tables.key_sql import KeySql
 from meshnode.store.tables.whole_rows import is_whole
 from meshnode.tables.typed.seen_rows import SEEN_ROWS, Source
-
-T = TypeVar("T")
 
 _PLANS: Final = 256
 _CHANGES_FOLLOWED: Final = 1000  # after more changes, it is cheaper to scan again
@@ -69,7 +65,7 @@ class ReadCache:
         self.commit = commit
         return self
 
-    def plan(self, key: object, build: Callable[[], T]) -> T:
+    def plan[T](self, key: object, build: Callable[[], T]) -> T:
         """Return a value that depends only on the schema, building it if necessary."""
         plan: T | None = self._plans.get(key)
         if plan is None:

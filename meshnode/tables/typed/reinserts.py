@@ -4,8 +4,6 @@ If a write follows another device's delete and sets only some columns, peers ass
 delete of its own first shows that the writer means a new row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

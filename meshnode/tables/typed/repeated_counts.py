@@ -5,8 +5,6 @@ Within a changeset the second write would replace the first. So that cell is wri
 commit, where it is a conflict like any save from an outdated read.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any

@@ -1,10 +1,7 @@
 """Find the fields of a dataclass, a msgspec.Struct or a pydantic model, and choose a codec for each."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
-import types
 import typing
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from enum import Enum
@@ -142,7 +139,7 @@ def _field(python: type, name: str, column: str, hint: Any, default: Callable[[]
 def _members(hint: Any) -> Iterator[Any]:
     """Yield the members of a union, without the wrappers that do not affect values. Each Literal has one value."""
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
-    if origin in (typing.Union, types.UnionType):
+    if origin is typing.Union:
         for each in arguments:
             yield from _members(each)
     elif origin is typing.Literal:
@@ -151,7 +148,7 @@ def _members(hint: Any) -> Iterator[Any]:
         yield from _members(arguments[0])
     elif isinstance(hint, typing.NewType):
         yield from _members(hint.__supertype__)
-    elif type(hint).__name__ == "TypeAliasType":  # the `type` statement of Python 3.12
+    elif isinstance(hint, typing.TypeAliasType):
         yield from _members(hint.__value__)
     else:
         yield pydantic_models.standard_type(hint)
@@ -200,7 +197,7 @@ def json_codec(hint: Any) -> FieldCodec | None:
         parts = list(_types_within(msgspec.inspect.type_info(hint), set()))
         if not all(map(_is_convertible, parts)):
             return None
-    except (TypeError, NameError):
+    except TypeError, NameError:
         return None
     name, text = type_name(hint), FIELD_CODECS[str]
 

@@ -1,7 +1,5 @@
 """Getting, counting, ordering and paging the rows of a table. One SELECT reads a page together with its row states."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from operator import itemgetter

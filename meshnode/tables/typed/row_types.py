@@ -6,15 +6,13 @@ does not allow None, reads as the field's default. Without a default, the row fi
 A default that varies, such as a new UUID, is computed once for each row, and `Table.create` writes it.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import lru_cache, partial
 from operator import attrgetter, itemgetter
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 from uuid import UUID
 
 from msgspec import UNSET
@@ -32,17 +30,8 @@ from meshnode.tables.typed.row_fields import Field, fields_of, is_row_class
 from meshnode.tables.typed.seen_rows import SEEN_ROWS, Origin
 from meshnode.util.public_errors import mark_own
 
-T = TypeVar("T")
-V = TypeVar("V")
-R = TypeVar("R", bound=Row | RowView)
-
 # The type of the rows that a call returns. Type checkers take them for dicts if the call leaves `row` at `DICT`.
-if TYPE_CHECKING:
-    import typing_extensions
-
-    RowT = typing_extensions.TypeVar("RowT", default=dict[str, Any])
-else:
-    RowT = TypeVar("RowT")
+RowT = TypeVar("RowT", default=dict[str, Any])
 DICT: Final[Any] = dict
 
 SHARED_COLUMN: Final = "another field has a former or later name of the same column; choose a name that was never used"
@@ -52,7 +41,7 @@ _CHECKS_ONLY: Final = {FIELD_CODECS[kind].read: kind for kind in (int, str, byte
 _EMPTY: Final = frozenset({type(None), type(UNSET)})
 _DEFAULTS_KEPT: Final = 100_000
 
-MismatchHandler: TypeAlias = Callable[[RowError], object]
+type MismatchHandler = Callable[[RowError], object]
 """Called with the error for each row that is skipped because it does not fit the row type."""
 
 
@@ -148,7 +137,7 @@ def _inspect(python: Any) -> tuple[tuple[Field, ...], Callable[..., Any]]:
     return fields, lambda *values: python(**dict(zip(names, values, strict=True)))
 
 
-class RowType(Generic[T]):
+class RowType[T]:
     """Converts between a table's rows and a Python type. `fields` is empty for dicts."""
 
     def __init__(self, table: str, python: type[T], fields: tuple[Field, ...], construct: Callable[..., T]) -> None:
@@ -199,7 +188,7 @@ class RowType(Generic[T]):
     def _field_name(self, column: str) -> str:
         return self._field_names.get(column, column)
 
-    def _with_field_names(self, row: R) -> R | RowView:
+    def _with_field_names[R: Row | RowView](self, row: R) -> R | RowView:
         if not self._field_names:
             return row
         return RowView(
@@ -328,7 +317,7 @@ class RowType(Generic[T]):
                 read = field.kind.read if kinds.isdisjoint(_EMPTY) else partial(_read, field)
                 cells = list(map(read, presentable_column(cells, kinds)))
             values.append(cells)
-        return list(map(self._construct, *values))
+        return list(map(self._construct, *values, strict=False))
 
     def _dicts(self, columns: Mapping[str, Sequence[Any]]) -> list[T]:
         rows = [
@@ -355,7 +344,7 @@ class RowType(Generic[T]):
         except ValueError:
             return value
 
-    def _convert(self, column: str, convert: Callable[[Any], V], value: Any) -> V:
+    def _convert[V](self, column: str, convert: Callable[[Any], V], value: Any) -> V:
         try:
             return convert(value)
         except ValueError as error:

@@ -15,12 +15,10 @@ If another write has changed one of those columns since the base was read, the c
 combines the two edits, or else the event says that it has not seen the other value, which makes that a conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -54,7 +52,7 @@ from meshnode.tables.typed.row_types import RowType
 from meshnode.tables.typed.unknown_members import with_unknown_members
 from meshnode.tables.typed.where import Condition, named_key
 
-Key: TypeAlias = "Scalar | Mapping[str, Scalar]"
+type Key = Scalar | Mapping[str, Scalar]
 """The value of the key column, or a mapping of all key columns."""
 
 _EARLIER_SAVES: Final = EarlierSaves()

@@ -13,12 +13,10 @@ A base lets a save leave out the unchanged columns, so it needs proof. A copy ha
 strings of its key and texts, that only one read has produced. `seen` is a guess, which can only add a conflict.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -27,7 +25,7 @@ from meshnode.model.event import Scalar
 from meshnode.tables.typed.row_writes import Intent, RequestedWrite, SavedObjects
 from meshnode.tables.typed.seen_rows import SEEN_ROWS, Reading, Source, Version
 
-Sources: TypeAlias = Callable[[RequestedWrite], Sequence[Source]]
+type Sources = Callable[[RequestedWrite], Sequence[Source]]
 """Returns the places from which the program can have read a write's table. The first is the one that is written."""
 
 _WRITES_AT_A_TIME: Final = 256  # between which other tasks can run

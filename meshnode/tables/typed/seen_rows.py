@@ -6,8 +6,6 @@ for every object that is still in use, and for the latest few megabytes of the o
 Most rows are never saved. A read therefore only notes its page, and the next save indexes the noted pages.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys
@@ -18,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from itertools import compress
 from operator import length_hint
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
@@ -34,7 +32,7 @@ _SAMPLES: Final = 8  # rows of a page from which its size is estimated
 _VERSIONS_PER_KEY: Final = 16  # besides those in use; it bounds the search for a row that is saved again and again
 _ONLY_IN_A_LIST: Final = next(map(sys.getrefcount, [object()]))
 
-Holder: TypeAlias = list[Any]
+type Holder = list[Any]
 """Weak references to rows of one class. Dicts and classes with slots allow none, and are in the list themselves."""
 
 

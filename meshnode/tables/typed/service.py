@@ -1,7 +1,5 @@
 """Operations that register tables and write rows."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 

@@ -1,14 +1,12 @@
 """Run an application's SELECT, with each replicated table replaced by its typed view where that would differ."""
 
-from __future__ import annotations
-
 import re
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from meshnode.api.interface import values_size
 from meshnode.errors import NotFoundError, UsageError
@@ -55,7 +53,7 @@ _VIEW: Final = re.compile(
     rf"CREATE VIEW (.+?)\bAS\b({_GAP}(?:select|with|values)\b.*)", sql_tokens.FLAGS | re.IGNORECASE
 )
 
-Params: TypeAlias = Sequence[Any] | Mapping[str, Any]
+type Params = Sequence[Any] | Mapping[str, Any]
 
 
 class QueryLimits(NamedTuple):

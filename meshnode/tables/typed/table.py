@@ -1,12 +1,10 @@
 """Typed access to one replicated table. `field_types` defines the supported values (SSP/1 §2, protocol §4)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, Final, Generic, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self
 
 from msgspec.structs import replace
 
@@ -33,9 +31,6 @@ from meshnode.tables.typed.row_writes import Intent, RequestedWrite, SavedObject
 from meshnode.tables.typed.seen_rows import SEEN_ROWS, Origin, Source
 from meshnode.tables.typed.where import Where, condition_of, stored_key
 from meshnode.util.public_errors import public_methods
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 _ROWS_ON_THE_LOOP: Final = 64  # larger batches are converted on a thread, to keep the event loop responsive
 
@@ -72,7 +67,7 @@ class TableHost(Protocol):
 
 
 @public_methods
-class Table(Generic[T]):
+class Table[T]:
     """A replicated table whose rows are a dataclass, a msgspec.Struct, a pydantic model or dicts.
 
     Get one with `node.table("notes", Note)`. That does not touch the database; call `create` to set the table up.
@@ -285,7 +280,7 @@ class Table(Generic[T]):
     ) -> RowPages:
         return RowPages((self.schema, self.plain_name), condition_of(where, self.row_type), order_by, limit, offset)
 
-    async def _read(self, read: Callable[[Tx, ReadCache], R], *, slow: bool = False) -> R:
+    async def _read[R](self, read: Callable[[Tx, ReadCache], R], *, slow: bool = False) -> R:
         """Run a read on another thread, once the table has the latest SQL writes to its adopted file."""
         await self._host._capture_sql_writes(self.schema, self.plain_name)
         return await self._host.storage.read(lambda tx: read(tx, ReadCache.of(tx)), slow=slow)

@@ -4,8 +4,6 @@ SQL compares them as text, in which a day comes before each of its times, and af
 date would leave out that day. SQLite has no such types, so a column's form is that of its field, or else of one value.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,9 +1,7 @@
 """Atomic writes to several rows and tables."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from meshnode.api.views.common import Receipt, Values
 from meshnode.errors import UsageError
@@ -13,14 +11,11 @@ from meshnode.tables.typed.where import Where
 if TYPE_CHECKING:
     from meshnode.tables.typed.table import Key
 
-T = TypeVar("T")
-T_contra = TypeVar("T_contra", contravariant=True)
 
-
-class WritableTable(Protocol[T_contra]):
+class WritableTable[T](Protocol):
     """A `Table` or `BlockingTable`, as a transaction uses it."""
 
-    def upserting(self, row: T_contra, base: T_contra | None = None) -> RequestedWrite:
+    def upserting(self, row: T, base: T | None = None) -> RequestedWrite:
         """Return the write that `upsert` would apply."""
 
     def patching(self, key: Key, columns: Mapping[str, Any]) -> RequestedWrite:
@@ -55,7 +50,7 @@ class Transaction:
             raise UsageError(f"this transaction has no receipt because nothing was written: {why}")
         return self._receipt
 
-    def upsert(self, table: WritableTable[T], /, *rows: T, base: T | None = None) -> None:
+    def upsert[T](self, table: WritableTable[T], /, *rows: T, base: T | None = None) -> None:
         """Queue an insert or update of these rows, like `Table.upsert`."""
         check_one_base(rows, base)
         for row in rows:

@@ -1,7 +1,5 @@
 """Detection of writes that would bypass the open transaction of their task."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ It fills in defaults, compares Decimals as numbers, leaves out incomplete rows, 
 A column is replaced only if it needs to be, because an expression cannot use the column's indexes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from decimal import Decimal

@@ -5,8 +5,6 @@ What the stored value has beyond the known one is copied into the saved one. If 
 while another has appeared, the two may be the same object, so the save is refused.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -93,7 +91,7 @@ def _has_unknown(stored: Any, known: Any) -> bool:
     if type(stored) is type(known) is dict:
         return any(name not in known or _has_unknown(value, known[name]) for name, value in stored.items())
     if type(stored) is type(known) is list:
-        return len(stored) > len(known) or any(map(_has_unknown, stored, known))
+        return len(stored) > len(known) or any(map(_has_unknown, stored, known, strict=False))
     return False
 
 

@@ -1,7 +1,5 @@
 """The conditions and keys with which callers select the rows of a table."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Files and folders that only their owner can access."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

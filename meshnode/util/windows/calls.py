@@ -1,7 +1,5 @@
 """Call Windows API functions through ctypes."""
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Ties the lifetime of a child process to this one's."""
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from ctypes import byref, c_size_t, c_uint64, wintypes

@@ -1,7 +1,5 @@
 """Detect that a file is in use, through Windows' share modes."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Attached apps keep a copy of their schema in their own file, and rebuild it when needed."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import shutil

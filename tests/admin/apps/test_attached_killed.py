@@ -1,7 +1,5 @@
 """An attached app that is killed at any point resumes without gaps or duplicates."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sqlite3

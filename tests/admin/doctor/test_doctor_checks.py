@@ -1,7 +1,5 @@
 """Each doctor check passes on healthy facts, and warns or fails on each kind of problem."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -306,7 +304,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         "meshnode check",
     ),
     "a package gone": (software.evaluate_versions, replace(VERSIONS, packages=(("zeroconf", ""),)), "fail", "zeroconf"),
-    "another Python": (software.evaluate_versions, replace(VERSIONS, python=(3, 15, 0)), "warn", "3.11 to 3.14"),
+    "another Python": (software.evaluate_versions, replace(VERSIONS, python=(3, 16, 0)), "warn", "3.14 to 3.15"),
     "an old SQLite": (software.evaluate_versions, replace(VERSIONS, sqlite=(3, 36, 0)), "fail", "3.37"),
     "an old SQLite of two": (
         software.evaluate_versions,

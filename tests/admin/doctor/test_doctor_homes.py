@@ -1,7 +1,5 @@
 """`doctor` on real healthy and damaged homes: it reports problems, runs all checks and changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import os

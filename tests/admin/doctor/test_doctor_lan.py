@@ -1,7 +1,5 @@
 """`doctor` in a network namespace: a container bridge, a small MTU and a disconnected interface."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The effective configuration, and when a changed file is reloaded."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 from pathlib import Path

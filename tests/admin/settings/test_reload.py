@@ -1,7 +1,5 @@
 """Changing and reloading the settings of a running node."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Changes to peers and discovery settings take effect on a real network without a restart."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

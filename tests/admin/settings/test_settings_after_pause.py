@@ -1,7 +1,5 @@
 """A running node keeps its settings when it pauses to merge, to move its store or to rebuild its file."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """`discover` lists members and non-members and explains each dial state (protocol §11)."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

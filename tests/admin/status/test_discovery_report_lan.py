@@ -1,7 +1,5 @@
 """`discover` on a real network with a running node, a stopped node and no home (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Metrics: the text format, measurements between two nodes, and bounded label values."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

@@ -1,7 +1,5 @@
 """A file that is used only while the application has it closed: by its profile, or after an exclusive lock."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import aclosing, closing

@@ -1,7 +1,5 @@
 """Stand-ins for an application's own collations."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Columns that stay on their device."""
 
-from __future__ import annotations
-
 import pytest
 from support.working_copies import adopted, agreed, devices, open_conflicts, sync
 

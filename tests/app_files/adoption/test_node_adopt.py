@@ -1,7 +1,5 @@
 """`adopt` replicates an application's plain SQL writes, and `release` undoes the adoption."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """Paths that sync relative to a root."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from itertools import count, product

@@ -1,7 +1,5 @@
 """A member's statements can create a table that the user has accepted, and do nothing else."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

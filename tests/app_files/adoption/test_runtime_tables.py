@@ -1,7 +1,5 @@
 """The tables of a profile's `create` come and go on every device."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import count
 

@@ -1,10 +1,7 @@
 """The node's SQLite starts in defensive mode, or is older than the application's."""
 
-import _sqlite3
-import ctypes
 import sqlite3
-import sys
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 
 import pytest
 from support.working_copies import adopted, agreed, devices, sync
@@ -17,37 +14,24 @@ from meshnode.recovery.integrity.check_adopted import file_damage
 TABLE = "CREATE TABLE t (id INTEGER PRIMARY KEY, v)"
 INDEX = """CREATE VIRTUAL TABLE f USING fts5(v);
     CREATE TRIGGER i AFTER INSERT ON t BEGIN INSERT INTO f (rowid, v) VALUES (NEW.id, NEW.v); END"""
-CAN_LEAVE = hasattr(sqlite3.Connection, "setconfig")
-DEFENSIVE = 1010
 
 
 @contextmanager
 def defensive_mode():
     """Make every new connection start in defensive mode, as the system library of macOS does."""
-    if CAN_LEAVE:
 
-        def connect(*arguments, original=sqlite3.connect, **options):
-            db = original(*arguments, **options)
-            db.setconfig(DEFENSIVE, True)
-            return db
+    def connect(*arguments, original=sqlite3.connect, **options):
+        db = original(*arguments, **options)
+        db.setconfig(sqlite3.SQLITE_DBCONFIG_DEFENSIVE, True)
+        return db
 
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(sqlite3, "connect", connect)
-            yield
-        return
-    library = ctypes.CDLL("sqlite3.dll" if sys.platform == "win32" else getattr(_sqlite3, "__file__", None))
-    extension = ctypes.CFUNCTYPE(ctypes.c_int, *[ctypes.c_void_p] * 3)(
-        lambda db, *_: library.sqlite3_db_config(ctypes.c_void_p(db), DEFENSIVE, 1, None)
-    )
-    library.sqlite3_auto_extension(extension)
-    try:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sqlite3, "connect", connect)
         yield
-    finally:
-        library.sqlite3_cancel_auto_extension(extension)
 
 
 @pytest.mark.parametrize("operation", ["adopt", "checkout", "release"])
-def test_defensive_mode_is_left_or_refused_before_any_change(operation, tmp_path):
+def test_defensive_mode_is_left(operation, tmp_path):
     a, b = devices(tmp_path)
     for device in (a, b):
         device.do(TABLE)
@@ -58,17 +42,12 @@ def test_defensive_mode_is_left_or_refused_before_any_change(operation, tmp_path
         b.adopt()
     if operation != "release":
         b.receive(a)
-    before = b.back_up()
     run = {
         "adopt": lambda: (lifecycle.check_adoptable(b.path), b.adopt()),
         "checkout": b.settle,
         "release": b.release,
     }[operation]
-    if not CAN_LEAVE:
-        with defensive_mode(), pytest.raises((StoreError, AssertionError), match="defensive mode"):
-            run()
-        assert (b.back_up(), b.conflicts()) == (before, [])
-    with defensive_mode() if CAN_LEAVE else nullcontext():
+    with defensive_mode():
         run()
     if operation == "release":
         assert b.query("SELECT sql FROM sqlite_master") == [(TABLE,)]

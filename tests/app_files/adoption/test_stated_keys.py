@@ -1,7 +1,5 @@
 """Tables whose key comes from the profile."""
 
-from __future__ import annotations
-
 import pytest
 from support.working_copies import adopted, agreed, devices, open_conflicts, sync
 

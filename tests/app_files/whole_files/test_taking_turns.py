@@ -191,7 +191,7 @@ async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh,
 
 
 async def test_replacing_the_file_of_another_application_later_warns(mesh, tmp_path):
-    a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
+    a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"), strict=False)
     a.do(SCHEMA), b.do("CREATE TABLE blob(content); INSERT INTO blob VALUES (1)")
     view = await b.adopt(existing="replace")
     assert (view.mesh_file_name, view.warnings) == ("", [])
@@ -202,7 +202,7 @@ async def test_replacing_the_file_of_another_application_later_warns(mesh, tmp_p
 
 
 async def test_a_conflict_names_files_whose_names_differ(mesh, tmp_path):
-    a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"))
+    a, b = map(WholeFile, mesh, (tmp_path / "bookmarks.db", tmp_path / "repo.fossil"), strict=False)
     a.do(SCHEMA), b.do("CREATE TABLE blob(content)")
     await a.adopt(), await b.adopt(schema="main", existing="edited")
     card = await a.conflict()
@@ -249,7 +249,7 @@ async def test_several_files_and_the_rules_for_names(mesh, pair, tmp_path):
 
 
 async def test_a_device_that_forgot_whole_is_told_so(mesh, tmp_path):
-    a, b = map(WholeFile, mesh, (tmp_path / "a.db", tmp_path / "b.db"))
+    a, b = map(WholeFile, mesh, (tmp_path / "a.db", tmp_path / "b.db"), strict=False)
     for device in (a, b):
         device.do("CREATE TABLE note(id INTEGER PRIMARY KEY, body); INSERT INTO note VALUES (1, 'x')")
     await mesh.partition()

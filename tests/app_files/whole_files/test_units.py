@@ -42,7 +42,13 @@ async def test_changes_to_different_files_are_one_conflict(mesh, units, tmp_path
 
 
 async def test_paths_match_by_name_or_position_and_one_file_grows_without_moving_the_others(mesh, tmp_path):
-    a, b = map(Unit, mesh, (tmp_path / "a", tmp_path / "b"), (("1.db", "2.db", "3.txt"), ("x.db", "3.txt", "y.db")))
+    a, b = map(
+        Unit,
+        mesh,
+        (tmp_path / "a", tmp_path / "b"),
+        (("1.db", "2.db", "3.txt"), ("x.db", "3.txt", "y.db")),
+        strict=False,
+    )
     a.create()
     execute(a.paths[1], f"PRAGMA page_size = 512; VACUUM; {BALLAST.format(300)}; INSERT INTO note VALUES ('second')")
     a.paths[2].write_text("long " * 2000)

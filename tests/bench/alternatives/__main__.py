@@ -5,13 +5,11 @@
 
 The workload is 10,000 changes to rows with five columns (114 bytes of values), then 200 live writes. `--python` is an
 interpreter with meshnode and the Python peers installed, `--npm` the folder containing `node_modules`, and `--node`
-Node 22 or later. Read the figures with the last column, which states what each system signs and what it has persisted
+Node.js 26. Read the figures with the last column, which states what each system signs and what it has persisted
 when it counts a change.
 
 The systems take turns, and each figure is the median of the rounds. `--release` adds the meshnode in another checkout.
 """
-
-from __future__ import annotations
 
 import argparse
 import json

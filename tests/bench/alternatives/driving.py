@@ -4,8 +4,6 @@ The clock stops when B has stored and can read everything that A announced. A th
 measures their latency.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select

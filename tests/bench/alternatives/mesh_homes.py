@@ -1,7 +1,5 @@
 """Two member homes for the peers that use meshnode's engine. A creates both, and B opens its own."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from peer import FOLDER, PORT

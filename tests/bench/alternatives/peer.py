@@ -4,8 +4,6 @@
 writes JSON lines to standard output, and reads one-word commands from `driving.py` on standard input.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import resource

@@ -1,7 +1,5 @@
 """py-libp2p: meshnode's engine over one stream (TCP, noise, yamux), with the same events and durability."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

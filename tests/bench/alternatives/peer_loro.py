@@ -1,7 +1,5 @@
 """Loro: a map of maps. Updates go over plain TCP and into an append-only file on each side, without fsync."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import time

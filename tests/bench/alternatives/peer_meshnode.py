@@ -1,7 +1,5 @@
 """meshnode: two programs that embed a node each; signed events, on disk before they are acknowledged, over QUIC."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

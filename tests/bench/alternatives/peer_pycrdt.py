@@ -1,7 +1,5 @@
 """pycrdt (Yjs): a room of pycrdt-websocket and a provider over websockets; SQLiteYStore on both sides, as shipped."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """`export-events` and `import-events` between two homes without a network."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import random

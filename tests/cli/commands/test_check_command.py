@@ -1,7 +1,5 @@
 """`meshnode check`, with and without a running node."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

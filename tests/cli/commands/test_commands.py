@@ -1,7 +1,5 @@
 """Output, exit codes and errors of commands that use a node's control socket."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

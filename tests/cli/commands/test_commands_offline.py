@@ -1,7 +1,5 @@
 """Commands that open the database directly because no node is running."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """`meshnode config`, with and without a running node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`meshnode conflicts` through the control socket."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sqlite3

@@ -1,7 +1,5 @@
 """`meshnode dashboard` prints and opens a sign-in URL without putting it on a command line."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import re

@@ -1,7 +1,5 @@
 """`meshnode discover` through the control socket: tables, JSON and escaping."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

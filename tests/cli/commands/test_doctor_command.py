@@ -1,7 +1,5 @@
 """`meshnode doctor` with a running node, a stopped node and a damaged home."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`meshnode events`: filters, paging and verification, with and without a running node."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

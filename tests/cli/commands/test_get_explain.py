@@ -1,7 +1,5 @@
 """The node, the control API and the CLI distinguish null, cleared and never-written columns."""
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3

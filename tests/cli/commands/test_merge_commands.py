@@ -1,7 +1,5 @@
 """`join` and `pair` on a home that is already in use."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Listing, acknowledging and following notices (protocol §6)."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

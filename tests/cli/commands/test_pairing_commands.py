@@ -1,7 +1,5 @@
 """The pairing commands, against an in-memory node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`meshnode service` with fake system tools on the PATH: calls, their order, and errors."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

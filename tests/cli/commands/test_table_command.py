@@ -1,7 +1,5 @@
 """`table show`, `alter` and `remove`, and the mismatches that `status`, `doctor` and `wait` print."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

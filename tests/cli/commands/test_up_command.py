@@ -1,7 +1,5 @@
 """`meshnode up`: one process per home, the control socket and clean shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

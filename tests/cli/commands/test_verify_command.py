@@ -1,7 +1,5 @@
 """`meshnode verify`: output, exit codes, progress and cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Fixtures: one browser per test module. Each test gets its own browser context."""
 
-from __future__ import annotations
-
 import pytest
 from support.dashboard import chromium, chromium_program
 

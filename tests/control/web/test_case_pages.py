@@ -1,7 +1,5 @@
 """The Notices and Doctor pages in a real browser."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

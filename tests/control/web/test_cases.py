@@ -1,7 +1,5 @@
 """Formatting of notices, and pagination."""
 
-from __future__ import annotations
-
 from support.cases import LAP, notice
 from support.memory_node import SITE
 

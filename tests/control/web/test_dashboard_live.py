@@ -1,7 +1,5 @@
 """The dashboard's event streams: content, rate limits and slow clients."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 from collections.abc import AsyncIterator, Iterator

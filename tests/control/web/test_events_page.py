@@ -1,7 +1,5 @@
 """The Events page in a real browser: live updates, filters, pausing, details and sustained load."""
 
-from __future__ import annotations
-
 import re
 import time
 import tracemalloc

@@ -1,7 +1,5 @@
 """Joining another mesh with an invite, in a real browser."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

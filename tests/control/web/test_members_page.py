@@ -1,7 +1,5 @@
 """The Devices page in a real browser: invites, nearby pairing, roles and retirement."""
 
-from __future__ import annotations
-
 import logging
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Text formatting, the diagram's layout and the status summary."""
 
-from __future__ import annotations
-
 import datetime
 import math
 

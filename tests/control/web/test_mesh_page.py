@@ -1,7 +1,5 @@
 """The Overview and Connections pages in a real browser: layout, live updates, keyboard use and hostile names."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

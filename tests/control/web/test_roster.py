@@ -1,7 +1,5 @@
 """Display logic of the Devices page: states, permissions, invites and QR codes."""
 
-from __future__ import annotations
-
 from xml.etree import ElementTree
 
 import msgspec

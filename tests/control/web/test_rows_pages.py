@@ -1,7 +1,5 @@
 """The table and row pages in a real browser: paging, live updates, and hostile or large values."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Dashboard access control, tested with raw HTTP: login tickets, cookies, Host and Origin."""
 
-from __future__ import annotations
-
 import http.client
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Regression tests for rows broken by the application's triggers, functions or values, or by missing events."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

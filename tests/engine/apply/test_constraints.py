@@ -1,7 +1,5 @@
 """Rows that violate a table's constraints are withheld, and no event makes apply raise (protocol §5)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

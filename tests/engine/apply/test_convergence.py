@@ -1,7 +1,5 @@
 """Any order, batching and repetition of events yields the same digest and table (SSP/1 §13.5)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Regression tests minimized from failures against the reference model."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

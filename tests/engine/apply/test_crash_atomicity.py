@@ -1,7 +1,5 @@
 """An error or a power loss before any SQL statement leaves a consistent state that can be resumed (protocol §8)."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Events verified early are validated against the state at commit, and anomalies produce notices."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

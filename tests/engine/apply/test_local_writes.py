@@ -1,7 +1,5 @@
 """Local writes are validated, signed, atomic, and timestamped after every event seen."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 from typing import Any

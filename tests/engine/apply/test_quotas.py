@@ -1,7 +1,5 @@
 """Storage quotas per member are inclusive, and events over quota are resent (protocol §6, §12)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

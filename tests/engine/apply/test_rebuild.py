@@ -1,7 +1,5 @@
 """Rebuilding rows from the retained log, with and without a horizon (SSP/1 §13.4, protocol §5)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Tables, writes, migrations, crashes and deliveries are random (`support.plans`).
 many cases, and `MESHNODE_SEED=7` selects different ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Verdicts and side effects for the shared vectors, each verdict of protocol §6 and each case of SSP/1 §13.6."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Group commit: queued jobs share a transaction, complete after it commits, and fail independently."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path

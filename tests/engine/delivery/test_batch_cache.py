@@ -1,7 +1,5 @@
 """Identical batches are read and compressed once, and invalidated when the log changes (protocol §8)."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Negotiation, staging, replay and erasure of compressed batches (protocol §19)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes converge over overlapping connections and in any order of meeting (protocol §8)."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Two and three real engines joined by sessions: delivery, loss, restore, requests, records (protocol §8; NEOTH)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

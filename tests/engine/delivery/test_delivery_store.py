@@ -1,7 +1,5 @@
 """The delivery transactions, without sessions: no-ops, durability and limits (protocol §8; NEOTH commit contract)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Feature `live`: new writes overtake a backlog without advancing watermarks (protocol §6, §18)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from unittest.mock import patch

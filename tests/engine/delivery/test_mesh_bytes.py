@@ -1,7 +1,5 @@
 """A full mesh of 8 nodes, in virtual time, sends little more than one copy of each event per node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

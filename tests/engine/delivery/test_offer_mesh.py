@@ -1,7 +1,5 @@
 """Feature `offer` delivers each event once and promptly in several mesh topologies (protocol §14)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path

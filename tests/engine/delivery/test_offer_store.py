@@ -1,7 +1,5 @@
 """The transactions of feature `offer`: offering, declining and crash safety (protocol §14)."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path

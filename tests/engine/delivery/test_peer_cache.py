@@ -1,7 +1,5 @@
 """The bounded cache of a peer's positions, event IDs and frontier counters (protocol §14)."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from support.laws import law

@@ -1,7 +1,5 @@
 """Table classes, the raw opt-in and the replay budget, including changes while connected."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

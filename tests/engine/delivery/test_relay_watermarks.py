@@ -1,7 +1,5 @@
 """A relay's watermarks are adopted only after its earlier frames are committed (protocol §6)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

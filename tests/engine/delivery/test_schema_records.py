@@ -1,7 +1,5 @@
 """Storing, validating and delivering table definitions and version changes (protocol §21)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

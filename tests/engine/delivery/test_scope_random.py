@@ -1,7 +1,5 @@
 """Under random scope changes, watermarks never pass skipped events and eventually catch up (SSP/1 §14.2)."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Feature `state`: current rows before their history, between sessions that the test steps."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

@@ -1,7 +1,5 @@
 """No watermark passes missed frames, or requested, rejected or held events (SSP/1 §14.2)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Peer-reported watermarks are durable, bounded, and replaced on each connection (SSP/1 §14.2)."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Mapping
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Ingesting membership records: storage, evaluation, quotas and effects (protocol §9)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from pathlib import Path

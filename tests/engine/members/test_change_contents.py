@@ -1,7 +1,5 @@
 """Change feed entries distinguish written, cleared and unmaterialized columns, and give new rows in full (§5)."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A running node automatically purges a retired member's writes after the cutoff (protocol §9)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Producing and verifying the proof that a site is retired (protocol §9.5)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

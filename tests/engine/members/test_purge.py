@@ -1,7 +1,5 @@
 """Revoked events are removed from the log, and rows revert as if they had never arrived (protocol §9)."""
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A large purge runs in durable steps and gives the same result as a single transaction."""
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from collections.abc import Callable, Iterator, Sequence

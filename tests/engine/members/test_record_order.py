@@ -1,7 +1,5 @@
 """The membership vectors give the same stored result in any order or batching, and after a restart (protocol §9)."""
 
-from __future__ import annotations
-
 import json
 import random
 import sqlite3

@@ -1,7 +1,5 @@
 """A running node detects the application's schema changes by itself (SSP/1 §13.6)."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

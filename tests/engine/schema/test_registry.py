@@ -1,7 +1,5 @@
 """Which tables can be replicated. Each refusal names the column and the reason (protocol §5)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

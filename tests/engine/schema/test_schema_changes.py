@@ -1,7 +1,5 @@
 """Rows are updated from the log after the application alters its tables (SSP/1 §13.6, protocol §5)."""
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from collections.abc import Callable

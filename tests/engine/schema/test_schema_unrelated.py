@@ -1,7 +1,5 @@
 """A schema change causes work only for the tables that it affects (SSP/1 §13.6)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Events with unresolved keys are relayed once the table is recreated with a matching key."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.pair import Node, Wire, mesh

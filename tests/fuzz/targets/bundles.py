@@ -74,7 +74,7 @@ def check(data):
     FILE.write_bytes(as_file(data))
     try:
         take(RECEIVER, FILE)
-    except (BundleError, MembershipError, ProtocolError):
+    except BundleError, MembershipError, ProtocolError:
         return False
     finally:
         if RECEIVER.query("SELECT total_changes()") != [(0,)]:

@@ -1,7 +1,5 @@
 """The dial plan's choice of targets, address order and backoff (protocol §11)."""
 
-from __future__ import annotations
-
 import random
 import sys
 

@@ -1,7 +1,5 @@
 """The dial plan explains why each target is or is not being dialed (protocol §11)."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshnode.errors import CloseCode

@@ -1,7 +1,5 @@
 """The dialer races addresses, cancels the losers, reports results and survives failures (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Members that do not use iroh themselves exchange signed iroh addresses over QUIC (protocol §23)."""
 
-from __future__ import annotations
-
 import pytest
 from support.lan_mesh import eventually, links_to
 from support.separate import invite, separate

@@ -1,7 +1,5 @@
 """Links are probed only when their path may have changed (protocol §7.5, §11)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from ipaddress import IPv4Interface

@@ -1,7 +1,5 @@
 """A node restricted to trusted Wi-Fi starts and stops announcing as its network changes (NEOTH)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Peer discovery's response to new peer addresses and local network changes (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

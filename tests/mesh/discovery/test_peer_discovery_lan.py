@@ -1,7 +1,5 @@
 """Discovery, dialing and transport together on a LAN: one link per pair, whatever the network does (protocol §7)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Real endpoints skip an address at which a different site answers (protocol §7, §11)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Roles, vouches, retirement and leaving on running nodes (protocol §9)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path

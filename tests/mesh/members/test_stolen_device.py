@@ -3,8 +3,6 @@
 Every node purges the thief's writes and keeps earlier ones. The recovered device rejoins as a new site with its rows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Awaitable, Callable

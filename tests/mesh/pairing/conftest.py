@@ -1,7 +1,5 @@
 """An inviting device with a controllable clock."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

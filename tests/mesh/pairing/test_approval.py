@@ -1,7 +1,5 @@
 """Invites that require approval (protocol §10.3)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import replace

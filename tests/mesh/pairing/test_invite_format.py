@@ -1,7 +1,5 @@
 """Invite text and pairing proofs: the vectors, and every way of mistyping (protocol §10)."""
 
-from __future__ import annotations
-
 import base64
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The invite handshake over an in-memory connection, with honest and hostile peers (protocol §10)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Finding an open device by name or id (protocol §10.4, §11)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

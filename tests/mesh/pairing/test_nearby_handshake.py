@@ -1,7 +1,5 @@
 """Nearby pairing over an in-memory connection, with honest and hostile peers (protocol §10.4)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Opening and closing nearby pairing on a running node (protocol §10.4)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Nearby pairing through the CLI on two LAN hosts, without configured addresses (protocol §10.4, §11)."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`invite` and `join` as separate processes on loopback (protocol §10)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

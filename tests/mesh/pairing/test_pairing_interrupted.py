@@ -1,7 +1,5 @@
 """Pairing can be finished or retried after either side stops at any step (protocol §10)."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import shutil

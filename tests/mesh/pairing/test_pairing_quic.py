@@ -1,7 +1,5 @@
 """The invite handshake over real QUIC: bindings, close codes and the first sync (protocol §7, §10)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """`node.pairing` on both sides: every way to pair, and every way for an attempt to end."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

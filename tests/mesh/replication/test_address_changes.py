@@ -4,8 +4,6 @@ Keep-alives and the idle timeout are put out of reach, so recovery cannot rely o
 tested in virtual time, in `test_liveness_probe.py` and `test_replaced_links.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

@@ -3,8 +3,6 @@
 `MESHNODE_CASES=10` raises the size to 100,000 events. For figures, run `tests/bench/catching_up.py`.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

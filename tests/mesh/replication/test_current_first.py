@@ -1,7 +1,5 @@
 """Running nodes that receive current rows before their history."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """In a fully connected mesh, delayed offers do not delay `wait` (protocol §14.5)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Lag is computed in both directions, fails closed and lists the largest gaps first (SSP/1 §14.2)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from support.records import site_key

@@ -1,7 +1,5 @@
 """Six nodes converge with `max_links` set to two or three (protocol §12)."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Sequence

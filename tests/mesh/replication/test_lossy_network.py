@@ -1,7 +1,5 @@
 """Two nodes sync despite packet loss, delay and NAT rebinding (protocol §7)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

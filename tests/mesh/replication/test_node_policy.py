@@ -1,7 +1,5 @@
 """The policy of running nodes changes without a restart: settings, classes of tables, scopes, the file and SIGHUP."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import AsyncIterator

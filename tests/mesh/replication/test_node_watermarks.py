@@ -1,7 +1,5 @@
 """Watermarks between real nodes, both connected and offline."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

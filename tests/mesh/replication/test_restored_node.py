@@ -1,7 +1,5 @@
 """A node restored from an older database recovers its members and history (protocol §7.2, §8.8)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

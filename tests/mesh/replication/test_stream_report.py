@@ -1,7 +1,5 @@
 """Stream status reports. Unreadable state is identified and stops only its own stream."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Sync state and sync requests on running nodes."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing

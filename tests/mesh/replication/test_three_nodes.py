@@ -1,7 +1,5 @@
 """Three nodes on loopback: a new member syncs with another while its inviter is offline."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

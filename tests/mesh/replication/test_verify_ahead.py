@@ -1,7 +1,5 @@
 """Frames are verified while queued, and only while queued."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from concurrent.futures import Future
 

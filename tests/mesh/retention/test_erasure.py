@@ -1,7 +1,5 @@
 """Erasure of a forgotten row survives crashes and is reported until it completes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Horizons, eviction, rehydration and compaction over a real database (protocol §5; SSP/1 §13.4, §13.5)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

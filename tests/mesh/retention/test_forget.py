@@ -1,7 +1,5 @@
 """Forgetting a row removes it from all database files and keeps it from returning."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Forgetting a row discards the frames in flight that carry it, and their epoch (protocol §8; NEOTH)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The `history_days` setting, on a node whose clock the test moves."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node finishes a due erasure at its next start, or once readers have gone."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

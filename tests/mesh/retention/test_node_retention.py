@@ -1,7 +1,5 @@
 """Eviction, rehydration, forgetting and compaction on connected nodes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

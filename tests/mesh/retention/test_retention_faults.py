@@ -1,7 +1,5 @@
 """Crash safety of eviction, compaction and forgetting."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Parsing, filtering and ordering of addresses (protocol §11)."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 
 import pytest

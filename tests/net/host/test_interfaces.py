@@ -1,7 +1,5 @@
 """Interface selection for discovery, and the reasons given for skipped interfaces (protocol §11)."""
 
-from __future__ import annotations
-
 import shutil
 from ipaddress import ip_interface
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A hung name lookup delays only the callers that need that name (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

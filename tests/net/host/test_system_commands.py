@@ -1,7 +1,5 @@
 """A system command that hangs, floods, fails or is missing gives a clear error in bounded time."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """When the Wi-Fi guard queries the platform, and when it allows an mDNS goodbye (NEOTH)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from ipaddress import IPv4Interface
 

@@ -1,7 +1,5 @@
 """The Wi-Fi policy and the parsers for each platform's network commands (NEOTH)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import SimpleNamespace
 

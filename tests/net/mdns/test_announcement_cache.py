@@ -1,7 +1,5 @@
 """Verification, merging and limits of cached announcements (protocol §11, §12)."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Discovery with a fake responder: retries, status, floods and network changes (protocol §11)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

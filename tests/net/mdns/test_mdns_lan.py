@@ -1,7 +1,5 @@
 """Discovery over real multicast DNS between network namespaces: found, lost, moved, forged, degraded (protocol §11)."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

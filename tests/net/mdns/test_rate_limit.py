@@ -1,7 +1,5 @@
 """mDNS processing time is limited per host and in total (protocol §11, §12)."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

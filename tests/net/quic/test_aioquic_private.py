@@ -1,7 +1,5 @@
 """Detect aioquic releases that change the internals used by net/quic/aioquic_private.py."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from pathlib import Path

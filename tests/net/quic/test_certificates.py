@@ -1,7 +1,5 @@
 """Certificate and transport binding verification, without a network (protocol §7.1, §7.2)."""
 
-from __future__ import annotations
-
 import importlib.util
 import warnings
 from pathlib import Path
@@ -118,7 +116,7 @@ def test_a_certificate_damaged_anywhere_is_refused_or_never_parsed(position: int
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
             certificate = x509.load_der_x509_certificate(bytes(der))
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return
     try:
         peer = authenticate_untrusted([certificate], MESH)

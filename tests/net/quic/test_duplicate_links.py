@@ -1,7 +1,5 @@
 """Both sides keep the same one of two duplicate links (protocol §7.5)."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from functools import partial

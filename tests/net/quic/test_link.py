@@ -1,7 +1,5 @@
 """Links deliver bytes in order, bound their buffers and report their close once (protocol §7)."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """Many concurrent dials between two sites leave the same single link on both sides (protocol §7.5)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

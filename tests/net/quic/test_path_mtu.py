@@ -1,7 +1,5 @@
 """Path MTU discovery, black hole fallback and tracking of overdue acks (protocol §7.6)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

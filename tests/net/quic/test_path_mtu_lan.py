@@ -1,7 +1,5 @@
 """Path MTU discovery on real interfaces, including a change during a transfer (protocol §7.6)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Delayed acknowledgements and pacing, in virtual time (protocol §7)."""
 
-from __future__ import annotations
-
 import pytest
 from aioquic.quic.recovery import QuicPacketPacer
 from support.quic_wire import Wire

@@ -1,7 +1,5 @@
 """Each refused handshake gets the right close code, and the listener keeps running (protocol §7.2)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

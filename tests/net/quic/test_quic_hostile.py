@@ -1,7 +1,5 @@
 """Hostile input is ignored or closes its connection, and the listener keeps running (protocol §7)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

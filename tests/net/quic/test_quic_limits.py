@@ -1,7 +1,5 @@
 """Endpoint behaviour at each of its limits (protocol §7, §12)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

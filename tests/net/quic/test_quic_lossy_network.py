@@ -1,7 +1,5 @@
 """A link on a lossy path stays open exactly as long as some packets arrive (protocol §7)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

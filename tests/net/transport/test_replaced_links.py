@@ -3,8 +3,6 @@
 The production link registry runs on both sides in virtual time, over simulated links.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Side streams: ordering, back-pressure, closing and limits (protocol §7.3)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """The ring topology keeps a mesh connected with fewer links than members (protocol §7.5, §12)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

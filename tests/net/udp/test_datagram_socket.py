@@ -1,7 +1,5 @@
 """The dual-stack UDP socket, source address selection and address formats (protocol §7)."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """UDP GSO and GRO, and the fallbacks for platforms without them (protocol §7)."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

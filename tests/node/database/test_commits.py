@@ -1,7 +1,6 @@
 """Commits stay apart although the node follows them later, and can be undone and redone."""
 
 import sqlite3
-import sys
 from contextlib import closing
 from datetime import UTC, datetime
 
@@ -14,7 +13,7 @@ from meshnode.app_files.sqlite import commits
 
 pytestmark = pytest.mark.slow
 
-MODES = [{}, {"isolation_level": None}, *([{"autocommit": False}] if sys.version_info >= (3, 12) else [])]
+MODES = [{}, {"isolation_level": None}, {"autocommit": False}]
 
 
 def open_entries(node, file, **declared):
@@ -74,7 +73,7 @@ def test_commits_without_images_join_only_those_that_overlap_them(desk, db, monk
 def test_the_oldest_commits_of_a_long_backlog_are_joined(desk, db, monkeypatch):
     monkeypatch.setattr(actions, "_PARTS", 3)
     with held_back(desk, db):
-        for each in insert("a"), *map(rename, "abcd", "bcde"):
+        for each in insert("a"), *map(rename, "abcd", "bcde", strict=False):
             sql(db, each)
     assert undo_all(db) == ["d", "c"]
     sql(db, insert("f"))

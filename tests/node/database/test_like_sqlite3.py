@@ -3,7 +3,6 @@
 import os
 import random
 import sqlite3
-import sys
 from contextlib import closing
 from itertools import groupby
 
@@ -34,7 +33,7 @@ CREATE TEMP TABLE inbox (code);
 CREATE TEMP TRIGGER received AFTER INSERT ON inbox BEGIN INSERT OR IGNORE INTO lids (code) VALUES (new.code); END;
 """
 MODES = [{"isolation_level": level} for level in ("IMMEDIATE", "", None)]
-MODES += [{"autocommit": each} for each in (True, False) if sys.version_info >= (3, 12)]
+MODES += [{"autocommit": each} for each in (True, False)]
 VALUES = ["NULL", "1", "3", "2.5", "'text'", "x'00ff'", "'a;b'", "changes()", "last_insert_rowid()"]
 WRITES = [
     "INSERT INTO shelves (name, size) VALUES ('s{n}', {value})",

@@ -1,7 +1,5 @@
 """Bundles as a second transport path: repeated until acknowledged, idempotent, and nothing lost (protocol §8)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

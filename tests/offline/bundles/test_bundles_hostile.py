@@ -1,7 +1,5 @@
 """Damaged, truncated, misdirected and malicious bundles give a clear error or per-event verdicts."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ node loses its database or restores an old one. No watermark may cover a missing
 must get every event and the last bundles must be empty.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable
 from pathlib import Path

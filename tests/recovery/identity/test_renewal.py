@@ -1,7 +1,5 @@
 """Copies of a device stop publishing until the user keeps one or gives it a new identity (protocol §8)."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Export and import leave a device active in exactly one place at every step (protocol §3, §8)."""
 
-from __future__ import annotations
-
 import resource
 import signal
 import sqlite3

@@ -1,7 +1,5 @@
 """`check` passes a store written by the ingest pipeline, and reports every kind of tampering."""
 
-from __future__ import annotations
-
 import sqlite3
 import tracemalloc
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`check` reports watermarks that exceed the log, and counts those that it cannot verify."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`check --repair` restores tampered state from the log and changes nothing else."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path

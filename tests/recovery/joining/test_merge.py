@@ -1,7 +1,5 @@
 """`Node.join` merges two devices that were used apart."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Merging devices whose adopted databases were used apart."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Merging a device whose old mesh deleted a row on one device and edited it on another."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A device that is killed at any point of a merge is wholly in one mesh, and can repeat the merge."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A merge is refused while the device lacks large values or attachments of its rows."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

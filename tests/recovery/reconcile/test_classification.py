@@ -1,10 +1,7 @@
 """Comparing two engines finds each planted difference and classifies its cause (protocol §15)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeAlias
 
 import pytest
 from support.compared import BenchSide, Compared, compared
@@ -38,7 +35,7 @@ pytestmark = pytest.mark.slow
 
 NOW = TestTime().now_ms
 OTHER = 4  # the second bench's site
-Pair: TypeAlias = tuple[Bench, Bench]
+type Pair = tuple[Bench, Bench]
 
 
 def settle(bench: Bench, peer: Bench) -> None:

@@ -1,7 +1,5 @@
 """`verify` between nodes over QUIC: reports, repair and limits (protocol §15)."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator

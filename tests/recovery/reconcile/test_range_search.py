@@ -1,7 +1,5 @@
 """The range search is exact, exchanges little, and is bounded against a lying peer (protocol §15)."""
 
-from __future__ import annotations
-
 import math
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Stored conflicts under size limits, erasure, purges, `check` and compaction."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A delete against an offline edit leaves the whole row or none (protocol §5.10)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Both authors record a conflict for concurrent writes to a cell, and neither does for sequential writes (NEOTH)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Subscribing to, counting and resolving conflicts between two running nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

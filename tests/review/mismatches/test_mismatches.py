@@ -1,7 +1,5 @@
 """Both devices report a difference between their tables."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

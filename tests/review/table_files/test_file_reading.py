@@ -1,7 +1,5 @@
 """Reading CSV, TSV, JSON and xlsx files. A bad row does not affect the others."""
 
-from __future__ import annotations
-
 import datetime
 import io
 import json

@@ -3,8 +3,6 @@
 Each module of this package defines one `ACCIDENT`. Run it with `python tests/sim --accident MODULE`.
 """
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 from collections.abc import Callable, Mapping, Sequence

@@ -4,8 +4,6 @@ The standard `Convergence` checker states the requirement: every event that a ro
 has, ends up on all of them.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import patch
 

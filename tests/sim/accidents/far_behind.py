@@ -1,7 +1,5 @@
 """Devices fall far behind and catch up with current state first. In half the runs, most ask for no history."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import patch
 

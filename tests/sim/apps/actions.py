@@ -1,7 +1,5 @@
 """What users and accidents do to a device, through the public API. `plan` names these functions."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from operator import length_hint
@@ -237,7 +235,7 @@ async def retire(mesh: Mesh, _device: Device, _chance: Chance) -> None:
         await authority.start()
         try:
             await authority.node.retire(site)
-        except (BusyError, NotFoundError):  # a restored authority must catch up first
+        except BusyError, NotFoundError:  # a restored authority must catch up first
             return
         except MembershipError as error:
             # The provider truncates files, and a restored authority looks for one that it has since replaced.

@@ -1,7 +1,5 @@
 """The application: random transactions on few rows, so that most of them collide with another device's."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Run many seeds in parallel, record their results so that a batch can resume, and summarize them."""
 
-from __future__ import annotations
-
 import multiprocessing
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """What must hold once the mesh has synced. Each checker is a function that yields its findings."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The devices of one run, the connections between them, and the trace. It knows no application and no checker."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections import Counter

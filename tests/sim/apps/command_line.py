@@ -1,7 +1,5 @@
 """The command line of the simulators that run batches of seeds on whole nodes."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Commands that change rows through the API. Each tells the history what it did, since a file may not show it yet."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

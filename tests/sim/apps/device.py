@@ -1,7 +1,5 @@
 """One simulated device: a node's home, an application's file, and the real `Node` while it runs."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """The actions that concern only a device or its connections, whichever application it runs."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

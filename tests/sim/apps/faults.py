@@ -1,7 +1,5 @@
 """Bugs to patch into the product, so that each checker is known to be able to fail."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from typing import Any

@@ -3,8 +3,6 @@
 A call takes time, so a state is false only if its cause existed before the call and still does after it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sqlite3

@@ -1,7 +1,5 @@
 """Run a script on a cluster in virtual time, and report the outcome."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 from collections import Counter

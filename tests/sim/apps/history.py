@@ -4,8 +4,6 @@ Each value is unique, so it can be followed through migrations, merges and key c
 which. Whether a value is in the right row is a question for `sim.identity`.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

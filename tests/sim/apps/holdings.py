@@ -1,7 +1,5 @@
 """The events that each device has had, and those that others have reported to it. Recording changes no schedule."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An event loop in virtual time, with executors whose jobs run one at a time and in an order that a seed decides."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

@@ -1,7 +1,5 @@
 """The application on each device of one run, and the record of what its users did."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sqlite3

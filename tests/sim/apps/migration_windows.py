@@ -5,8 +5,6 @@ member has upgraded, or if a file with a version gets an update of several rows,
 seconds count from then.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

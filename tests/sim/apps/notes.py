@@ -3,8 +3,6 @@
 Lines and tags are unique, and increments are small so that equal values meet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

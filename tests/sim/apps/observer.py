@@ -1,7 +1,5 @@
 """Read each device's rows at every commit, as its application might. The checkers see only a mesh that has synced."""
 
-from __future__ import annotations
-
 import math
 import sqlite3
 from collections.abc import AsyncIterator, Iterator

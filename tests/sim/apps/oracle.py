@@ -1,7 +1,5 @@
 """Wait for the mesh to sync, and run the checkers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import product

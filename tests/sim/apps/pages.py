@@ -9,8 +9,6 @@
 Two pictures differ only in their checksums, which look random.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import sqlite3

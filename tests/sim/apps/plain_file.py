@@ -1,7 +1,5 @@
 """One SQLite file without a node, which gets the same SQL as the devices when they take turns."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable
 from typing import Any

@@ -4,8 +4,6 @@ The tier *everyday* has long runs of ordinary use. The tier *accidents* has shor
 clocks or membership.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final

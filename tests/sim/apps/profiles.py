@@ -1,7 +1,5 @@
 """A random profile, and what it lets the application and the checkers assume."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections import Counter

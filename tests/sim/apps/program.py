@@ -1,7 +1,5 @@
 """An application that embeds the node, and writes its own file through `node.database`."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Callable

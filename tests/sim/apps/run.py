@@ -1,7 +1,5 @@
 """Run one plan."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext

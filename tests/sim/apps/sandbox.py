@@ -1,7 +1,5 @@
 """Replace what a node takes from the operating system: time, randomness, threads, sockets and file notifications."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable, Iterator

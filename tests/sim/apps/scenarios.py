@@ -1,7 +1,5 @@
 """Run a written history, on a fixed schema, under the same checkers as the random ones."""
 
-from __future__ import annotations
-
 from sim.apps import actions
 from sim.apps.device import Device
 from sim.apps.mesh import Mesh

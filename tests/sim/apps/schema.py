@@ -1,7 +1,5 @@
 """A random application schema, and its migrations."""
 
-from __future__ import annotations
-
 import sqlite3
 from dataclasses import dataclass
 from typing import Any, Final

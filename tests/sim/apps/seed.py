@@ -1,7 +1,5 @@
 """Run one seed as the command line asks. This is not in `__main__`, which a new process cannot import."""
 
-from __future__ import annotations
-
 import sys
 from argparse import Namespace
 from collections import Counter

@@ -1,7 +1,5 @@
 """A storage provider that delays, reorders, truncates and restores the files in the devices' sync folders."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from sim.chance import Chance

@@ -4,8 +4,6 @@ A label's name is UNIQUE, and a lane has no unique value. Both have an automatic
 change `kind`, by which the oracle recognizes a row.
 """
 
-from __future__ import annotations
-
 import itertools
 import sqlite3
 from collections import Counter, defaultdict

@@ -4,8 +4,6 @@ Each device writes only the column with its name, and the value is the number of
 has a conflict and only grows: once one cell shows a transaction, all its other cells must show it or a later one.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """An application that embeds the node, and writes a typed table through the API."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import asdict, dataclass

@@ -1,7 +1,5 @@
 """UDP in memory, for the product's QUIC endpoints. Each device is a port on the loopback address."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 from collections import deque

@@ -1,7 +1,5 @@
 """What users and accidents do to a device. `plan` names these functions, and those of `sim.apps.disruptions`."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Read files and conflicts as cells, in which tags take the place of the ids that sync may change."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """What must hold in every run. Each check yields its findings, and none has exceptions."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence

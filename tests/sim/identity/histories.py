@@ -1,7 +1,5 @@
 """Parts of written histories."""
 
-from __future__ import annotations
-
 from sim.apps.device import Device
 from sim.identity import actions
 from sim.identity.mesh import Mesh

@@ -3,8 +3,6 @@
 That part runs in another process, on the release's own sandbox and devices. The log then carries over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import shutil

@@ -8,8 +8,6 @@ equal row can have several. The user *may* then have replaced any of them, and h
 device made itself or had synced.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The application on each device. Whatever its user does goes into the log, and the checks run on what it shows."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The features and steps of a run, derived from its seed and its tier."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Needless conflicts and doubled rows. They lose nothing, so they fail no seed, but a batch must keep a budget."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from typing import Final

@@ -1,7 +1,5 @@
 """Run one plan, or a written history."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

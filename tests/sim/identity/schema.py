@@ -1,7 +1,5 @@
 """The application's tables and migrations. Each seed varies their keys and constraints."""
 
-from __future__ import annotations
-
 import sqlite3
 from dataclasses import dataclass
 from typing import Final

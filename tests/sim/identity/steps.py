@@ -1,7 +1,5 @@
 """Take the steps of a plan."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

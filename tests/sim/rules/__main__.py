@@ -1,7 +1,5 @@
 """Simulate edits under merge rules: `python tests/sim/rules --seed 17 [--seeds 100] [--trace]`."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

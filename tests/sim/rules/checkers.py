@@ -1,7 +1,5 @@
 """What must hold once every device is connected. Each checker yields its complaints."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

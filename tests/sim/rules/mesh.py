@@ -1,7 +1,5 @@
 """Devices that share only the table of `sim.apps.notes`."""
 
-from __future__ import annotations
-
 from sim.apps.cluster import WAIT_S
 from sim.apps.device import Device
 from sim.apps.mesh import Mesh

@@ -1,7 +1,5 @@
 """Run a script on paired devices, in virtual time."""
 
-from __future__ import annotations
-
 import traceback
 
 from sim.apps.cluster import Finding

@@ -1,7 +1,5 @@
 """The steps of a random run."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

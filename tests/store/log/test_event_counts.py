@@ -1,7 +1,5 @@
 """The maintained event counts match a full count of the log after any change."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from collections.abc import Callable

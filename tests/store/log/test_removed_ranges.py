@@ -1,7 +1,5 @@
 """Only positions that were recorded as removed may be missing (protocol §8)."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Batched operations give the same results as processing events one at a time."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from functools import reduce

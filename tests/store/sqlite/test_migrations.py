@@ -1,7 +1,5 @@
 """Older database formats are migrated on open, and newer ones are refused."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Readers are read-only, see consistent snapshots without blocking the writer, and report what is missing."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

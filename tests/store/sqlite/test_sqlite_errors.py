@@ -1,7 +1,5 @@
 """Classification of SQLite errors as row-level or database-level, with and without result codes."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing

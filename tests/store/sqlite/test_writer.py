@@ -1,7 +1,5 @@
 """Writer fairness: a full lane delays other lanes by only a few jobs (protocol §8.11)."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

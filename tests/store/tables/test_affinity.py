@@ -1,7 +1,5 @@
 """Check the affinity predictions against SQLite itself."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -43,7 +41,7 @@ def _stored(database: sqlite3.Connection, table: str, value: Any) -> tuple[bool,
     """Return whether the table accepts the value, and the stored result."""
     try:
         database.execute(f"INSERT INTO {table} VALUES (?)", (value,))
-    except (sqlite3.IntegrityError, sqlite3.DataError):
+    except sqlite3.IntegrityError, sqlite3.DataError:
         return False, None
     found = database.execute(f"SELECT k FROM {table}").fetchone()[0]
     database.execute(f"DELETE FROM {table}")

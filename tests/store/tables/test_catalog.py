@@ -1,7 +1,5 @@
 """The catalog reports a table as unchanged only if no schema change affected it."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing, suppress
 

@@ -1,7 +1,5 @@
 """Each reason why a table cannot be replicated, at registration and after a later schema change (protocol §5)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

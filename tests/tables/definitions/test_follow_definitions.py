@@ -1,7 +1,5 @@
 """Which definitions create or alter a table, and what the node publishes in turn (protocol §21)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path

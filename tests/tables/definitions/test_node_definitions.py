@@ -1,7 +1,5 @@
 """Tables reach other nodes over connections and in bundles (protocol §21)."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Adding and renaming columns on real nodes."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from contextlib import closing

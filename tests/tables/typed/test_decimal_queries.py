@@ -1,7 +1,5 @@
 """A Decimal column compares as a number in every query."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Row explanations report the state and clock of each column (protocol §5)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Conversion between Python values and column values (SSP/1 §2)."""
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """`node.live(…)` yields the result of a SELECT whenever it changes."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import threading

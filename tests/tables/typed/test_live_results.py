@@ -1,7 +1,5 @@
 """A live query of any kind ends up with the result that running its SELECT again gives."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sqlite3

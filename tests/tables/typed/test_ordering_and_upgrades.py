@@ -1,7 +1,5 @@
 """Ordering and limits, and row types that gain fields."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field, make_dataclass, replace
 from decimal import Decimal

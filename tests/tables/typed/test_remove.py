@@ -1,7 +1,5 @@
 """Removing a table from one device, and adding it again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

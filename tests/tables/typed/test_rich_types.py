@@ -1,7 +1,5 @@
 """Fields beyond the basic scalars, and pydantic models as rows."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field, make_dataclass, replace

@@ -16,7 +16,7 @@ class PlainWallet(SQLModel):
 
 
 class Wallet(PlainWallet, table=True):
-    coins: list["Coin"] = Relationship()
+    coins: list[Coin] = Relationship()
 
 
 class Coin(SQLModel, table=True):

@@ -1,7 +1,5 @@
 """`node.table(…)`: rows as dataclasses, Structs and dicts (SSP/1 §2)."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """`node.transaction()` writes several rows and tables atomically."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import closing

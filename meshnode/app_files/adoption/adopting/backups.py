@@ -1,7 +1,5 @@
 """The copies of an application's file that are made before the node changes it."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

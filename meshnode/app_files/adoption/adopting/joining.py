@@ -1,7 +1,5 @@
 """Describe a file to `naming`, record which files it has joined, and move it to another name in the mesh."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterable
 

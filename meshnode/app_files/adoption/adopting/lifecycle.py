@@ -17,8 +17,6 @@ The user's `--existing` overrides the last column. The *mark* is a random `PRAGM
 file is recognized. Its base is kept, so that adopting it again finds exactly what the application has changed.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Mapping, Sequence
@@ -59,7 +57,6 @@ from meshnode.model.profiles import ANY, Access, Ids, Profile, TableProfile, ove
 from meshnode.model.schema_records import FileId
 from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite import meta, migrations
-from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import adopted_files
@@ -143,7 +140,6 @@ def check_adoptable(path: Path) -> None:
     """Raise unless the path is a plain SQLite database that is intact and writable."""
     check_openable(path)
     with app_file.open_file(path, _BUSY_S) as db:
-        allow_schema_edits(sqlite3, db)  # raises if this SQLite forbids the schema edits that adoption needs
         if page_check.faults(db, path, limit=1):
             raise StoreError(f"{path} cannot be adopted: it is damaged (see `PRAGMA integrity_check`)")
 

@@ -1,7 +1,5 @@
 """Recognize an adopted file at another path, by the id in its stamp. This code blocks."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress

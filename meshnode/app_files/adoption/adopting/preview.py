@@ -1,7 +1,5 @@
 """Tell the user what adopting a file would do, and what syncing its rows would get wrong."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import stat

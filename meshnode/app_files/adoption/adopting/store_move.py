@@ -4,8 +4,6 @@ A store lives in such a file after `Node.open(database=...)`, and after `adopt` 
 is switched to the copy, and only then is the original removed. An interruption therefore leaves a complete node.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """One row's captured change on its way to events, and what has been decided about it."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshnode.app_files.adoption.authoring.comparison import Comparison

@@ -18,8 +18,6 @@ Whatever loses is kept as a conflict. A value is dropped only if it is shown or 
 is a guess, which only picks the winner.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, NamedTuple
 

@@ -23,8 +23,6 @@ The row's history is read only to find that a value is generated, to guess a win
 lacks. After compaction there may therefore be another conflict or another winner, but no value is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any

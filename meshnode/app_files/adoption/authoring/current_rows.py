@@ -4,8 +4,6 @@ Applying an event queues its row, even if the event came from the file. A checko
 decides the row again, which costs more than signing it. The checks here err on the side of a checkout.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from meshnode.app_files.adoption.state import base_rows

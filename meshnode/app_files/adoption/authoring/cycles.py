@@ -7,12 +7,10 @@ Where the last move has no ancestry to say so, it is one only in the files in wh
 `before` and `after` have a checkout's rows as the file shows them, or None.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import cache, partial
 from itertools import pairwise
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -40,7 +38,7 @@ from meshnode.store.tables.queries import key_of
 _TEXT: Final = "two moves have made this row its own ancestor; preferring one undoes the other"
 _TOGETHER: Final = b"cycle"  # the changeset that keeps the rows of a cycle in one checkout
 
-Bases: TypeAlias = Mapping[RowId, BaseRow | None]
+type Bases = Mapping[RowId, BaseRow | None]
 
 
 class FileCycles:

@@ -18,8 +18,6 @@ The author marks each value that it has *handled*, with a digest in the hidden r
 may remove the other evidence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import cached_property
 from itertools import accumulate

@@ -4,8 +4,6 @@ No user has typed a result, but it may be all that remains of an edit: 600 cents
 So it is dropped only for a device that has seen the row's edits, or if it is a random id or the time of the migration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any

@@ -3,8 +3,6 @@
 Both devices have deleted the old key, so their events do not conflict. Yet the row lives on under the new one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import permutations
 

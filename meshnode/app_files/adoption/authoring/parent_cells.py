@@ -1,9 +1,7 @@
 """Make a captured foreign key mean the same parent on every device, although their files may have other ids."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -16,7 +14,7 @@ from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.tables import Reference, Values, differing
 from meshnode.store.tables.pending_rows import RowId
 
-Parents: TypeAlias = dict[Reference, BaseRow | None]  # the row that each foreign key refers to in the file
+type Parents = dict[Reference, BaseRow | None]  # the row that each foreign key refers to in the file
 
 
 def meant(change: CapturedChange, unsigned: Unsigned, find_parent: FindParent) -> Parents:

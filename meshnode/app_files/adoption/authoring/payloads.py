@@ -1,7 +1,5 @@
 """Choose the cells that a captured insert or edit signs, by `Comparison` and by the rules of their columns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

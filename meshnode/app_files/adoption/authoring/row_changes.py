@@ -1,7 +1,5 @@
 """Decide what one captured change does to the store, and what the row's next base is. Nothing is written."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.authoring import current_rows, merged_rows, parent_cells, user_views

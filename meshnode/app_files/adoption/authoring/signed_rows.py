@@ -1,9 +1,6 @@
 """Give the bases of signed rows the clocks of their events, which are known only once those are in the log."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -17,7 +14,7 @@ from meshnode.model.hlc import CLOCK_BYTES, rank_bytes
 from meshnode.store.tables import pending_rows, row_states
 from meshnode.store.tables.pending_rows import RowId
 
-BaseChange: TypeAlias = tuple[RowId, BaseRow | None, BaseRow | None]
+type BaseChange = tuple[RowId, BaseRow | None, BaseRow | None]
 """A row, its stored base and its next one."""
 
 

@@ -11,8 +11,6 @@ A change that cannot be decided yet moves to another queue (`Queue`), and nothin
 Events are dated when the application wrote, so that a node that was stopped does not win by signing late.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import cache

@@ -1,7 +1,5 @@
 """Take rows off the queue for signing a page at a time, so that a row costs no statements of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from typing import Any, Final

@@ -8,8 +8,6 @@ If a new title from `lap` has just reached row 7 in the store, the user has not 
 delete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshnode.app_files.adoption.authoring.comparison import Comparison

@@ -14,8 +14,6 @@ The new values go into `BaseRow.kept`. The rest of the base stays as the file la
 which of the store's writes the application has never seen.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, groupby

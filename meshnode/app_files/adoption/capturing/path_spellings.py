@@ -4,8 +4,6 @@ An absolute path's author had another root or none. The file's copy reads as a r
 edit or for another row. Only setting or changing the root makes such paths relative in the mesh.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from meshnode.app_files.adoption.capturing.capture import Capture

@@ -1,7 +1,5 @@
 """Check the arguments of `node.database`, and combine them with those of earlier starts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from inspect import iscoroutinefunction
 

@@ -1,7 +1,5 @@
 """Find what in a file's schema may not sync as its program expects, and keep that in the file's state."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches

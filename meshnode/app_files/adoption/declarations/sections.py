@@ -1,7 +1,5 @@
 """Apply a program's declarations to the file's present tables, as sections that override its profile."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from msgspec.structs import replace

@@ -11,8 +11,6 @@ does for a row without any note in a file that is ahead of its store, whose inse
 Any other row is new. In arguments, `own` is the file's row with its foreign keys as the mesh has them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -5,11 +5,8 @@ mesh's, its reference counts as a used id, so the file's invoice moves. If it is
 under a negative id. Any positive one would be given to a new row sooner or later.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Mapping
-from typing import TypeAlias
 
 from meshnode.app_files.adoption.state import references
 from meshnode.app_files.adoption.state.bindings import BoundTable, Scan
@@ -19,7 +16,7 @@ from meshnode.app_files.sqlite.tables import Reference, Values, as_integer
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.definition import quote
 
-MissingIds: TypeAlias = Mapping[Reference, set[int]]
+type MissingIds = Mapping[Reference, set[int]]
 
 
 def ids_in_mesh(workspace: Workspace, parent: BoundTable) -> set[int]:

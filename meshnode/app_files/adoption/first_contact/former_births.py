@@ -4,8 +4,6 @@ Equal rows with one id are the same row if either predates adoption or was seede
 later are not. The birth tokens that show this leave with the old mesh's store, so their times are kept until the match.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

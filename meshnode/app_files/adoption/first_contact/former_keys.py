@@ -8,8 +8,6 @@ A table that a migration adds while it drops another may be a copy too. No log p
 each missing row in which two devices' copies differ is a conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -23,8 +23,6 @@ trace of an adoption.
 | `CURRENT`      | Has shown all that the store has, so each noted difference is a new write   |
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ rebuilds a table while the store is lost. A recorded delete cannot be signed eit
 row. A missing row may also be one that the file never showed, so it comes back, and the user can choose the delete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

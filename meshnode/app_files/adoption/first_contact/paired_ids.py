@@ -4,8 +4,6 @@ Starter rows and equal rows take the keys of the mesh's. If the mesh has used th
 one offset, so that they keep their order.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any

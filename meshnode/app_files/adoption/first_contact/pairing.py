@@ -3,8 +3,6 @@
 A UNIQUE value identifies no row. Two rows that share one are a clash like any other, which a checkout decides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

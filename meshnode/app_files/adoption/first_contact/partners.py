@@ -1,7 +1,5 @@
 """Look up the rows of the store that a row of the file may be matched with."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshnode.app_files.adoption.row_identity import key_changes

@@ -4,8 +4,6 @@ Each row gets a base as if it had come from the mesh, and nothing is queued for 
 that the store has another version of the row, or none, and changes the file as it would for any other device's write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Follow a plain ADD COLUMN without a scan. SQLite has changed no row, and every file shows the default by itself."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Final
 

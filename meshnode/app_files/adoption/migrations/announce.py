@@ -1,7 +1,5 @@
 """Publish a file's version and the definitions of its tables."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -15,8 +15,6 @@ stays true however long capture has to wait, and through any number of failed bl
 A round that finds a block open knows that it was killed, and ends it as failed. This code blocks.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable
 from typing import Final, NamedTuple

@@ -18,8 +18,6 @@ Only the author of a losing value writes it again, so that two devices never bot
 of its conflict. A side is *expendable* if it has nothing that a user could lose.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 from meshnode.app_files.adoption.authoring.cells import Source, decide

@@ -4,8 +4,6 @@ The first device's results then passed for ordinary edits, and this file showed 
 price of 5 would become 500 cents there, and 50,000 here. The 500 is kept as a conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final

@@ -10,8 +10,6 @@ wrote a row. So the writes are signed like any others, and the members get the e
 An application that declares its migrations (`blocks`) needs none of the guesses about when one began or ended.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ No checkout runs between the start of a block and its capture, even after a kill
 had, and every write that has arrived since is queued.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import Final

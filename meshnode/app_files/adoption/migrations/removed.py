@@ -4,8 +4,6 @@ It may have moved them first, as from `profiles.bio` to `users.bio`. A result or
 so it must not yield without a conflict.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -8,11 +8,9 @@ migrated too. So a rename needs proof, and anything else is a drop and an add:
 - A member has published it.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -31,7 +29,7 @@ from meshnode.tables.definitions.mesh_schema import MeshSchema
 
 _SAMPLE_ROWS: Final = 64
 
-_Rows: TypeAlias = Sequence[tuple[Values, Values]]  # each row before and after the migration
+type _Rows = Sequence[tuple[Values, Values]]  # each row before and after the migration
 
 
 def find_columns(session: Session, db: sqlite3.Connection, table: BoundTable) -> dict[str, str]:

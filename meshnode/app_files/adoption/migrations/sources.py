@@ -4,8 +4,6 @@ Two devices' starter rows count as one if they differ only in generated values. 
 and a random-looking text the checksum of a picture. Taking those for generated would fuse different rows.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator

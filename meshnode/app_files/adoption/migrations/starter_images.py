@@ -4,11 +4,9 @@ Other devices recognize a starter row by how it began. So a failed block keeps a
 inserted. Capture reads the image in place of an edited row, and the edit follows once the migration is signed.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import msgpack
 
@@ -21,7 +19,7 @@ from meshnode.limits import MIB
 
 _IMAGE_BYTES: Final = MIB  # for each table; a row without an image counts as the user's once it is edited
 
-Images: TypeAlias = dict[Key, Values]
+type Images = dict[Key, Values]
 
 
 def keep_images(

@@ -1,7 +1,5 @@
 """Choose the tables of a file that sync, and check that none refers to a table which cannot."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path

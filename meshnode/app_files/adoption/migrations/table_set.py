@@ -4,8 +4,6 @@ A table keeps its first name in the mesh, its *replicated* name. `options.rename
 `options.stated_renames` maps old names to the new ones that the user has stated.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import product

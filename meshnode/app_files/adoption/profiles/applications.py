@@ -1,7 +1,5 @@
 """The known applications in `applications.toml`: their names, and their databases on this device."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

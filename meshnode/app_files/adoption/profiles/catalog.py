@@ -1,7 +1,5 @@
 """Find and read a profile: the one that the user names, or the shipped one that recognizes a file."""
 
-from __future__ import annotations
-
 import codecs
 import sqlite3
 from bisect import bisect_left

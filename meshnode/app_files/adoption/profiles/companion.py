@@ -1,7 +1,5 @@
 """Keep the ids right in a *companion*: a second database that does not sync, and refers to the file's rows."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Every setting is a guess, so each is commented out and has its evidence beside i
 nothing. Nothing is guessed about a table without rows.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3
@@ -182,7 +180,7 @@ def _is_named(name: str, pattern: re.Pattern[str]) -> bool:
 def _is_json_object(value: object) -> bool:
     try:
         return isinstance(value, str) and isinstance(json.loads(value), dict)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 

@@ -5,8 +5,6 @@ That would also hide a misspelling. The user's own profile is therefore checked 
 `adopt`, or after each migration of a program that passes it to `node.database`.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Mapping
 from contextlib import closing

@@ -1,11 +1,9 @@
 """Find the mistakes that a profile has by itself, whether a user wrote it or a member sent it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 from msgspec import inspect
@@ -16,7 +14,7 @@ from meshnode.model.formatting import quoted
 from meshnode.model.profiles import OnClash, Profile, TableProfile, split_pattern
 from meshnode.model.schema_records import MergeRule
 
-KeyPath: TypeAlias = tuple[str | int, ...]
+type KeyPath = tuple[str | int, ...]
 
 _FORMS: Final[dict[type[inspect.Type], tuple[type, str]]] = {
     inspect.StructType: (dict, "a table, as in { key = value }"),

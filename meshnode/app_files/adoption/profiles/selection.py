@@ -15,8 +15,6 @@ A profile is *recognized* if it ships with meshnode and was picked by the file's
 a release with new profiles never changes how a file syncs.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple

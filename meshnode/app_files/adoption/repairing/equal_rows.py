@@ -5,8 +5,6 @@ heard. The author of that edit writes it to the other row too, which makes the t
 does the same for rows with one key.
 """
 
-from __future__ import annotations
-
 from meshnode.app_files.adoption.state import base_rows, store_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden
 from meshnode.app_files.adoption.state.workspace import Workspace

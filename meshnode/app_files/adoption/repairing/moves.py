@@ -9,8 +9,6 @@ has an unsigned change or cells for a newer version of the application.
 `wanted` has the new key or foreign key values of each row to move.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 

@@ -10,8 +10,6 @@ The plan covers all authors, and each carries out its own part. So devices that 
 numbers. If two pick the same, they clash again. Rows only move up and the earliest stays, so the moves end.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple

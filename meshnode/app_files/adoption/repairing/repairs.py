@@ -19,8 +19,6 @@ that the constraint reads in one changeset, so whichever of two concurrent repai
 Any writer leads a SET NULL reference to a changed key, and deletes a key that `rival_children` share.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from itertools import pairwise

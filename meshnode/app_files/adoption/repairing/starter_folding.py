@@ -4,8 +4,6 @@ Of two live twins the younger is folded, so that concurrent repairs cannot remov
 which late children follow. A row whose twin is deleted yields whatever its age.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Those conflicts share one card (`review/conflicts/batch_card.py`). They are the 
 that were recorded between the start of matching and the end of the checkouts that followed.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

@@ -13,8 +13,6 @@ Suppose that the application commits a row, and a peer's edit arrives afterwards
 The first round signs the row in its checkout's transaction, finds no pending row, and never locks the file.
 """
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum, auto
 from typing import Final
 

@@ -4,8 +4,6 @@ Only a comparison with the base shows such a write. The row then gets the note t
 of any declared type can have a blob, so every table is scanned, and only the rows that have one are compared.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Sequence
 from functools import partial

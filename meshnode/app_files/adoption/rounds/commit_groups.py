@@ -9,8 +9,6 @@ over their rows. Any others are taken *in turn*, each signed before the next is 
 The file is read on the store's writer, which is safe because the round holds a snapshot, and so waits for no lock.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from contextlib import suppress

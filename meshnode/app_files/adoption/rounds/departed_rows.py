@@ -1,7 +1,5 @@
 """Remember the rows that checkouts have taken off their keys, because an open editor still knows them by those."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@
 | Those of a row whose key is inserted again | Left to the new row, like its local children (`edits.py`)         |
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Sequence
 from functools import partial

@@ -7,8 +7,6 @@ replace a file that it has closed. So only a file of `node.database` stays open 
 connection too, and for a moment after a checkout that nobody waits for.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -19,7 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from meshnode.api.views.table_warnings import SyncWarning
 from meshnode.app_files.adoption.rounds import blob_writes
@@ -43,8 +41,6 @@ from meshnode.util.file_watch import DatabaseWatch, database_stamp
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.supervisor import BackgroundTasks, describe, log_failure, report_success
 from meshnode.util.tasks import run_together, shielded, start_in_thread
-
-T = TypeVar("T")
 
 LOG = logging.getLogger("meshnode.node")
 
@@ -85,7 +81,7 @@ class LoopHost:
         changes = context.file_changes - self._own_changes
         return changes, context.generation, context.policy_generation, context.schema_records_added
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Run blocking work on a thread. If the caller is cancelled, the work fails at its next call into the store."""
         self._cancelled = False
         running = start_in_thread(work)
@@ -96,7 +92,7 @@ class LoopHost:
             await asyncio.wait({running})
             raise
 
-    def transact(self, job: Callable[[Context, Tx], T]) -> T:
+    def transact[T](self, job: Callable[[Context, Tx], T]) -> T:
         """Run a job in the store. Count its changes as this file's own, or each round would wake another."""
 
         def run(context: Context, tx: Tx) -> tuple[T, bool]:
@@ -133,7 +129,7 @@ class LoopHost:
     def pause(self, seconds: float) -> None:
         self._call(lambda: asyncio.sleep(seconds))
 
-    def _call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def _call[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine on the event loop, and block the file's thread until it ends. Raises ClosedError."""
         if self._cancelled or self._loop.is_closed():
             raise ClosedError(CLOSED_MESSAGE)
@@ -321,7 +317,7 @@ class Follower:
             if not self._shared.connections:  # otherwise the program has it open anyway
                 self.close_file()
 
-    async def run_between_rounds(self, work: Callable[[], T]) -> T:
+    async def run_between_rounds[T](self, work: Callable[[], T]) -> T:
         """Run blocking work on the file's thread. The next round is thorough."""
         async with self.lock:
             self._synced_version = None

@@ -11,8 +11,6 @@ That happens if it was adopted before pairing, or offline. A name that the user 
 |                                  | Have not                          | Nothing                                  |
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -10,8 +10,6 @@ starts from what the file then has. A crash or a concurrent migration therefore 
 5. Install the triggers, id sequences and position that it lacks.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from functools import partial

@@ -11,8 +11,6 @@ signed in one transaction.
 A *rebuild* is a migration that copies a table into a new one, which drops the triggers that write the notes.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial

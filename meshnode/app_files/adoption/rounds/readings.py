@@ -1,7 +1,5 @@
 """Tell whether a file's own task has read everything that the application has committed."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

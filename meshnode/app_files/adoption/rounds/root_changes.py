@@ -1,7 +1,5 @@
 """Put a file's paths under the roots that the user and the profile now give them."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 

@@ -7,8 +7,6 @@ A table's *top rows* are all of its rows, or in a tree those without a parent. T
 in generated values, which are ids and times.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Sequence
 from typing import Any, Final

@@ -15,8 +15,6 @@ each gets a random *origin* where the application creates it, and its copies sha
 triggers, and are empty once it is dropped. FileChangedError makes the caller read the file's schema again.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping

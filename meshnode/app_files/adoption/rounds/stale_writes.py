@@ -10,8 +10,6 @@ The write itself syncs as usual. Only this device lists the conflict, since only
 | The same, if that is part of the key, or the row is gone | To delete the child             |
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any

@@ -4,8 +4,6 @@ Matching may give a row another key, and a checkout may hide it. Only declared r
 left pointing to nothing, or to another row. `app_files/sqlite/undeclared.py` finds the suspects.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ A commit becomes a *step* only if its own connection has announced it, and it wa
 Any other write is a *barrier*: it empties the stack, because undoing an earlier step would skip the user's last action.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from enum import StrEnum

@@ -4,8 +4,6 @@ Only the store has a row's token. After the store was lost or set back, a row th
 token, and become a second row when a member that has the first one connects.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Keep track of the ordinary tables that have rows and cannot sync, although nobody chose to leave them out."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from meshnode.app_files.adoption.state.session import Session

@@ -8,8 +8,6 @@ A key is not kept if it is forgotten, too large, or cannot be looked up. If an e
 searched when one of them is deleted, and at each start or migration.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -23,8 +23,6 @@ A file starts as unknown when it is adopted, and again when it is restored or re
 in any state, with the reason in `FileState.problem`. It has no rounds after `lifecycle.release`.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Iterator

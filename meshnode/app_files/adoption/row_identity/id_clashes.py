@@ -6,8 +6,6 @@ An id may only change if nothing depends on it that would not follow. Wherever s
 its conflict leaves the choice to the user. `undeclared_references` looks for columns that may hold the id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 

@@ -5,8 +5,6 @@ must be told apart from those of a deleted parent. So the author *marks* it, by 
 insert. That changes nothing in any store, and a node that does not know the convention ignores it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum, auto
 from typing import Any

@@ -4,8 +4,6 @@ An *identifying* value is a text, a blob or a large number such as a time, that 
 column. An equal foreign key counts only if a UNIQUE constraint rules out that the two rows are siblings.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any, Final

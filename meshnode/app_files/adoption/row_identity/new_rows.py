@@ -1,7 +1,5 @@
 """The replicated key and the base of a row that the node reads for the first time."""
 
-from __future__ import annotations
-
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Unsigned
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.shown_parents import FindParent

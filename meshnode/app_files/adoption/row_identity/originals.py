@@ -1,14 +1,12 @@
 """Describe how a starter row began, in a form that is the same on every device, and find rows that began alike."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
@@ -21,7 +19,7 @@ from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.codec.encoders import msgpack_encoder
 
-Digests: TypeAlias = dict[str, bytes]  # by column
+type Digests = dict[str, bytes]  # by column
 
 _DIGEST_BYTES: Final = 6
 _DAY_S: Final = 86_400

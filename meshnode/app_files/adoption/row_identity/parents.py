@@ -1,7 +1,5 @@
 """Find the row that a foreign key means, and the cells that make it mean another."""
 
-from __future__ import annotations
-
 from meshnode.app_files.adoption.row_identity import key_changes, starter_lists
 from meshnode.app_files.adoption.state import references, store_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow

@@ -3,8 +3,6 @@
 The statements decide that, and never a resemblance of the values. docs/internals/working-copies.md has the rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum, auto
 

@@ -4,8 +4,6 @@ Merging them would fuse unrelated rows, such as line 1 of two invoices that both
 instead. The user can then add each row again, under the id that its parent has by then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -3,8 +3,6 @@
 A definition precedes the events that are signed after it, and is never compacted.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
@@ -41,7 +39,7 @@ def unpack(data: bytes) -> StarterList:
     """Decode a peer's list. One that is invalid or too large counts as empty."""
     try:
         return msgspec.msgpack.decode(zlib.decompressobj().decompress(data, _UNPACKED_BYTES), type=StarterList)
-    except (zlib.error, ValueError, RecursionError):
+    except zlib.error, ValueError, RecursionError:
         return StarterList()
 
 

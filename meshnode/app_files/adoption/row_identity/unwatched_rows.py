@@ -5,8 +5,6 @@ A rebuilt table has no notes, and a migration may delete rows only to insert the
 its cells are signed, so that another device's edit of the mixer is a conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

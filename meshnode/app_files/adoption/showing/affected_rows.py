@@ -14,8 +14,6 @@ size, which keeps a long chain from being decided once for each of its rows.
 A row is *disturbed* if a clash hid it, or its key was mapped, at some point while it was last decided.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import NamedTuple

@@ -8,8 +8,6 @@ orphan whose parent has not arrived also waits for incomplete changesets, and th
 may still be signing the parent. So does a row that another device is about to merge (`repairing/equal_rows.py`).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from typing import Final

@@ -10,8 +10,6 @@ A change that depends on an older version's awaited write may wait for weeks, so
 The rest of a catch-up does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable
 from typing import Final, NamedTuple
 

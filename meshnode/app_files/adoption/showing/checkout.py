@@ -4,8 +4,6 @@ The two databases cannot commit together. So the store commits first, keeping th
 that the file holds afterwards shows which of the two versions it has.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -8,8 +8,6 @@ The author's version changes say which tables were created together with which e
 does not cover tables from before adoption or from an earlier release, so a row that names a missing table waits too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from itertools import filterfalse

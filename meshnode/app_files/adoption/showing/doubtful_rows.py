@@ -7,8 +7,6 @@ A doubt is *serious* unless it may pass without a decision, as when a row awaits
 listed already. A total that cannot be checked is a conflict only for a serious one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -4,8 +4,6 @@ A hidden row is *displaced* if another row has its id. Its *local children*, in 
 to that row, so they are *parked* under an unused negative id until it returns.
 """
 
-from __future__ import annotations
-
 import pickle
 import zlib
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ The rows are decided as in a checkout, inside a savepoint that is rolled back. R
 written row follows a parent whose key has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 This is the first step of a checkout, and looks at each row alone. `visibility` then checks its parents and rivals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from typing import Final
 

@@ -13,8 +13,6 @@ Suppose that `desk` is at version 1 and switched off, and that `lap` has convert
 | Inserts one that `tab` edits   | Lacks `tab`'s whole transaction too: the row *blocks* it (see `batches`)   |
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import starmap

@@ -7,8 +7,6 @@ no notes, so it marks the whole table. When a checkout brings another device's 1
 The same holds for a new column that the user has cleared, because its null looks like one that was never filled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import product
 

@@ -5,8 +5,6 @@ the device publishes those writes in its table definition. Every migrated file t
 ends when a user or another device's migration writes the cell.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final

@@ -5,8 +5,6 @@ table's definition, which outlives compaction, and in which earlier releases ign
 numbered, so that a change of mind can be told from opposite choices by devices that had not synced.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final

@@ -9,8 +9,6 @@ The application would skip its migration if the version rose, and repeat one if 
 The second rule is a guess, and only delays changes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property

@@ -23,13 +23,11 @@ itself, like a child that displaces its own parent. From then on it comes last, 
 A *fixed* row takes part, but its own verdict cannot change.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
 from itertools import chain
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -47,7 +45,7 @@ RULES: Final = 2
 _ATTEMPTS: Final = 8  # every attempt keeps the constraints, so the limit can only leave a row hidden for nothing
 _DEFERRED, _DEMOTED = 1, 2  # a row's `failed_wins`: its clashes are decided late, or it loses them
 
-_Claim: TypeAlias = tuple[int, bytes]
+type _Claim = tuple[int, bytes]
 
 
 class World(NamedTuple):

@@ -12,8 +12,6 @@ When a checkout brings such a row (`doubtful_rows.py`), it is first run through 
 The conflicts are saved with the plan, and take effect when it is confirmed, so a crash loses none.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from math import isclose

@@ -1,7 +1,5 @@
 """List the starter rows of a snapshot, and give each the key of its twin if the store has one."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable

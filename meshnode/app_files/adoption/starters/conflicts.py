@@ -4,8 +4,6 @@ If the application chooses a starter row's key, both insert that key. And if the
 starter row, each names its own twin. One of the two authors repairs each conflict.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Find a starter row's twin in the store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

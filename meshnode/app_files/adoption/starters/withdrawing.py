@@ -4,8 +4,6 @@ A reader that migrates before it has a writer's rows can neither sign its own no
 or that a remaining row needs, stays like any other change on a reader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

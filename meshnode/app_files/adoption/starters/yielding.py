@@ -8,8 +8,6 @@
 Twins by a UNIQUE value also conflict where they began differently, because a migration may have copied a user's value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ A local change is the difference between the file and its base, never between th
 Base rows are indexed by claim, which finds its holder, the hidden rows that want it, and the rows that refer to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum, StrEnum
 from typing import Final, NamedTuple

@@ -10,8 +10,6 @@ from a user's, and `finish_scans` clears them. A `BoundTable` is the present def
 The key with a token and the key without it are the table's two *key forms*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum

@@ -22,8 +22,6 @@ A table can be final in any file, but a write is awaited or missed only in one t
 here discards a write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from typing import Any, Final, NamedTuple

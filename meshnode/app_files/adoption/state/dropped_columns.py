@@ -1,7 +1,5 @@
 """Find what a row had in the columns that a migration has replaced, so that a user can convert it by hand."""
 
-from __future__ import annotations
-
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.tables import Values
 from meshnode.model.tokens import without_internal

@@ -5,8 +5,6 @@ Many applications set up only an empty file, and refuse one with unknown tables.
 are added to the file after its first table. From then on, it is as if the file had always had them.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -4,8 +4,6 @@ If the application gives two rows in one file the same value, the profile is wro
 renumber or hide either. Only that file can tell, so one of the rows is signed with a cell that exempts it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

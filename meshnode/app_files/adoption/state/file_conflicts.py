@@ -3,8 +3,6 @@
 The queries here leave out the conflicts between events. This module does not load the engine.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final
 

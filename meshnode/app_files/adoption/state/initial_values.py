@@ -7,8 +7,6 @@ because only the loser's file has a checkout to make.
 `comparison.py` decides the same for an unsigned row, and `merged_rows.py` for rows with different keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

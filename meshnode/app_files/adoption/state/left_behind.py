@@ -1,7 +1,5 @@
 """Read from the store what a file leaves behind, without opening it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Compare a file's version with those of the members' files."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meshnode.engine.members.membership import stored_membership

@@ -4,10 +4,8 @@ Such an id is *stale* until the application restarts. The node knows of a restar
 any other file it is stale for a day.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from meshnode.app_files.adoption.state import base_rows
 from meshnode.app_files.adoption.state.base_rows import Hidden
@@ -20,7 +18,7 @@ from meshnode.store.tables.pending_rows import OF_FILE
 _DAY_MS: Final = 24 * 3_600_000
 _UNTIL_RESTART: Final = 2**63 - 1
 
-MovedIds: TypeAlias = dict[str, dict[Any, Any]]
+type MovedIds = dict[str, dict[Any, Any]]
 """By table, the new id for each old one, or None if the file no longer shows that row."""
 
 

@@ -3,8 +3,6 @@
 A `seems_` answer is a guess. It may choose the value that is shown, but never justifies leaving out a conflict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The questions that pause an adopted file, each with the flags that answer it."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Sequence
 

@@ -7,8 +7,6 @@ reference dangling. A cell with other values is ignored: the foreign key was wri
 by a node that does not know the cell.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final

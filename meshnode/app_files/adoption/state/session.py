@@ -7,15 +7,13 @@ the file's record alone. `update` also saves the state that the job has changed,
 A file that lacks the store's position or its last captured note was restored or replaced, so its base is invalid.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from copy import copy
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from meshnode.app_files.adoption.state import base_rows
 from meshnode.app_files.adoption.state.bindings import Binding, BoundTable, Scan, read_bindings
@@ -38,8 +36,6 @@ from meshnode.store.tables import adopted_files, pending_rows
 from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position, Question, Queue, Wait
 from meshnode.tables.definitions.versions import AppVersion, version_of
 
-T = TypeVar("T")
-
 _RANDOM_BYTES: Final = 8
 _SIGNED_KEPT: Final = 64
 
@@ -50,7 +46,7 @@ class Host(Protocol):
     home: Path
     timing: Timing
 
-    def transact(self, job: Callable[[Context, Tx], T]) -> T:
+    def transact[T](self, job: Callable[[Context, Tx], T]) -> T:
         """Run a job in a transaction of the store, and wait for it."""
 
     def caught_up(self, *, everyone: bool = False) -> bool:
@@ -162,12 +158,12 @@ class Session:
     def is_matching(self) -> bool:
         return Scan.MATCH in self.scans.values()
 
-    def run(self, job: Callable[[Workspace], T]) -> T:
+    def run[T](self, job: Callable[[Workspace], T]) -> T:
         if self.postponed:  # those jobs may change the file's state, which only `update` saves
             return self.update(lambda workspace, _state: job(workspace))
         return self._transact(job)
 
-    def _transact(self, job: Callable[[Workspace], T]) -> T:
+    def _transact[T](self, job: Callable[[Workspace], T]) -> T:
         def run(context: Context, tx: Tx) -> T:
             return job(Workspace(context, tx, self.file_no, self.tables, self.bindings, self._version))
 
@@ -178,7 +174,7 @@ class Session:
         except sqlite3.Error as error:
             raise _InStoreError(error) from None
 
-    def in_one_transaction(self, work: Callable[[Session], T]) -> T:
+    def in_one_transaction[T](self, work: Callable[[Session], T]) -> T:
         """Run `work` on the store's writer, with a copy of this session whose jobs all share one transaction.
 
         This session takes on the copy's state only after the commit, so no thread sees what may yet be rolled back.
@@ -203,7 +199,7 @@ class Session:
         while self.run(lambda workspace: schema_changes.step(workspace.context, workspace.tx)):
             pass
 
-    def update(self, job: Callable[[Workspace, FileState], T]) -> T:
+    def update[T](self, job: Callable[[Workspace, FileState], T]) -> T:
         """Run a job that may change the file's state, and refresh the copies once it has committed."""
 
         def run(workspace: Workspace) -> tuple[T, AdoptedFile, dict[int, Binding]]:

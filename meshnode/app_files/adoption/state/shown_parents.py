@@ -1,9 +1,7 @@
 """Look up the rows that a page of others refers to, in two statements for each table instead of one for each row."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from meshnode.app_files.adoption.state import base_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Role
@@ -13,7 +11,7 @@ from meshnode.app_files.sqlite.tables import Reference, Values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.pending_rows import by_table
 
-FindParent: TypeAlias = Callable[[Reference, Mapping[str, Any]], BaseRow | None]
+type FindParent = Callable[[Reference, Mapping[str, Any]], BaseRow | None]
 """A function like `Workspace.shown_parent`."""
 
 

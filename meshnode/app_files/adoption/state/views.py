@@ -12,8 +12,6 @@ Suppose that the file shows the title A, the store has since received B from `la
 | B              | An event that sets no cell, with C as its lost value | Shows B, and lists C as losing |
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any

@@ -1,7 +1,5 @@
 """One store transaction on behalf of one adopted file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The colours of the states in `api.states`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

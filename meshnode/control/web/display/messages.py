@@ -1,7 +1,5 @@
 """Render messages and remedies as HTML. A remedy is a button if a page can replace its command."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Final
 

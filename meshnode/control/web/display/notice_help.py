@@ -1,7 +1,5 @@
 """A title and advice for each kind of notice (protocol §6)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -1,17 +1,12 @@
 """Pagination of a list by the `page` query parameter."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 from urllib.parse import urlencode
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class ListPage(Generic[T]):
+class ListPage[T]:
     items: Sequence[T]
     previous: str  # a URL, or empty
     next: str
@@ -24,7 +19,7 @@ def number_of(query: Mapping[str, str], most: int) -> int:
     return min(max(int(text), 1), most) if text.isascii() and text.isdigit() and len(text) < 9 else 1
 
 
-def paginate(found: Sequence[T], size: int, path: str, query: Mapping[str, str]) -> ListPage[T]:
+def paginate[T](found: Sequence[T], size: int, path: str, query: Mapping[str, str]) -> ListPage[T]:
     """Return the requested page, or the last one if the list has shrunk."""
     pages = max(-(-len(found) // size), 1)
     number = number_of(query, pages)

@@ -3,8 +3,6 @@
 These only guide the user. The node enforces the rules when it signs a record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ Templates always escape markup. These functions also expose control and bidirect
 mislead a reader. They are pure except for the local time zone and the user's home folder.
 """
 
-from __future__ import annotations
-
 import datetime
 import os
 import re
@@ -106,7 +104,7 @@ def absolute(ms: int) -> str:
     at = moment(ms)
     try:
         at = at.astimezone()
-    except (OverflowError, OSError, ValueError):  # the conversion overflows near the end of year 9999
+    except OverflowError, OSError, ValueError:  # the conversion overflows near the end of year 9999
         return at.strftime("%Y-%m-%d %H:%M:%S UTC")
     return f"{at:%Y-%m-%d %H:%M:%S} {zone(at.utcoffset() or datetime.timedelta())}"
 

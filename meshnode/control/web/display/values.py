@@ -1,7 +1,5 @@
 """Formatting of row values and their changes, and the encoding of row keys in URLs (protocol §5)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The dashboard's pages in navigation order. See `control/web/__init__.py` for how to add one."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from meshnode.control.web.page_context import Page

@@ -1,7 +1,5 @@
 """The Activity page: recent transactions, each with a link to the preview of undoing it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from starlette.requests import Request

@@ -1,7 +1,5 @@
 """The Backup page, which writes a verified backup to a file on this device."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

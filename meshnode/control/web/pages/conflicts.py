@@ -1,7 +1,5 @@
 """The Conflicts page, which shows a card for each cause and carries out the choices on it."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 The diagram orders members by site id, so that each keeps its position between refreshes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

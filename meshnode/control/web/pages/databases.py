@@ -1,7 +1,5 @@
 """The Databases page: preview and adopt a file, answer its questions, and release it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The Doctor page, which shows the results of `meshnode doctor`, worst first."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The Events page, a live view of the log, and the detail page of one event (SSP/1 §2)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The Join page, which moves this device into another mesh, by comparing digits or with an invite (protocol §10.5)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from starlette.requests import Request

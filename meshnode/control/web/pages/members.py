@@ -1,7 +1,5 @@
 """The Devices page: members, roles, retirement, nearby pairing, invites and join requests (protocol §9, §10)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from starlette.requests import Request

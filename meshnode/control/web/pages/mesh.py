@@ -1,7 +1,5 @@
 """The Overview page: what syncs and with which devices, each with one status, and what needs attention."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The Notices page, which lists notices with advice and acknowledges them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 The preview is not live: the confirmation carries its time and log position, so it applies to what the user saw.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from starlette.requests import Request

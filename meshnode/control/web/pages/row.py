@@ -1,7 +1,5 @@
 """The detail page of a row: each column's value, state and last write, and the row's history."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The rows of one table, optionally filtered, sorted or as they were at an earlier time."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The Settings page, with the few settings that people change, and All settings, with every one that the node has."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The Tables page, its actions, and the downloads of tables and attachments."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from dataclasses import asdict
