@@ -14,7 +14,7 @@ from meshnode.model.profiles import ANY, Ids, Profile, TableProfile, overlay
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-type _Record = dict[str, Any]
+_Record = dict[str, Any]
 
 _WITHHOLDING_CAUSES: Final = {
     "the content of a large value is missing or damaged": "meshnode:no-content",

@@ -19,7 +19,8 @@ type Parents = dict[Reference, BaseRow | None]  # the row that each foreign key 
 
 def meant(change: CapturedChange, unsigned: Unsigned, find_parent: FindParent) -> Parents:
     """Return the parents that the application meant. Their ids may have passed to others while the change waited."""
-    file_row, parents = change.base.file_row, Parents()
+    file_row = change.base.file_row
+    parents: Parents = {}
     for reference in change.table.app.references:
         known = unsigned.parents.get(reference.cell)
         if known is not None and known.claim == reference.claim(file_row):

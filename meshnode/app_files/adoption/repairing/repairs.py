@@ -624,7 +624,7 @@ def _under_former_names(workspace: Workspace, table: BoundTable, cells: Values) 
     """
     definitions = workspace.mesh.table(table.schema, table.name).in_files()
     files = [{*table.app.columns}, *(each.column_names for _, each, _ in definitions)]
-    repeated = Values()
+    repeated: Values = {}
     for name, former in workspace.known_renames(table).items():
         with_former = [columns for columns in files if former in columns]
         # A file that has both names uses the former one for another column.

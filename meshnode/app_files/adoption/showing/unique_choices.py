@@ -110,7 +110,8 @@ def claim_rank(workspace: Workspace, row: RowId, stored: StoreRow) -> Rank:
     Resolving a clash writes the same values again, which does not count.
     """
     claimed = workspace.tables[row.table_no].app.claimed
-    rank, values = None, Values()
+    rank = None
+    values: Values = {}
     for event in whole_rows.history(workspace.tx, *row):
         cells = {name: value for name, value in (event.columns or {}).items() if name in claimed}
         if event.columns is not None and (rank is None or differing(cells, values, cells)):
@@ -130,7 +131,7 @@ def free_values(workspace: Workspace, row: RowId) -> Values:
     """Return the cells with which a hidden row could be shown beside its rivals, or none if no variant fits."""
     table = workspace.tables[row.table_no]
     base = base_rows.get(workspace.tx, row)
-    cells = Values()
+    cells: Values = {}
     if base is None:
         return {}
     # Another key or reference would make it another row.

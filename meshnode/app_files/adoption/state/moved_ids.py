@@ -70,7 +70,8 @@ def record(workspace: Workspace, moves: Sequence[Move], *, sees_restarts: bool) 
 
 
 def by_table(tables: Iterable[BoundTable], moves: Iterable[Move]) -> MovedIds:
-    names, moved = {table.no: table.app.name for table in tables}, MovedIds()
+    names = {table.no: table.app.name for table in tables}
+    moved: MovedIds = {}
     for each in moves:
         if each.old_id is not None:
             moved.setdefault(names[each.table_no], {})[each.old_id] = each.new_id
