@@ -4,6 +4,8 @@ Only the database may be elsewhere. The file `unfinished` exists during initiali
 can be repeated. A home without that marker is never initialized over its contents.
 """
 
+from __future__ import annotations  # `inspect.signature` cannot resolve names imported only for type checking
+
 import os
 import platform
 import socket

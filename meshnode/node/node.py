@@ -4,6 +4,8 @@ The network's libraries are imported with this module. If one of the node's thre
 own import of the same package could fail at that moment.
 """
 
+from __future__ import annotations  # `inspect.signature` cannot resolve names imported only for type checking
+
 import asyncio
 import atexit
 import gc

@@ -4,6 +4,7 @@ import inspect
 import json
 import runpy
 import threading
+from annotationlib import Format
 from pathlib import Path
 from types import MappingProxyType
 
@@ -49,7 +50,7 @@ def test_generated_blocking_methods_are_current():
 
 def test_blocking_node_has_every_public_member_of_node():
     def parameters(method):
-        found = inspect.signature(method).parameters.values()
+        found = inspect.signature(method, annotation_format=Format.STRING).parameters.values()
         return [each for each in found if each.name not in ("self", "deliver")]
 
     for name in (name for name in dir(Node) if not name.startswith("_")):

@@ -1,5 +1,7 @@
 """`BlockingDatabase`: the handle to an application's own file, for `BlockingNode`."""
 
+from __future__ import annotations  # `inspect.signature` cannot resolve names imported only for type checking
+
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

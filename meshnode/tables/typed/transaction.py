@@ -1,5 +1,7 @@
 """Atomic writes to several rows and tables."""
 
+from __future__ import annotations  # `inspect.signature` cannot resolve names imported only for type checking
+
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 

@@ -32,7 +32,7 @@ def connection(*, is_client: bool) -> MutualConnection:
 
 
 def test_the_installed_minor_release_is_the_reviewed_one() -> None:
-    assert aioquic.__version__.split(".")[:2] == ["1", "10"], (
+    assert aioquic.__version__.split(".")[:2] == ["1", "11"], (
         "read quic/connection.py and tls.py again, then change this"
     )
 

@@ -191,7 +191,8 @@ async def test_a_gap_costs_no_more_than_the_window() -> None:
                 if peer.find(events.ConnectionTerminated):
                     break
             assert (await ending(peer)).error_code == QuicErrorCode.FLOW_CONTROL_ERROR
-            assert sum(len(each.receiver._buffer) for each in connection.quic._streams.values()) <= window
+            chunks = [chunk for each in connection.quic._streams.values() for chunk in each.receiver._chunks]
+            assert sum(len(chunk.data) for chunk in chunks) <= window
         await still_listens(here)
 
 
