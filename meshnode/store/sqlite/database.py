@@ -232,6 +232,9 @@ class Database:
         self._lock_files = lock_files
         self.sqlite = sqlite
         self._key = key
+        # The rows written up to the last commit. Any thread may read this, whereas asking the connection would wait for
+        # its running statement while holding the GIL, which that statement may need.
+        self.total_changes = 0
         self._fault = fault
         try:
             self._connection = open_connection(sqlite, str(path), key, cached_statements=STATEMENT_CACHE)
@@ -245,11 +248,6 @@ class Database:
             self._limit_wal()
         except sqlite.DatabaseError as error:
             raise unreadable_error(path, error, key) from error
-
-    @property
-    def total_changes(self) -> int:
-        """How many rows this connection has written. Any thread may read it."""
-        return int(self._connection.total_changes)
 
     def _guard_files(self) -> FileGuard:
         """Lock the database's files, and record their identity so that a later replacement is noticed."""
@@ -271,6 +269,7 @@ class Database:
             self._check_files()
             self._limit_wal()
             tx.execute("COMMIT")
+            self.total_changes = self._connection.total_changes
             self._check_files()  # only a check after the commit proves that it can be found again
             self._timing.committed(done - begun, self._timing.now() - done)
         except BaseException as error:
