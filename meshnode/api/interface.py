@@ -773,8 +773,9 @@ class Operations:
     ) -> AsyncIterator[ExportView]:
         """Write a bundle of the events that `peer`, or any member, may lack. Yield progress, then the result.
 
-        Events are exported again until the peer acknowledges them, in a bundle or over a connection. Raises UsageError
-        if the file cannot be written, or if it exists and `force` is not set. `spool_key` is as for `import_table`.
+        The file is encrypted for `peer`, or for every member that this device knows. Events are exported again until
+        the peer acknowledges them, in a bundle or over a connection. Raises UsageError if the file cannot be written,
+        or if it exists and `force` is not set. `spool_key` is as for `import_table`.
         """
 
     @operation("bundles", raises=(NotFoundError, BundleError))

@@ -34,7 +34,7 @@ def wait_until_synced(host, guest):
 
 
 @pytest.mark.parametrize("is_release_host", [True, False])
-def test_adopted_files_blobs_and_bundles_sync_both_ways(last_release, is_release_host, tmp_path):
+def test_adopted_files_and_blobs_sync_both_ways(last_release, is_release_host, tmp_path):
     builds = (last_release, ROOT) if is_release_host else (ROOT, last_release)
     host, guest = Device(tmp_path / "host", builds[0]), Device(tmp_path / "guest", builds[1])
     assert host.run("--version") != guest.run("--version")
@@ -78,10 +78,14 @@ def test_adopted_files_blobs_and_bundles_sync_both_ways(last_release, is_release
     host.run("attachment", "get", "photos", "file", "id=beach", "--file", tmp_path / "received.jpg")
     assert (tmp_path / "received.jpg").read_bytes() == PHOTO
 
-    host.run("put", "photos", "id=carried")
-    host.run("export-events", tmp_path / "bundle", "--for", "guest")
-    guest.run("import-events", tmp_path / "bundle")
-    assert [row["id"] for row in guest.json("rows", "photos")] == ["beach", "carried"]
+    old, new = (host, guest) if is_release_host else (guest, host)
+    old.run("put", "photos", "id=carried")
+    old.run("export-events", tmp_path / "plain", "--for", new.home.name)
+    new.run("import-events", tmp_path / "plain")
+    assert [row["id"] for row in new.json("rows", "photos")] == ["beach", "carried"]
+    new.run("export-events", tmp_path / "encrypted", "--for", old.home.name)
+    with pytest.raises(AssertionError, match="use the same version on both devices"):
+        old.run("import-events", tmp_path / "encrypted")
 
 
 def test_a_running_node_of_the_release_is_refused_but_can_be_stopped(last_release, tmp_path):

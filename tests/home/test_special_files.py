@@ -7,8 +7,7 @@ import pytest
 
 from meshnode.errors import ConfigError, IdentityError, StoreError, UsageError
 from meshnode.home.config_file import load_config
-from meshnode.home.database_file import is_encrypted
-from meshnode.offline.bundles.bundle_file import BundleReader
+from meshnode.home.database_file import is_encrypted, open_input
 from meshnode.util.file_watch import stamp_of
 from meshnode.util.private_files import open_file, read_private
 
@@ -23,7 +22,7 @@ def pipe(tmp_path: Path) -> Path:
 def test_a_pipe_is_rejected(pipe: Path) -> None:
     """A node with a thread blocked on a pipe could not even be stopped."""
     with pytest.raises(UsageError, match="not a regular file"):
-        BundleReader(pipe)
+        open_input(pipe)
     with pytest.raises(ConfigError, match="not a regular file"):
         load_config(pipe)
     with pytest.raises(IdentityError, match="not a regular file"):

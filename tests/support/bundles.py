@@ -1,11 +1,15 @@
 """Export and import bundles between `support.pair` nodes by calling the production steps in sequence."""
 
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
 from meshnode.api.views.bundles import IntakeView
+from meshnode.home.database_file import open_input
+from meshnode.home.output_file import OutputFile
 from meshnode.offline.bundles import exporter, ingest
 from meshnode.offline.bundles.bundle_file import BundleReader, BundleWriter
+from meshnode.offline.bundles.envelope import decrypt_untrusted, encrypt_for
 from meshnode.offline.bundles.importer import BundleImporter
 from meshnode.wire.frames import Records, Watermarks
 from support.pair import Node
@@ -13,10 +17,10 @@ from support.pair import Node
 
 def export(node: Node, to: Node | None, path: Path, *, batch: int = 2) -> exporter.BundleFrames:
     """Export a bundle for `to`, or for any member if `to` is None."""
-    writer = BundleWriter(path, force=True)
-    try:
+    with closing(OutputFile(path, force=True)) as file:
         site = None if to is None else to.site
         plan = exporter.begin(node.context, site, name=f"node {node.number}", software="test")
+        writer = BundleWriter(encrypt_for(file, plan.public_keys))
         writer.write(plan.header() + plan.opening())
         pages = exporter.BundleFrames(plan, node.time.wall_ms, batch)
         while not pages.done:
@@ -25,15 +29,13 @@ def export(node: Node, to: Node | None, path: Path, *, batch: int = 2) -> export
             writer.write(frame)
         writer.finish(exporter.finish(node.context, pages, writer.digest))
         return pages
-    finally:
-        writer.close()
 
 
 def take(node: Node, path: Path) -> IntakeView:
     """Import a bundle."""
-    reader = BundleReader(path)
-    try:
-        context = node.context
+    with open_input(path) as file:
+        context, reader = node.context, BundleReader(path, file)
+        reader.unlock(context.key)
         head = reader.check(context.mesh_id)
         ingest.check_head_untrusted(head, context.site)
         intake = BundleImporter(context, reader, head)
@@ -58,8 +60,12 @@ def take(node: Node, path: Path) -> IntakeView:
         node.grew()
         node.ask()
         return intake.view(done=True)
-    finally:
-        reader.close()
+
+
+def plaintext(node: Node, path: Path) -> bytes:
+    """Decrypt a bundle."""
+    with open_input(path) as file:
+        return decrypt_untrusted(file, node.key).read(path.stat().st_size)
 
 
 def carry(giver: Node, taker: Node, path: Path) -> tuple[exporter.BundleFrames, IntakeView]:

@@ -29,7 +29,9 @@ def run_export_events(options: argparse.Namespace) -> None:
 
     The bundle starts at the last position that the device acknowledged, over a connection or in a bundle of its own, so
     a lost bundle does no harm. Import it there with `meshnode import-events`; a bundle sent back acknowledges it.
-    Bundles are signed but not encrypted.
+
+    It is signed, and encrypted for that device. With `--all` it is encrypted for every device that this one knows, so
+    a device that joins later cannot read it.
 
     A bundle is not a backup: even with `--all` it leaves out what every device already has. Use `meshnode backup` for
     that.
@@ -66,8 +68,8 @@ async def _export(
 
 
 def _export_text(view: ExportView) -> str:
-    """Summarize a bundle. Without a `site` it is for any device. With a `start` it omits acknowledged events."""
-    recipient = printable(repr(view.name) if view.name else view.site[:8]) if view.site else "any device"
+    """Summarize a bundle. Without a `site` it is for all devices. With a `start` it omits acknowledged events."""
+    recipient = printable(repr(view.name) if view.name else view.site[:8]) if view.site else "all devices"
     since = f"since acknowledged position {view.start}" if view.start else "from the beginning"
     answers = f", and the answer to {pluralize(view.answered, 'request')}" if view.answered else ""
     omitted = (

@@ -7,40 +7,43 @@ memory; the digests detect a drive that returns different bytes on the second pa
 
 import os
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 from meshnode.codec.digest import Digest, blake3_256
 from meshnode.codec.framing import PREFIX_BYTES, FrameReader
-from meshnode.errors import BundleError, CloseCode, ProtocolError
-from meshnode.home.database_file import open_input
-from meshnode.home.output_file import OutputFile
+from meshnode.errors import BundleError, CloseCode, CodecError, ProtocolError
 from meshnode.limits import FRAME_BYTES, KIB
-from meshnode.model.site import mesh_tag
+from meshnode.model.site import SiteKey, mesh_tag
 from meshnode.offline.bundles.bundle_format import MAGIC, Bundle, check_seal_untrusted, decode_head_untrusted
+from meshnode.offline.bundles.encrypted_file import Input, Output
+from meshnode.offline.bundles.envelope import decrypt_untrusted
 
 _CHUNK_BYTES: Final = 256 * KIB
 _SEAL: Final = b"\xa2atdseal"  # the CBOR prefix of a seal
-
-
-class Input(Protocol):
-    """The part of a binary file that a reader uses. It seeks only to the start."""
-
-    def read(self, size: int, /) -> bytes: ...
-    def seek(self, offset: int, /) -> int: ...
-    def tell(self) -> int: ...
-    def fileno(self) -> int: ...
-    def close(self) -> None: ...
+_OTHER_DEVICES: Final = (
+    "it is encrypted for other devices, or damaged; export one for this device. If the exporting device does not know "
+    "this one yet, first import a bundle there that this device or its inviter wrote"
+)
 
 
 class BundleReader:
-    """An open bundle. Not thread-safe. Raises NotFoundError or UsageError if the file cannot be opened."""
+    """An open bundle. Not thread-safe. The caller closes `file`."""
 
-    def __init__(self, path: Path, file: Input | None = None, size: int | None = None) -> None:
+    def __init__(self, path: Path, file: Input, size: int | None = None) -> None:
         self.path = path
+        self.size = os.fstat(file.fileno()).st_size if size is None else size
         self._chunk_digests: list[bytes] = []  # recorded by `check`
-        self._file: Input = file or open_input(path)
-        self.size = os.fstat(self._file.fileno()).st_size if size is None else size
+        self._file = file
+
+    def unlock(self, key: SiteKey) -> None:
+        """Decrypt the file from now on, if it is encrypted. Raises BundleError unless this device may read it."""
+        with self._explain_errors():
+            plaintext = decrypt_untrusted(self._file, key)
+        if plaintext is None:
+            raise self.fault(_OTHER_DEVICES)
+        self._file = plaintext
 
     def check(self, mesh_id: bytes) -> Bundle:
         """Verify the whole file and return its header. Raises BundleError if it is damaged or from another mesh."""
@@ -48,7 +51,7 @@ class BundleReader:
         digest.update(MAGIC)
         head: Bundle | None = None
         last = b""
-        try:
+        with self._explain_errors():
             for data in self._read_frames(self._chunk_digests.append):
                 if head is None:
                     head = decode_head_untrusted(data)
@@ -61,36 +64,47 @@ class BundleReader:
             if head is None or not last.startswith(_SEAL):
                 raise self.fault("it is truncated or has trailing data; export it again")
             check_seal_untrusted(last, head, mesh_id, digest.value())
-        except ProtocolError as error:
-            raise self.damaged(error) from error
         return head
 
     def parts(self) -> Iterator[bytes]:
         """Yield the CBOR of each frame between header and seal. Call `check` first."""
         previous: bytes | None = None
         verified_digests = iter(self._chunk_digests)
+        interrupted = f"bundle {self.path.name} was only partly imported"
 
         def check_unchanged(chunk_digest: bytes) -> None:
             if next(verified_digests, None) != chunk_digest:
-                text = f"bundle {self.path.name} changed while being read and was only partly imported"
-                raise BundleError(text)
+                raise CodecError("a chunk differs from the verified one")
 
-        # Stay one frame behind, so that the last one, the seal, is never yielded. Frame 0 is the header.
-        for number, data in enumerate(self._read_frames(check_unchanged)):
-            if number > 1 and previous is not None:
-                yield previous
-            previous = data
+        try:
+            # Stay one frame behind, so that the last one, the seal, is never yielded. Frame 0 is the header.
+            for number, data in enumerate(self._read_frames(check_unchanged)):
+                if number > 1 and previous is not None:
+                    yield previous
+                previous = data
+        except CodecError as error:
+            raise BundleError(f"{interrupted}: it changed while being read") from error
+        except OSError as error:
+            raise BundleError(f"{interrupted}: it cannot be read: {error.strerror}") from error
 
     def tell(self) -> int:
         return self._file.tell()
 
-    def close(self) -> None:
-        self._file.close()
-
     def fault(self, what: str) -> BundleError:
         return BundleError(f"nothing was imported from bundle {self.path.name}: {what}")
 
-    def damaged(self, error: ProtocolError) -> BundleError:
+    @contextmanager
+    def _explain_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except ProtocolError as error:
+            raise self._damaged(error) from error
+        except CodecError as error:
+            raise self.fault(f"{error}; export it again") from error
+        except OSError as error:
+            raise self.fault(f"it cannot be read: {error.strerror}") from error
+
+    def _damaged(self, error: ProtocolError) -> BundleError:
         """Build the error for a decoding failure. An oversized frame length indicates foreign data."""
         # A bundle in another format version is not damaged.
         if error.code is CloseCode.VERSION:
@@ -101,25 +115,23 @@ class BundleReader:
     def _read_frames(self, on_chunk: Callable[[bytes], None]) -> Iterator[bytes]:
         """Yield the frames from the start. `on_chunk` gets each chunk's hash, to detect a change between reads."""
         reader = FrameReader(FRAME_BYTES)
-        try:
-            self._file.seek(0)
-            if self._file.read(len(MAGIC)) != MAGIC:
-                raise self.fault("it is not a meshnode bundle")
-            while chunk := self._file.read(_CHUNK_BYTES):
-                on_chunk(blake3_256(chunk))
-                yield from reader.feed(chunk)
-        except OSError as error:
-            raise self.fault(f"it cannot be read: {error.strerror}") from error
+        self._file.seek(0)
+        if self._file.read(len(MAGIC)) != MAGIC:
+            raise self.fault("it is not a meshnode bundle")
+        while chunk := self._file.read(_CHUNK_BYTES):
+            on_chunk(blake3_256(chunk))
+            yield from reader.feed(chunk)
         if reader.pending_bytes:
             raise self.fault("it is truncated or has trailing data; export it again")
 
 
 class BundleWriter:
-    def __init__(self, path: Path, *, force: bool, file: OutputFile | None = None) -> None:
-        """Start a bundle in `file` if one is given, or else in a new file at `path`. `force` allows overwriting."""
-        self.path = path
+    """Writes a bundle to `file`, which the caller closes."""
+
+    def __init__(self, file: Output) -> None:
+        self.path = file.path
         self._digest = Digest()
-        self._file = file or OutputFile(path, force=force)
+        self._file = file
         self.write(MAGIC)
 
     @property
@@ -137,7 +149,3 @@ class BundleWriter:
     def finish(self, seal: bytes) -> None:
         self.write(seal)
         self._file.commit()
-
-    def close(self) -> None:
-        """Discard the file unless it was finished."""
-        self._file.close()

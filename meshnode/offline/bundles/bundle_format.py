@@ -14,7 +14,8 @@ seal      = { t:"seal", record: bstr }                                          
 
 Frames appear in this order, with all `records` before any event. `tag` is the mesh tag, and a null `to` addresses any
 member. `site` signs the seal record (content type `sovm/ssp-bundle-v1`, payload `{ digest }`) for the mesh, over the
-BLAKE3-256 of all preceding bytes. A reader must verify the seal before using any frame.
+BLAKE3-256 of all preceding bytes. A reader must verify the seal before using any frame. An `envelope` or a sync
+folder encrypts the whole.
 
 **Sender.** A bundle starts at the furthest position that the peer has confirmed, in a bundle or on a connection. It
 starts at the beginning of the log if nothing is confirmed or the peer has an open request. Each bundle therefore
@@ -147,7 +148,7 @@ def decode_head_untrusted(data: bytes) -> Bundle:
     version = field_decoder.u64(value.pop("v", None))  # checked first: later versions may have other keys
     if version != BUNDLE_VERSION:
         raise ProtocolError(
-            f"it has format {version}, but this meshnode reads {BUNDLE_VERSION}; use the same version on both devices",
+            f"it has format {version}, which this meshnode cannot read; use the same version on both devices",
             CloseCode.VERSION,
         )
     head: Bundle = _read_fields("bundle", value)

@@ -56,6 +56,7 @@ _NO_AUTHOR = -1
 @dataclass(frozen=True, slots=True)
 class ExportPlan:
     head: Bundle
+    public_keys: tuple[bytes, ...]  # of the devices that may read it: the recipients and this one
     introduce: tuple[bytes, ...]  # the records that prove this device's membership
     asks: tuple[BundleRequests, ...]  # our history requests and probes, and the table definitions
     epoch: bytes
@@ -124,6 +125,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
                 after=start.checkpoints if start.cursor else None,  # a complete bundle builds on nothing
                 holds={each: state for each, state in received.items() if state is not None},
             ),
+            public_keys=tuple(filter(None, map(membership.key_of, (*recipients, own_site)))),
             introduce=_introduction(context, tx),
             asks=_with_schema_records(context, tx, offered, asks),
             epoch=context.env.random_bytes(EPOCH_BYTES),

@@ -88,7 +88,7 @@ def check_head_untrusted(head: Bundle, own: bytes) -> None:
         raise BundleError("this bundle was exported by this device; import it on another one")
     if head.to not in (None, own):
         raise BundleError(
-            f"this bundle is for device {short_text(head.to or b'')}; import it there, or export one for any device"
+            f"this bundle is for device {short_text(head.to or b'')}; import it there, or export one for this device"
         )
 
 

@@ -12,15 +12,16 @@ import msgspec
 
 from meshnode.api.views.bundles import ExportView, IntakeView
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT
-from meshnode.errors import NotFoundError, ProtocolError, UsageError
+from meshnode.errors import NotFoundError, ProtocolError, StoreError, UsageError
 from meshnode.home.database_file import open_input
-from meshnode.home.output_file import check_output_path
+from meshnode.home.output_file import OutputFile, check_output_path
 from meshnode.home.spool import SpoolOutput, read_spool
 from meshnode.mesh.replication.mesh import Mesh
 from meshnode.model.membership import Member
 from meshnode.model.site import site_text
 from meshnode.offline.bundles import content, exporter, ingest
 from meshnode.offline.bundles.bundle_file import BundleReader, BundleWriter
+from meshnode.offline.bundles.envelope import encrypt_for
 from meshnode.offline.bundles.importer import BundleImporter, ContentImport, Read
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
@@ -44,7 +45,7 @@ class BundleService:
     async def export_events(
         self, file: str | Path, *, peer: str | None = None, force: bool = False, spool_key: bytes | None = None
     ) -> AsyncIterator[ExportView]:
-        """Write a bundle for `peer`, or for any member, and yield progress.
+        """Write a bundle that is encrypted for `peer`, or for every member, and yield progress.
 
         The command line passes `spool_key` to encrypt the temporary file that it copies to a pipe.
         """
@@ -55,19 +56,27 @@ class BundleService:
         await self._runtime.publish_states()
         await asyncio.to_thread(check_output_path, self._runtime.home, Path(file))
         path = await asyncio.to_thread(Path(file).absolute)
-        spool = None if spool_key is None else await asyncio.to_thread(SpoolOutput, path, spool_key, force=force)
-        writer = await asyncio.to_thread(BundleWriter, path, force=force, file=spool)
+        if spool_key is None:
+            output = await asyncio.to_thread(OutputFile, path, force=force)
+        else:
+            output = await asyncio.to_thread(SpoolOutput, path, spool_key, force=force)
         try:
-            async with aclosing(self.write(writer, await self.plan(to), to)) as views:
+            plan = await self.plan(to)
+            writer = await asyncio.to_thread(lambda: BundleWriter(encrypt_for(output, plan.public_keys)))
+            async with aclosing(self.write(writer, plan, to)) as views:
                 async for view in views:
                     yield view
         finally:
-            await asyncio.to_thread(writer.close)
+            await asyncio.to_thread(output.close)
 
     async def import_events(self, file: str | Path, *, spool_key: bytes | None = None) -> AsyncIterator[IntakeView]:
+        key = self._runtime.storage.engine.context.key
+        if key is None:
+            raise StoreError("the node was opened for reading only, so it cannot import a bundle")
         opened = await asyncio.to_thread(open_input, Path(file))
         try:
             reader = BundleReader(Path(file), opened if spool_key is None else read_spool(opened, spool_key))
+            await asyncio.to_thread(reader.unlock, key)
             async with aclosing(self.read(reader)) as views:
                 async for view in views:
                     yield view
@@ -84,7 +93,7 @@ class BundleService:
     async def write(
         self, writer: BundleWriter, plan: exporter.ExportPlan, to: Member | None
     ) -> AsyncGenerator[ExportView]:
-        """Write a planned bundle. The caller closes the writer."""
+        """Write a planned bundle."""
         await asyncio.to_thread(writer.write, plan.header())
         frames, throttle = exporter.BundleFrames(plan, wall_ms), _Throttle()
         for blob, number in ((each, part) for each in plan.blobs for part in range(each.chunks + 1)):
@@ -103,7 +112,7 @@ class BundleService:
         yield _export_view(writer, to, frames, done=True)
 
     async def read(self, reader: BundleReader) -> AsyncGenerator[IntakeView]:
-        """Verify and import a bundle. The caller closes the reader."""
+        """Verify and import a bundle."""
         context = self._runtime.storage.engine.context
         head = await asyncio.to_thread(reader.check, context.mesh_id)
         ingest.check_head_untrusted(head, context.site)

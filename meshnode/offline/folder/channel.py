@@ -1,38 +1,26 @@
 """The subfolder that one device writes and one other device reads: its key and its files (protocol §8.13).
 
-Files are encrypted with libsodium's secretstream, and bound to their names.
+Each file's name is authenticated with its content, so a renamed file is rejected.
 """
 
-import io
 import os
 import re
-import threading
-from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from nacl import bindings as sodium
-from nacl.exceptions import CryptoError
 
 from meshnode.codec.digest import derive_key
-from meshnode.errors import BundleError, NotFoundError
-from meshnode.home.database_file import open_input
-from meshnode.home.output_file import OutputFile
-from meshnode.limits import KIB
+from meshnode.errors import CodecError, NotFoundError
 from meshnode.model.blobs import Blob
 from meshnode.model.site import SiteKey
-from meshnode.offline.folder.drive import Drive
+from meshnode.offline.bundles.encrypted_file import CHUNK_BYTES, EncryptedInput, EncryptedOutput
+from meshnode.offline.folder.drive import Drive, DriveInput, DriveOutput
 from meshnode.util.tasks import run_in_thread_shielded as in_thread
 from meshnode.wire.blob_frames import pack_addresses
-
-CHUNK_BYTES: Final = 64 * KIB
-_MESSAGE: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_MESSAGE
-_FINAL: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_FINAL
-_HEADER_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_HEADERBYTES
-_OVERHEAD_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
-
 
 RETIREMENT_NAME: Final = "last.records"
 
@@ -45,118 +33,14 @@ _FILE_NAME: Final = re.compile(rf"{_BUNDLE_NAME.pattern}|[0-9a-f]{{32}}\.blob|{r
 FILES_PER_ROUND: Final = 250
 
 
-class EncryptedOutput(OutputFile):
-    """An `OutputFile` that encrypts in memory, so that its temporary file holds no plaintext either."""
-
-    def __init__(self, path: Path, key: bytes, drive: Drive) -> None:
-        self._drive = drive
-        self._state = sodium.crypto_secretstream_xchacha20poly1305_state()
-        self._pending = bytearray()
-        self._turn = threading.Lock()  # an abandoned drive may still be creating the file when it is closed
-        self._is_created = self._is_closed = False
-        try:
-            drive.call(self._create, path)
-            drive.call(super().write, sodium.crypto_secretstream_xchacha20poly1305_init_push(self._state, key))
-        except BaseException:
-            self.close()
-            raise
-
-    def write(self, data: bytes) -> None:
-        self._pending += data
-        while len(self._pending) >= CHUNK_BYTES:
-            self._push(_MESSAGE)
-
-    def commit(self, verify: Callable[[Path], None] = lambda _temporary: None) -> None:
-        self._push(_FINAL)
-        self._drive.call(super().commit, verify)
-
-    def close(self) -> None:
-        self._drive.clean_up(self._discard)
-
-    def _create(self, path: Path) -> None:
-        with self._turn:
-            if not self._is_closed:
-                super().__init__(path, force=True)
-                self._is_created = True
-
-    def _discard(self) -> None:
-        with self._turn:
-            self._is_closed = True
-            if self._is_created:
-                super().close()
-
-    def _push(self, tag: int) -> None:
-        """Encrypt and write one chunk. The file's name is authenticated with it, so a renamed file is rejected."""
-        chunk, name = bytes(self._pending[:CHUNK_BYTES]), self.path.name.encode()
-        del self._pending[:CHUNK_BYTES]
-        self._drive.call(
-            super().write, sodium.crypto_secretstream_xchacha20poly1305_push(self._state, chunk, name, tag)
-        )
-
-
-class EncryptedInput:
-    """Reads the plaintext that follows a prefix of fixed size. Raises BundleError where the file is not authentic."""
-
-    def __init__(self, path: Path, key: bytes, drive: Drive, prefix_bytes: int = 0) -> None:
-        self._name, self._key, self._prefix_bytes = path.name, key, prefix_bytes
-        self._drive = drive
-        self._file = drive.call(open_input, path)
-        try:
-            self.seek(0)
-        except BaseException:
-            self.close()
-            raise
-
-    def seek(self, offset: int) -> int:
-        """Restart decryption, and read `prefix` again. Each chunk depends on those before it, so `offset` must be 0."""
-        if offset:
-            raise io.UnsupportedOperation("an encrypted file can only be rewound")
-        self._file.seek(0)
-        header = self._drive.call(self._file.read, _HEADER_BYTES)
-        if len(header) < _HEADER_BYTES:
-            raise self._damaged()
-        self._state = sodium.crypto_secretstream_xchacha20poly1305_state()
-        sodium.crypto_secretstream_xchacha20poly1305_init_pull(self._state, header, self._key)
-        self._pending, self._ended = bytearray(), False
-        self.prefix = self.read(self._prefix_bytes)
-        if len(self.prefix) < self._prefix_bytes:
-            raise self._damaged()
-        return 0
-
-    def read(self, size: int) -> bytes:
-        while len(self._pending) < size and not self._ended:
-            sealed = self._drive.call(self._file.read, CHUNK_BYTES + _OVERHEAD_BYTES)
-            try:
-                chunk, tag = sodium.crypto_secretstream_xchacha20poly1305_pull(self._state, sealed, self._name.encode())
-            except CryptoError as error:
-                raise self._damaged() from error
-            self._pending += chunk
-            self._ended = tag == _FINAL
-        data = bytes(self._pending[:size])
-        del self._pending[:size]
-        return data
-
-    def tell(self) -> int:
-        """Return the position in the encrypted file."""
-        return self._file.tell()
-
-    def fileno(self) -> int:
-        return self._file.fileno()
-
-    def close(self) -> None:
-        self._drive.clean_up(self._file.close)
-
-    def _damaged(self) -> BundleError:
-        return BundleError(f"{self._name} is incomplete or damaged")
-
-
 def is_authentic(path: Path, key: bytes, drive: Drive) -> bool:
     """Return whether a file is complete, and was written with this key under this name."""
     try:
-        with closing(EncryptedInput(path, key, drive)) as file:
-            while file.read(CHUNK_BYTES):
+        with closing(DriveInput(path, drive)) as file:
+            plaintext = EncryptedInput(file, key, path.name.encode())
+            while plaintext.read(CHUNK_BYTES):
                 pass
-    except BundleError, NotFoundError:  # its writer may just have replaced it
+    except CodecError, NotFoundError:  # its writer may just have replaced it
         return False
     return True
 
@@ -232,32 +116,32 @@ class Channel:
         """Return a name from which the storage provider cannot recognize known content."""
         return f"{derive_key(_NAME_CONTEXT, self._secret + pack_addresses([blob]), _NAME_BYTES).hex()}.blob"
 
-    def open(self, name: str, prefix_bytes: int = 0) -> AbstractAsyncContextManager[EncryptedInput]:
+    @asynccontextmanager
+    async def open(self, name: str, prefix_bytes: int = 0) -> AsyncIterator[EncryptedInput]:
         """Open a file for a coroutine, which must use it on a thread."""
-        return _opened(partial(EncryptedInput, self.path / name, self._key, self._drive, prefix_bytes))
+        file = await in_thread(partial(DriveInput, self.path / name, self._drive))
+        try:
+            yield await in_thread(partial(EncryptedInput, file, self._key, name.encode(), prefix_bytes))
+        finally:
+            await in_thread(file.close)
 
-    def create(self, name: str) -> AbstractAsyncContextManager[EncryptedOutput]:
+    @asynccontextmanager
+    async def create(self, name: str) -> AsyncIterator[EncryptedOutput]:
         """Start a file for a coroutine, which must use it on a thread. It is discarded unless it is committed."""
+        file = await in_thread(partial(self._create, name))
+        try:
+            yield await in_thread(partial(EncryptedOutput, file, self._key, name.encode()))
+        finally:
+            await in_thread(file.close)
 
-        def create() -> EncryptedOutput:
-            self._drive.call(partial(self.path.mkdir, exist_ok=True))  # never its parent, whose drive may be unmounted
-            self._intact.pop(name, None)
-            return EncryptedOutput(self.path / name, self._key, self._drive)
-
-        return _opened(create)
+    def _create(self, name: str) -> DriveOutput:
+        self._drive.call(partial(self.path.mkdir, exist_ok=True))  # never its parent, whose drive may be unmounted
+        self._intact.pop(name, None)
+        return DriveOutput(self.path / name, self._drive)
 
     def remove(self, *names: str) -> None:
         for name in names[:FILES_PER_ROUND]:
             self._drive.call(partial((self.path / name).unlink, missing_ok=True))
-
-
-@asynccontextmanager
-async def _opened[File: ("EncryptedInput", "EncryptedOutput")](open_file: Callable[[], File]) -> AsyncIterator[File]:
-    file = await in_thread(open_file)
-    try:
-        yield file
-    finally:
-        await in_thread(file.close)
 
 
 def channels(folder: Path, drive: Drive, mesh_id: bytes, own: SiteKey, peer_key: bytes) -> tuple[Channel, Channel]:

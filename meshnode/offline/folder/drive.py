@@ -4,6 +4,7 @@ Such a call cannot be interrupted. So it runs on a daemon thread, which the call
 """
 
 import errno
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
@@ -12,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from meshnode.home.database_file import open_input
+from meshnode.home.output_file import OutputFile
 from meshnode.util.tasks import start_in_daemon_thread
 
 PATIENCE_S: Final = 10.0
@@ -56,6 +59,64 @@ class Drive:
         """Make the present call and all later ones fail."""
         if not self._abandoned.done():
             self._abandoned.set_result(None)
+
+
+class DriveOutput(OutputFile):
+    """An `OutputFile` that is written through a `Drive`, and replaces any file at its path."""
+
+    def __init__(self, path: Path, drive: Drive) -> None:
+        self._drive = drive
+        self._turn = threading.Lock()  # an abandoned drive may still be creating the file when it is closed
+        self._is_created = self._is_closed = False
+        try:
+            drive.call(self._create, path)
+        except BaseException:
+            self.close()
+            raise
+
+    def write(self, data: bytes) -> None:
+        self._drive.call(super().write, data)
+
+    def commit(self, verify: Callable[[Path], None] = lambda _temporary: None) -> None:
+        self._drive.call(super().commit, verify)
+
+    def close(self) -> None:
+        self._drive.clean_up(self._discard)
+
+    def _create(self, path: Path) -> None:
+        with self._turn:
+            if not self._is_closed:
+                super().__init__(path, force=True)
+                self._is_created = True
+
+    def _discard(self) -> None:
+        with self._turn:
+            self._is_closed = True
+            if self._is_created:
+                super().close()
+
+
+class DriveInput:
+    """A file that is read through a `Drive`."""
+
+    def __init__(self, path: Path, drive: Drive) -> None:
+        self._drive = drive
+        self._file = drive.call(open_input, path)
+
+    def read(self, size: int) -> bytes:
+        return self._drive.call(self._file.read, size)
+
+    def seek(self, offset: int) -> int:
+        return self._file.seek(offset)
+
+    def tell(self) -> int:
+        return self._file.tell()
+
+    def fileno(self) -> int:
+        return self._file.fileno()
+
+    def close(self) -> None:
+        self._drive.clean_up(self._file.close)
 
 
 def device_of(folder: Path, drive: Drive) -> int:

@@ -33,8 +33,9 @@ from meshnode.model.membership import Member
 from meshnode.model.schema_records import STATES_TABLE
 from meshnode.offline.bundles.bundle_file import BundleReader, BundleWriter
 from meshnode.offline.bundles.bundle_format import decode_part_untrusted
+from meshnode.offline.bundles.encrypted_file import EncryptedInput
 from meshnode.offline.bundles.service import BundleService
-from meshnode.offline.folder.channel import RETIREMENT_NAME, Channel, EncryptedInput, bundle_name
+from meshnode.offline.folder.channel import RETIREMENT_NAME, Channel, bundle_name
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.blobs import content, holders
@@ -157,7 +158,7 @@ class PeerExchange:
             plan = await self._bundles.plan(self._peer)
             # A bundle without a numbered frame cannot be acknowledged, and the next would start at the beginning.
             plan = replace(plan, blobs=(), answers=plan.answers or (_NO_REQUEST,))
-            async for _ in self._bundles.write(BundleWriter(file.path, force=True, file=file), plan, self._peer):
+            async for _ in self._bundles.write(BundleWriter(file), plan, self._peer):
                 pass
         await self._save(
             written=number, epoch=plan.epoch, summary=due.summary, awaits_reply=due.needs_reply, owes_reply=False

@@ -7,7 +7,7 @@ payload]}`. A member's key signs those and seals the bundle, so that mutations r
 import tempfile
 from pathlib import Path
 
-from support.bundles import export, take
+from support.bundles import export, plaintext, take
 from support.pair import mesh
 from support.records import MESH_ID, retirement, role, site_key, vouch
 
@@ -32,9 +32,9 @@ def seeds():
     SENDER.write("a", None)
     SENDER.write("b", "Held", table=("main", "unregistered"))
     export(SENDER, RECEIVER, FILE, batch=1)
-    data = FILE.read_bytes()
+    data = plaintext(RECEIVER, FILE)
     *frames, _seal = FrameReader().feed(data.removeprefix(bundle_format.MAGIC))
-    return [data, cbor.encode([unsign(cbor.decode_untrusted(each)) for each in frames])]
+    return [data, FILE.read_bytes(), cbor.encode([unsign(cbor.decode_untrusted(each)) for each in frames])]
 
 
 def unsign(value):

@@ -3,22 +3,22 @@
 import os
 import resource
 from collections.abc import Sequence
-from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.bundles import export, take
+from support.bundles import export, plaintext, take
 from support.pair import MESH_ID, Node, mesh
 from support.records import site_key
 
 from meshnode.codec.digest import blake3_256
 from meshnode.codec.framing import frame
 from meshnode.errors import BundleError, MembershipError, MeshError, NotFoundError, UsageError
+from meshnode.home.output_file import OutputFile
 from meshnode.limits import FRAME_BYTES, REQUESTS_PER_PEER
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import SiteKey, mesh_tag
-from meshnode.offline.bundles.bundle_file import BundleReader, BundleWriter
+from meshnode.offline.bundles.bundle_file import BundleReader
 from meshnode.offline.bundles.bundle_format import MAGIC, Bundle, BundleRequests, encode_bundle_frame, seal
 from meshnode.wire.frames import After, Answered, BatchFrame, Frame, Inbound, Open, Records, WatermarkEntry, Watermarks
 
@@ -46,11 +46,12 @@ def nodes(tmp_path: Path) -> tuple[Node, Node]:
     return left, right
 
 
-def test_truncation_and_corruption_are_rejected_before_import(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_encrypted", [True, False])
+def test_truncation_and_corruption_are_rejected_before_import(nodes, tmp_path, is_encrypted):
     left, right = nodes
     file = tmp_path / "x.bundle"
     export(left, right, file)
-    whole = file.read_bytes()
+    whole = file.read_bytes() if is_encrypted else plaintext(right, file)
     damaged = [whole[:length] for length in range(0, len(whole), 23)]
     damaged += [whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :] for at in range(0, len(whole), 11)]
     damaged += [whole + b"\x00", whole + whole[len(MAGIC) :], whole[:-1], b"", b"{}", bytes(len(whole))]
@@ -201,7 +202,8 @@ def test_a_file_that_changes_between_reads_is_detected(nodes: tuple[Node, Node],
     events = [left.event(f"n{number}", "Bread").data for number in range(2)]
     written(other, left.key, [head(left.key), Open(EPOCH, 1), BatchFrame(EPOCH, 1, {}, events[:1])])
     written(file, left.key, [head(left.key), Open(EPOCH, 1), BatchFrame(EPOCH, 1, {}, events)])
-    with closing(BundleReader(file)) as reader:
+    with file.open("rb") as opened:
+        reader = BundleReader(file, opened)
         reader.check(MESH_ID)
         assert len(list(reader.parts())) == 2
         file.write_bytes(other.read_bytes())
@@ -212,38 +214,43 @@ def test_a_file_that_changes_between_reads_is_detected(nodes: tuple[Node, Node],
             list(reader.parts())
 
 
+def finish(file: OutputFile, data: bytes) -> None:
+    file.write(data)
+    file.commit()
+
+
 def test_export_neither_overwrites_nor_leaves_partial_files(tmp_path: Path) -> None:
     path = tmp_path / "x"
     path.write_text("mine")
     with pytest.raises(UsageError, match="--force"):
-        BundleWriter(path, force=False)
+        OutputFile(path, force=False)
     late = tmp_path / "late"
-    writer = BundleWriter(late, force=False)
+    writer = OutputFile(late, force=False)
     late.write_text("somebody was faster")
     with pytest.raises(UsageError, match="--force"):
-        writer.finish(b"seal")
+        finish(writer, b"seal")
     writer.close()
     assert sorted(each.name for each in tmp_path.iterdir()) == ["late", "x"]
     assert (path.read_text(), late.read_text()) == ("mine", "somebody was faster")
     with pytest.raises(UsageError, match="folder"):
-        BundleWriter(tmp_path, force=True)
+        OutputFile(tmp_path, force=True)
     os.mkfifo(tmp_path / "pipe")
     with pytest.raises(UsageError, match="a pipe or a device"):
-        BundleWriter(tmp_path / "pipe", force=True)
+        OutputFile(tmp_path / "pipe", force=True)
     with pytest.raises(UsageError, match="cannot write"):
-        BundleWriter(tmp_path / "no" / "such", force=False)
-    with closing(BundleReader(path)) as reader, pytest.raises(BundleError, match="not a meshnode bundle"):
-        reader.check(MESH_ID)
+        OutputFile(tmp_path / "no" / "such", force=False)
+    with path.open("rb") as file, pytest.raises(BundleError, match="not a meshnode bundle"):
+        BundleReader(path, file).check(MESH_ID)
 
 
 def test_export_removes_leftovers_of_a_killed_export(tmp_path: Path) -> None:
-    killed, alive = (BundleWriter(tmp_path / name, force=False) for name in ("killed", "alive"))
-    killed._file._temporary.file.close()  # as the OS does when a process exits
+    killed, alive = (OutputFile(tmp_path / name, force=False) for name in ("killed", "alive"))
+    killed._temporary.file.close()  # as the OS does when a process exits
     assert len(list(tmp_path.iterdir())) == 2
-    writer = BundleWriter(tmp_path / "next", force=False)
+    writer = OutputFile(tmp_path / "next", force=False)
     assert len(list(tmp_path.iterdir())) == 2
     for each in (alive, writer):
-        each.finish(b"seal")
+        finish(each, b"seal")
         each.close()
     assert sorted(each.name for each in tmp_path.iterdir()) == ["alive", "next"]
 
@@ -256,10 +263,10 @@ def test_a_full_disk_leaves_no_partial_bundle(tmp_path: Path, force: bool) -> No
     usual = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (100_000, usual[1]))
     try:
-        writer = BundleWriter(path, force=force)
+        writer = OutputFile(path, force=force)
         writer.write(bytes(90_000))
         with pytest.raises(UsageError, match="cannot write"):
-            writer.finish(bytes(90_000))
+            finish(writer, bytes(90_000))
         writer.close()
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, usual)
@@ -272,13 +279,13 @@ def test_export_works_without_hard_links(tmp_path: Path, monkeypatch: pytest.Mon
 
     monkeypatch.setattr("meshnode.home.output_file.os.link", link)
     path = tmp_path / "x"
-    writer = BundleWriter(path, force=False)
+    writer = OutputFile(path, force=False)
     path.write_text("somebody was faster")
     with pytest.raises(UsageError, match="--force"):
-        writer.finish(b"seal")
+        finish(writer, b"seal")
     writer.close()
     path.unlink()
-    writer = BundleWriter(path, force=False)
-    writer.finish(b"seal")
+    writer = OutputFile(path, force=False)
+    finish(writer, b"seal")
     writer.close()
-    assert (path.read_bytes(), [each.name for each in tmp_path.iterdir()]) == (MAGIC + b"seal", ["x"])
+    assert (path.read_bytes(), [each.name for each in tmp_path.iterdir()]) == (b"seal", ["x"])

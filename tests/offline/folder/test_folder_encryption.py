@@ -5,8 +5,9 @@ from contextlib import closing
 
 import pytest
 
-from meshnode.offline.folder.channel import CHUNK_BYTES, EncryptedInput, EncryptedOutput, is_authentic
-from meshnode.offline.folder.drive import Drive
+from meshnode.offline.bundles.encrypted_file import CHUNK_BYTES, EncryptedInput, EncryptedOutput
+from meshnode.offline.folder.channel import is_authentic
+from meshnode.offline.folder.drive import Drive, DriveInput, DriveOutput
 
 KEY = bytes(range(32))
 
@@ -14,11 +15,12 @@ KEY = bytes(range(32))
 @pytest.mark.parametrize("size", [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, 2 * CHUNK_BYTES + 1])
 def test_only_the_whole_file_with_its_key_and_name_is_authentic(tmp_path, size):
     path, data = tmp_path / "file", random.Random(size).randbytes(size)
-    with closing(EncryptedOutput(path, KEY, Drive())) as output:
+    with closing(DriveOutput(path, Drive())) as file:
+        output = EncryptedOutput(file, KEY, b"file")
         output.write(data)
         output.commit()
-    with closing(EncryptedInput(path, KEY, Drive())) as file:
-        assert file.read(size + 1) == data
+    with closing(DriveInput(path, Drive())) as file:
+        assert EncryptedInput(file, KEY, b"file").read(size + 1) == data
     sealed = path.read_bytes()
     assert not is_authentic(path, bytes(32), Drive())
     assert not is_authentic(path.rename(tmp_path / "other"), KEY, Drive())

@@ -15,8 +15,7 @@ from meshnode.admin.settings.receipt_text import path_warning
 from meshnode.errors import ConfigError
 from meshnode.home import output_file
 from meshnode.offline.folder import channel, drive, service
-from meshnode.offline.folder.channel import EncryptedOutput
-from meshnode.offline.folder.drive import Drive
+from meshnode.offline.folder.drive import Drive, DriveOutput
 
 pytestmark = pytest.mark.slow
 
@@ -144,5 +143,5 @@ async def test_a_file_that_is_being_created_when_the_drive_is_abandoned_is_disca
 
     monkeypatch.setattr(output_file, "TempFile", abandoning)
     with pytest.raises(TimeoutError):
-        EncryptedOutput(tmp_path / "out", bytes(32), drive)
+        DriveOutput(tmp_path / "out", drive)
     await eventually(is_discarded)

@@ -3,6 +3,7 @@
 import asyncio
 from typing import Final
 
+from meshnode.errors import BundleError
 from sim.apps.cluster import Cluster
 from sim.apps.device import Device
 from sim.chance import Chance
@@ -59,8 +60,15 @@ async def send_bundle(mesh: Cluster, device: Device, other: Device) -> None:
     await other.start()
     async for _ in device.node.export_events(bundle, force=True):
         pass
-    async for _ in other.node.import_events(bundle):
-        pass
+    try:
+        async for _ in other.node.import_events(bundle):
+            pass
+    except BundleError:
+        recipient = (await other.node.status()).site
+        if any(peer.site == recipient for peer in await device.node.peers()):
+            raise
+        mesh.did(device, "cannot encrypt a bundle", f"for {other.name}, which it does not know yet")
+        return
     mesh.did(device, "sends a bundle", f"to {other.name}")
 
 
