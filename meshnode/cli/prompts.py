@@ -9,12 +9,14 @@ import asyncio
 import os
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 
 from meshnode.errors import UsageError
 from meshnode.util.tasks import start_in_daemon_thread
 
 LAST_AUTHORITY_WARNING = "It is the last authority: afterwards only the recovery key can add or retire devices."
 _LINE_BYTES = 1000  # maximum length of an answer
+OFFER_TIMEOUT_S = 30.0
 
 
 def require_yes(options: argparse.Namespace, question: str) -> None:
@@ -28,6 +30,34 @@ def ask(question: str) -> bool | None:
     """Return whether the user answers yes, or None at end of input."""
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     return _answer(_read_line())
+
+
+def offer(question: str) -> bool:
+    """Return whether a user at the terminal accepts an optional step. Any answer but "no" accepts it.
+
+    A scheduled job may have a terminal that nobody watches, so an unanswered offer expires.
+    """
+    if not _has_terminal():
+        return False
+    print(f"{question} [Y/n] ", end="", file=sys.stderr, flush=True)
+    try:
+        line = start_in_daemon_thread(_read_line, "meshnode-prompt").result(OFFER_TIMEOUT_S)
+    except TimeoutError:
+        line = b""
+    if not line:
+        print("(no answer)", file=sys.stderr)
+        return False
+    return line.strip().lower() not in (b"n", b"no")
+
+
+def _has_terminal() -> bool:
+    """Return whether a question would be seen and can be answered."""
+    if not (os.isatty(0) and sys.stderr.isatty()):
+        return False
+    if sys.platform != "win32":
+        with suppress(OSError):  # it is not the controlling terminal
+            return os.tcgetpgrp(0) == os.getpgrp()  # a background job that reads is suspended
+    return True
 
 
 def choose(question: str, choices: Mapping[str, str]) -> str:

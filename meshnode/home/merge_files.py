@@ -26,6 +26,11 @@ def backup_path(home: Home, now_ms: int) -> Path:
     return _folder(home) / f"{stamp}.backup"
 
 
+def former_recovery_key_path(home: Home, mesh_id: bytes) -> Path:
+    """Return where the recovery key of a mesh is kept once the device has left that mesh."""
+    return home.path / BACKUPS / f"recovery-{mesh_tag(mesh_id).hex()}.key"
+
+
 def set_aside(home: Home) -> list[Path]:
     """Return the backups and former recovery keys that merges left in the home."""
     return sorted((home.path / BACKUPS).glob("*"))
@@ -48,7 +53,8 @@ def finish_merge(home: Home, key: SiteKey) -> None:
     try:
         old_mesh_id = marker.read_bytes()
         if mesh_id != old_mesh_id and home.recovery_key_path.exists():
-            home.recovery_key_path.replace(_folder(home) / f"recovery-{mesh_tag(old_mesh_id).hex()}.key")
+            _folder(home)  # creates it
+            home.recovery_key_path.replace(former_recovery_key_path(home, old_mesh_id))
             sync_folder(home.path)
         marker.unlink()
     except OSError as error:

@@ -19,7 +19,7 @@ class OutputFile:
     def __init__(self, path: Path, *, force: bool) -> None:
         self.path = path
         self.size = 0
-        self._force = force
+        self.force = force
         if not force and os.path.lexists(path):
             raise _exists_error(path)
         if os.path.isdir(path):
@@ -58,7 +58,7 @@ class OutputFile:
     def _rename(self) -> None:
         """Give the file its final name. Without `force`, one that has appeared there meanwhile is not replaced."""
         temporary = self._temporary.path
-        if self._force:
+        if self.force:
             replace_file(temporary, self.path)
             return
         try:

@@ -125,6 +125,14 @@ def test_a_backup_is_restored_whole_and_syncs_with_its_peer(desk, laptop, expect
     assert synced_rows(laptop.home) == synced_rows(desk)
 
 
+def test_a_released_backup_with_the_recovery_key_is_kept_by_the_next_one(desk, tmp_path):
+    file = tmp_path / "desk.backup"
+    released = file.read_bytes()
+    assert (desk / "recovery.key").read_bytes() in released
+    call(desk, "backup", str(file), "--force")
+    assert (tmp_path / "desk.backup.kept-1").read_bytes() == released
+
+
 def test_a_local_table_stays_local_if_the_store_is_rebuilt_before_its_migration(desk):
     store = desk / "meshnode.db"
     overwrite(store, pages_of(store, "meshnode_peers", "leaf")[0])

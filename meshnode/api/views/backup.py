@@ -24,6 +24,8 @@ class BackupView(View, frozen=True, kw_only=True):
     adopted: list[str]  # the adopted files that it contains
     left_out: dict[str, str]  # why it lacks each of the others, by path
     missing_blobs: int = 0  # large values and attachments that the device had not downloaded; set by `backup`
+    recovery_key_left_out: bool = False  # the home has the key, but the file is not encrypted; set by `backup`
+    older_backup: str = ""  # the new path of a replaced backup that may have a recovery key; set by `backup`
 
 
 class RestoreView(BackupView, frozen=True, kw_only=True):

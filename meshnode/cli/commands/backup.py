@@ -3,6 +3,7 @@
 import argparse
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 from meshnode.api.times import local_iso
 from meshnode.api.views.backup import BackupView, Progress, RestoreView
@@ -11,12 +12,16 @@ from meshnode.cli.arguments import argument, descriptor, flag
 from meshnode.cli.output import print_note, print_result, print_with, printable
 from meshnode.cli.passphrase import new_passphrase, passphrase_from_options, read_descriptor
 from meshnode.cli.progress import Advance, progress
+from meshnode.cli.prompts import offer
 from meshnode.errors import UsageError
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.model.formatting import pluralize
 
 _PASSPHRASE = descriptor("--backup-passphrase-fd", "the backup's passphrase", "same as --passphrase-fd")
+_OFFER = (
+    "Anyone who has an unencrypted backup can read your data and act as this device.\nEncrypt it with a passphrase?"
+)
 
 
 @argument("file", metavar="FILE", help="the backup to write")
@@ -31,8 +36,11 @@ def run_backup(options: argparse.Namespace) -> int:
     goes for files adopted together (`adopt --with`) that have unsynced changes, so run `wait` first. Such a backup
     never replaces FILE: it is written to FILE.incomplete instead.
 
-    Anyone who can read the file can act as this device, unless it is encrypted. `--passphrase` asks for a passphrase at
-    the terminal. With `--passphrase-fd`, the passphrase read there both encrypts the backup and opens protected keys.
+    At a terminal, it first offers to encrypt the backup, and goes on unencrypted after 30 s without an answer. With
+    `--passphrase-fd`, the passphrase read there both encrypts the backup and opens protected keys.
+
+    Anyone who has an unencrypted backup can read the data and act as this device, so it leaves out the recovery key. If
+    FILE is a backup that may have a recovery key which the new one lacks, `--force` keeps it as FILE.kept-N.
     """
     from meshnode.recovery.backup.backup import backup
 
@@ -42,7 +50,7 @@ def run_backup(options: argparse.Namespace) -> int:
     # A passphrase that was given for the keys also encrypts the backup, unless the backup has its own.
     if passphrase is None and (key_passphrase := home.passphrase.said()):
         passphrase = key_passphrase.decode("utf-8", "surrogateescape")
-    if passphrase is None and options.ask:  # --passphrase
+    if passphrase is None and (options.ask or offer(_OFFER)):
         passphrase = new_passphrase()
     with _step_progress() as report:
         view = backup(options.file, home, passphrase=passphrase, force=options.force, progress=report)
@@ -58,8 +66,13 @@ def _print_backup(view: BackupView) -> None:
     print(f"Backed up {_describe(view)} to {printable(view.file)}: {pluralize(view.bytes, 'byte')}, verified.")
     print(adopted_lines(view.adopted), end="")
     if not view.encrypted:
-        keys = "this device's key and the mesh's recovery key" if view.recovery_key else "this device's key"
-        print(f"The file has no passphrase and contains {keys}. Keep it private, or use --passphrase.")
+        print("The file has no passphrase and contains this device's key. Keep it private, or use --passphrase.")
+    if view.recovery_key_left_out:
+        print("The recovery key is left out, because the file is not encrypted. Keep a copy of it in a safe place.")
+    if view.older_backup:
+        print(
+            f"The older backup may have a recovery key that this one lacks, and is now {printable(view.older_backup)}."
+        )
 
 
 def adopted_lines(paths: Sequence[str]) -> str:
@@ -143,4 +156,6 @@ def _restore_lines(view: RestoreView) -> Iterator[str]:
         return
     if view.kept:
         yield f"The old files, with any writes that never reached another device, are in {' and '.join(view.kept)}."
+    if str(Path(view.home).resolve() / "recovery.key") in view.replaced and not view.recovery_key:
+        yield "The home's recovery key is among them. Save it before you delete them."
     yield "Next: `meshnode up`. Other devices then supply what was written after the backup."

@@ -147,6 +147,11 @@ class ArchiveReader:
             yield chunk
 
 
+def open_with_passphrase(stream: BinaryIO, passphrase: bytes | None) -> ArchiveReader:
+    """Start reading an archive without prompting. Raises CodecError if the passphrase does not open it."""
+    return ArchiveReader(stream, lambda unseal: unseal(passphrase or b"") or b"")
+
+
 def _checksummed(stream: BinaryIO) -> Iterator[bytes]:
     """Yield the body of an unencrypted backup, then check the digest that follows it."""
     digest, tail = Digest(), b""

@@ -22,6 +22,7 @@ from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import short_text, site_text
 from meshnode.recovery.backup import archive
+from meshnode.recovery.backup.recovery_key import keep_older_backup
 from meshnode.recovery.backup.snapshots import check_snapshot, count_missing_blobs, take_snapshots
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.paths import file_size, path_of
@@ -40,8 +41,12 @@ def backup(
 ) -> BackupView:
     """Write the device's keys, settings and snapshots of its databases to `file`, whether or not its node is running.
 
-    `passphrase` encrypts the file, and `force` replaces an existing one. Raises UsageError if the file cannot be
-    written, DamagedError if the database is damaged, and BackupError if the file does not read back correctly.
+    `passphrase` encrypts the file. Without one, the recovery key is left out. `force` replaces an existing file, but
+    renames a backup that may have a recovery key which the new one lacks; the result's `older_backup` is its new path.
+
+    Raises UsageError if the file cannot be written, DamagedError if the database is damaged, and BackupError if the
+    file does not read back correctly.
+
     An adopted file that is missing or damaged is listed in the result's `left_out` instead. Such a backup never
     replaces `file`: it is written beside it, with `.incomplete` added to the name, and the result's `file` says so.
     """
@@ -67,7 +72,7 @@ def backup(
 def _back_up(home: Home, output: OutputFile, folder: Path, secret: bytes | None, progress: Progress) -> BackupView:
     """Snapshot the databases into the temporary `folder`, write the archive and verify it. `secret` encrypts it."""
     protected = is_protected(home.site_key_path)
-    files = _small_files(home)
+    files = _small_files(home, with_recovery_key=secret is not None)
     created_ms = wall_ms()
     # Protected keys are copied unopened, so that a scheduled backup needs no passphrase. After an interrupted
     # key renewal, the key must be opened, to check that it still belongs to the database.
@@ -87,10 +92,7 @@ def _back_up(home: Home, output: OutputFile, folder: Path, secret: bytes | None,
     content = chain(files.values(), reporting(snapshots.chunks(), progress, "writing", sum(sizes.values())))
     for chunk in archive.encode_archive(kind, manifest, content, secret):
         output.write(chunk)
-    try:
-        output.commit(lambda draft: _read_back(draft, secret, progress))
-    except CodecError as error:
-        raise BackupError(f"{output.path} did not read back correctly and was not kept: try another disk") from error
+    older_backup = _commit(output, files.get(archive.RECOVERY_KEY), secret, progress)
     return BackupView(
         file=str(output.path),
         bytes=output.size,
@@ -102,17 +104,37 @@ def _back_up(home: Home, output: OutputFile, folder: Path, secret: bytes | None,
         encrypted=secret is not None,
         keys_protected=protected,
         recovery_key=archive.RECOVERY_KEY in files,
+        recovery_key_left_out=secret is None and home.recovery_key_path.exists(),
+        older_backup=str(older_backup or ""),
         adopted=snapshots.included,
         left_out=snapshots.left_out,
         missing_blobs=count_missing_blobs(snapshots.store),
     )
 
 
-def _small_files(home: Home) -> dict[str, bytes]:
+def _commit(output: OutputFile, recovery_key: bytes | None, secret: bytes | None, progress: Progress) -> Path | None:
+    """Verify the backup and give it its name. Return the new path of an older backup that had to be kept."""
+    older_backup = None
+
+    def prepare(temporary: Path) -> None:
+        nonlocal older_backup
+        _read_back(temporary, secret, progress)
+        if output.force:
+            older_backup = keep_older_backup(output.path, recovery_key, secret)
+
+    try:
+        output.commit(prepare)
+    except CodecError as error:
+        raise BackupError(f"{output.path} did not read back correctly and was not kept: try another disk") from error
+    return older_backup
+
+
+def _small_files(home: Home, *, with_recovery_key: bool) -> dict[str, bytes]:
     """Return the content of the home's keys, settings and port file, by file name."""
     load_config(home.config_path)  # a backup with invalid settings could not be restored
     files = {}
-    for name in (archive.SITE_KEY, archive.RECOVERY_KEY, archive.CONFIG, archive.PORT):
+    keys = (archive.SITE_KEY, archive.RECOVERY_KEY) if with_recovery_key else (archive.SITE_KEY,)
+    for name in (*keys, archive.CONFIG, archive.PORT):
         if (path := home.path / name).exists():
             with open_file(path) as stream:
                 files[name] = stream.read(archive.SMALL_PART_BYTES + 1)
@@ -137,6 +159,6 @@ def _read_back(path: Path, secret: bytes | None, progress: Progress) -> None:
     with path.open("rb") as stream:
         if sys.platform == "linux":  # read the medium, not the page cache
             os.posix_fadvise(stream.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        reader = archive.ArchiveReader(stream, lambda unseal: unseal(secret or b"") or b"")
+        reader = archive.open_with_passphrase(stream, secret)
         total = reader.database_bytes
         deque(reader.databases(lambda done: progress("verifying", done, total)), maxlen=0)

@@ -27,31 +27,35 @@ from meshnode.util.file_locks import is_locked
 from meshnode.util.private_files import sync_folder
 
 
-def files_in_the_way(home: Home, databases: Iterable[Path]) -> list[Path]:
+def files_in_the_way(home: Home, databases: Iterable[Path], *, keeps_recovery_key: bool) -> list[Path]:
     """Return the existing files that a restore with its databases at these paths would replace."""
     folder = home.path.resolve()
     paths = [folder / path.name for path in state_files(home)]
+    if keeps_recovery_key:
+        paths.remove(folder / home.recovery_key_path.name)
     for each in map(Path.resolve, (folder / DATABASE, *databases)):
         paths += [*database_files(each), *pending_replacements(each)]
     return [path for path in dict.fromkeys(paths) if os.path.lexists(path)]
 
 
-def require_empty(home: Home, databases: Iterable[Path] = ()) -> None:
+def require_empty(home: Home, databases: Iterable[Path], *, keeps_recovery_key: bool) -> None:
     """Raise UsageError if a restore would replace anything."""
-    if existing := files_in_the_way(home, databases):
+    if existing := files_in_the_way(home, databases, keeps_recovery_key=keeps_recovery_key):
         flag = "--home" if existing[0].parent == home.path.resolve() else "--database"
         raise UsageError(
             f"{existing[0]} already exists: choose another {flag}, or pass --force to move the old files aside"
         )
 
 
-def swap_in(staged: Home, home: Home, databases: Mapping[Path, Path], *, force: bool) -> list[Path]:
+def swap_in(
+    staged: Home, home: Home, databases: Mapping[Path, Path], *, force: bool, keeps_recovery_key: bool
+) -> list[Path]:
     """Install the staged files and return the folders that now hold the old ones. An error undoes every move.
 
     `databases` maps each staged database to its target.
     """
     if not force:
-        require_empty(home, databases.values())
+        require_empty(home, databases.values(), keeps_recovery_key=keeps_recovery_key)
     home.prepare()
     lock = try_lock(home.lock_path, "restore")
     if lock is None:
@@ -59,8 +63,8 @@ def swap_in(staged: Home, home: Home, databases: Mapping[Path, Path], *, force: 
     with lock, ExitStack() as folders:
         arriving = [(_move_near(source, target, folders), target) for source, target in databases.items()]
         if not force:  # again, now under the lock
-            require_empty(home, databases.values())
-        old = files_in_the_way(home, databases.values())
+            require_empty(home, databases.values(), keeps_recovery_key=keeps_recovery_key)
+        old = files_in_the_way(home, databases.values(), keeps_recovery_key=keeps_recovery_key)
         if busy := next(filter(is_locked, old), None):
             raise BusyError(f"a program has {busy} open: close it first")
         new = [(path, home.path / path.name) for path in reversed(state_files(staged)) if path.exists()]

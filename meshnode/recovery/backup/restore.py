@@ -29,10 +29,12 @@ from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
 from meshnode.recovery.backup.archive import BACKUP, EXPORT, RECOVERY_KEY, ArchiveReader
 from meshnode.recovery.backup.home_swap import files_in_the_way, require_empty, swap_in
+from meshnode.recovery.backup.recovery_key import keeps_own_key, stage_former_key
 from meshnode.recovery.backup.restored_database import resume_from_backup
 from meshnode.recovery.backup.snapshots import check_adopted_copies, check_snapshot
 from meshnode.recovery.backup.unpack import NOT_IN_ARCHIVE, unpack, unpacked_path
 from meshnode.runtime.storage import environment
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, application_files, whole_files
 from meshnode.store.tables.application_files import ApplicationFile
@@ -57,7 +59,7 @@ def restore(
     `passphrase` opens the file and protected keys; if theirs differs, pass `Home(folder, passphrase=…)` too. Adopted
     files return to their old paths, unless `database` names another for the first. One that still exists stays, and is
     reconciled when the node runs. `force` moves it and an existing node aside instead. `dry_run` verifies the backup
-    and changes nothing.
+    and changes nothing. If the backup has no recovery key, the home keeps the one that it has for that mesh.
 
     Raises BackupError for a damaged or wrong file, IdentityError for a wrong passphrase, UsageError if files are in the
     way, and BusyError if they are in use. Nothing is changed then.
@@ -68,7 +70,7 @@ def restore(
     secret = home.passphrase if passphrase is None else Passphrase(passphrase)
     with _explain_errors(path, home), open_input(path) as stream, _staging(home.path, dry_run=dry_run) as scratch:
         if not (force or dry_run):
-            require_empty(home)  # before the long work
+            require_empty(home, (), keeps_recovery_key=True)  # before the long work
         archive = ArchiveReader(stream, lambda unseal: _unlock(path, secret, unseal))
         # An export has one passphrase for the file and its keys. In a backup, the keys keep their own.
         key_passphrase = secret if archive.kind == EXPORT else home.passphrase
@@ -77,13 +79,14 @@ def restore(
         store = database_of(staged, key)  # before its setting changes
         _, events = check_snapshot(store, progress)
         check_adopted_copies((each, unpacked_path(staged, each)) for each in read_application_files(store))
+        keeps_key = _settle_recovery_key(home, staged, store)
         chosen = str(database_path(database) or "")
         # If the real run would need `force`, a dry run shows its effect.
-        replacing = force or (dry_run and bool(files_in_the_way(home, ())))
+        replacing = force or (dry_run and bool(files_in_the_way(home, (), keeps_recovery_key=keeps_key)))
         placement = place(staged, store, home, setting, chosen, force=replacing)
         _resume(staged, store, key, archive.manifest.created_ms)
-        replaced = files_in_the_way(home, placement.moves.values())
-        kept = [] if dry_run else swap_in(staged, home, placement.moves, force=force)
+        replaced = files_in_the_way(home, placement.moves.values(), keeps_recovery_key=keeps_key)
+        kept = [] if dry_run else swap_in(staged, home, placement.moves, force=force, keeps_recovery_key=keeps_key)
         if not dry_run:
             _create_whole_file_folders(home, key)
         return RestoreView(
@@ -137,6 +140,14 @@ def _staging(home: Path, *, dry_run: bool) -> AbstractContextManager[Path]:
     """
     folder = next(each for each in (home, *home.parents) if each.exists())
     return scratch_folder(Path(tempfile.gettempdir()) if dry_run and not os.access(folder, os.W_OK) else folder)
+
+
+def _settle_recovery_key(home: Home, staged: Home, store: DatabaseFile) -> bool:
+    """Find the restored mesh's recovery key. Return whether the home's own key file stays in place."""
+    with closing(store.reader()) as reader, reader.snapshot() as tx:
+        mesh_id, founder = meta.read_bytes(tx, meta.MESH_ID), meta.read_bytes(tx, meta.FOUNDER)
+    stage_former_key(home, staged, mesh_id)
+    return keeps_own_key(home, staged, founder)
 
 
 def _resume(staged: Home, file: DatabaseFile, key: SiteKey, created_ms: int) -> None:

@@ -45,7 +45,7 @@ def test_a_backup_shows_progress_and_can_be_restored(browser, tmp_path, monkeypa
         submit(page, file, SECRET, SECRET)
         expect(page.get_by_role("progressbar", name="Writing")).to_be_visible()
         page.reload()  # the backup goes on
-        submit(page, tmp_path / "second.backup")
+        submit(page, tmp_path / "second.backup", SECRET, SECRET)
         expect(page.locator("#said")).to_contain_text("already being written")
         may_verify.set()
         expect(page.locator("#last-backup")).to_contain_text(str(file))
@@ -53,6 +53,22 @@ def test_a_backup_shows_progress_and_can_be_restored(browser, tmp_path, monkeypa
     assert restore(file, tmp_path / "new", passphrase=SECRET).encrypted
     with closing(open_database(tmp_path / "new")) as db:
         assert db.execute(f"SELECT title FROM {TABLE}").fetchall() == [("Milk",)]
+
+
+def test_an_unencrypted_backup_must_be_chosen_and_lacks_the_recovery_key(browser, tmp_path):
+    node, file = separate(tmp_path / "desk"), tmp_path / "desk.backup"
+    with Served(node) as served, visiting(browser, served) as (page, watch):
+        page.goto(f"{served.origin}/backup")
+        watch.expects_loss = True  # the browser logs the refused request
+        submit(page, file)
+        expect(page.locator("#said")).to_contain_text("enter a passphrase")
+        assert not file.exists()
+
+        page.get_by_label("Back up without a passphrase").check()
+        submit(page, file)
+        expect(page.locator("#said")).to_contain_text("written and verified")
+        expect(page.locator("#last-backup")).to_contain_text("The recovery key is left out")
+    assert node.home.recovery_key().seed not in file.read_bytes()
 
 
 def test_a_missing_database_is_named_even_without_javascript(browser, tmp_path):
@@ -63,7 +79,7 @@ def test_a_missing_database_is_named_even_without_javascript(browser, tmp_path):
         served.do(node.adopt_file(path, whole=False))
         path.unlink()
         page.goto(f"{served.origin}/backup")
-        submit(page, tmp_path / "desk.backup")
+        submit(page, tmp_path / "desk.backup", SECRET, SECRET)
         expect(page.locator("main")).to_contain_text(f"The backup lacks {path}")
         page.get_by_role("link", name="Back").click()
         expect(page.locator("#last-backup")).to_contain_text("app.db is not included")

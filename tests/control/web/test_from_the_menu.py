@@ -205,6 +205,7 @@ def test_restarting_and_restoring(new_user, tmp_path):
 
     desk.open("Settings")
     desk.follow("Back up this device")
+    desk.page.get_by_label("Back up without a passphrase").check()
     desk.press("Back up")
     desk.shows("written and verified", "#said")
     look(desk.page, "menu-backup")

@@ -30,6 +30,8 @@ async def _write(web: Web, request: Request, form: Form) -> Response:
     file, passphrase = typed_path(form.get("file", ""), "~/meshnode.backup"), form.get("passphrase", "")
     if passphrase != form.get("repeated", ""):
         raise UsageError("the two passphrases differ")
+    if not (passphrase or form.get("unencrypted")):
+        raise UsageError("enter a passphrase, or choose to back up without one")
     if await asyncio.to_thread(os.path.lexists, file):
         raise UsageError(f"{file} already exists: enter the name of a new file")
     if not isinstance(web.operations, SupportsBackup):
