@@ -60,7 +60,7 @@ async def test_the_setting_is_checked_and_applied_at_once(two, folder, tmp_path)
 
 
 @pytest.mark.parametrize(
-    ("owner", "name"), [(channel.Channel, "_list"), (channel, "open_input"), (output_file, "sync_to_disk")]
+    ("owner", "name"), [(channel.Channel, "_list"), (drive, "open_input"), (output_file, "sync_to_disk")]
 )
 async def test_a_hung_drive_is_reported_and_the_node_stops(two, monkeypatch, owner, name):
     a, b = two
@@ -132,10 +132,12 @@ async def test_a_file_system_that_cannot_flush_a_folder(two, monkeypatch):
 
 async def test_a_file_that_is_being_created_when_the_drive_is_abandoned_is_discarded(tmp_path, monkeypatch):
     drive, create, created = Drive(), output_file.TempFile, []
+    has_given_up = threading.Event()
 
     def abandoning(folder):
         created.append(create(folder))
         drive.abandon()
+        has_given_up.wait()
         return created[0]
 
     async def is_discarded():
@@ -144,4 +146,5 @@ async def test_a_file_that_is_being_created_when_the_drive_is_abandoned_is_disca
     monkeypatch.setattr(output_file, "TempFile", abandoning)
     with pytest.raises(TimeoutError):
         DriveOutput(tmp_path / "out", drive)
+    has_given_up.set()
     await eventually(is_discarded)
