@@ -5,10 +5,8 @@ import pytest
 from sim.apps import faults
 from sim.apps.checkers import CHECKERS
 from sim.apps.notes import KEPT
-from sim.apps.plan import plan_of
 from sim.apps.profiles import Profile, Rule
-from sim.apps.run import run
-from sim.apps.scenarios import EVERYDAY_SEEDS, SCHEMA, act, play
+from sim.apps.scenarios import SCHEMA, act, play
 from sim.apps.schema import Schema, Table
 from sim.faults import events_not_counted
 
@@ -117,8 +115,3 @@ def test_one_checker_alone_catches_its_fault(checker):
     with CAUGHT_BY[checker]():
         failed = play(script, *features, schema=WITH_RULE if checker == "profile_holds" else SCHEMA).failed
     assert failed == {checker}
-
-
-def test_the_fixed_everyday_seeds_catch_a_lost_null():
-    with faults.losing_nulls_unlisted():
-        assert any("nothing_lost" in run(plan_of(seed)).failed for seed in EVERYDAY_SEEDS)

@@ -9,7 +9,8 @@ from meshnode import Node
 from sim.apps import faults
 from sim.identity import actions, rates
 from sim.identity.histories import apart, paired
-from sim.identity.run import play
+from sim.identity.plan import plan_of
+from sim.identity.run import play, run
 from sim.identity.schema import Schema
 
 pytestmark = pytest.mark.slow
@@ -100,6 +101,13 @@ def test_a_history_passes_without_a_fault(history):
 def test_a_check_catches_a_planted_fault(fault, history, check):
     with fault():
         assert check in play(history, schema=SCHEMA).failed
+
+
+def test_a_random_run_catches_a_lost_null():
+    plan = plan_of(5, ("database",), range(50))
+    assert run(plan).findings == []
+    with faults.losing_nulls_unlisted():
+        assert run(plan).failed == {"nothing_is_lost"}
 
 
 def test_a_needless_conflict_is_counted_and_fails_only_devices_that_take_turns():
