@@ -6,7 +6,6 @@ temporary data (sorts, savepoints) stays in memory.
 Errors are classified by result code (sqlite.org/rescode.html), or by message if the DB-API module has no codes.
 """
 
-import sqlite3
 import weakref
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -29,6 +28,7 @@ MEMORY_COPY_BYTES: Final = 256 * MIB
 _SIZE_PRAGMAS: Final = ("page_count", "freelist_count", "page_size")
 _OLDEST_SQLITE: Final = (3, 37)  # for STRICT tables and `PRAGMA table_list`
 _DEFERRED_CHECKPOINT_PAGES: Final = 16_000
+_DBCONFIG_DEFENSIVE: Final = 1010
 _COPY_PAGES: Final = 1024  # pages copied between progress reports
 
 _Inode = tuple[int, int]
@@ -153,8 +153,8 @@ def allow_schema_edits(connection: Any) -> None:
 
     The system library of macOS starts in that mode. SQLCipher's never does.
     """
-    if isinstance(connection, sqlite3.Connection):
-        connection.setconfig(sqlite3.SQLITE_DBCONFIG_DEFENSIVE, False)
+    if hasattr(connection, "setconfig"):
+        connection.setconfig(_DBCONFIG_DEFENSIVE, False)
 
 
 def flush_fully(connection: Any) -> Any:
