@@ -549,7 +549,8 @@ class Operations:
     async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
         """Erase a row from this device's files, and discard later events for it. Other devices keep the row.
 
-        Its words also leave an application's full-text indexes. The report names what may still hold the row.
+        It also leaves an application's full-text indexes, and the copies that the node keeps aside. The report names
+        what may still hold the row.
 
         In a table with an origin key, a `key` without `meshnode_origin` means the versions of all origins, including
         later ones. With `undo`, accept the row again and request it from peers.
@@ -704,6 +705,13 @@ class Operations:
     @operation("files", raises=(NotFoundError, BusyError), waits=True)
     async def release_file(self, file: str | Path | None = None) -> ReleasedView:
         """Stop syncing an adopted file (default: the only one), and restore its original schema."""
+
+    @operation("files", raises=(NotFoundError, BusyError), waits=True)
+    async def forget_versions(self, file: str | Path) -> ForgetReport:
+        """Erase the older versions of a whole file, and its copies in `before-adopt`, from this device.
+
+        The current version stays, as do the sides of an open conflict. Other devices keep their own history.
+        """
 
     @operation("files", reads=True)
     async def adopted_files(self) -> list[AdoptedFileView]:

@@ -70,7 +70,7 @@ COMMANDS: Final = (
     CommandSpec("backup", "backup", "write a verified backup of this device"),
     CommandSpec("restore", "backup", "restore this device from a backup"),
     CommandSpec("clock", "check", "show the clock, or repair future-dated changes"),
-    CommandSpec("forget", "retention", "erase a row from this device only"),
+    CommandSpec("forget", "retention", "erase a row, or a file's older versions, from this device"),
     CommandSpec("evict", "retention", "drop a table's history before a date"),
     CommandSpec("rehydrate", "retention", "request evicted history from other devices"),
     CommandSpec("compact", "retention", "drop superseded changes and shrink the database"),

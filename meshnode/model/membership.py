@@ -212,6 +212,17 @@ class Membership(msgspec.Struct, frozen=True):
         """Return every vouched-for site, ordered by site id."""
         return [self.by_site[site] for site in sorted(self.by_site)]
 
+    def last_admission(self) -> Hlc:
+        """Return when the newest active member was admitted."""
+        return max((each.admitted_at for each in self.by_site.values() if each.cutoff is None), default=ZERO)
+
+    def last_reader_admission(self) -> Hlc:
+        """Return the latest admission of a site that is or was a reader, or ZERO.
+
+        Values that were deleted by then may be missing on any device (protocol §8.14).
+        """
+        return max((each.admitted_at for each in self.by_site.values() if READER in each.roles), default=ZERO)
+
 
 class _VouchEntry(NamedTuple):
     issued: Hlc

@@ -215,6 +215,7 @@ class BlockingNode(BlockingTables[Node]):
     follow_query = blocking_stream(Node.follow_query)
     follow_status = blocking_stream(Node.follow_status)
     forget = blocking(Node.forget)
+    forget_versions = blocking(Node.forget_versions)
     frontier = blocking(Node.frontier)
     get = blocking(Node.get)
     history = blocking(Node.history)

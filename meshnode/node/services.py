@@ -89,7 +89,7 @@ class Services:
 
     async def start_adoption(self) -> None:
         """Start the services of the files that are adopted."""
-        if await self._runtime.storage.read(whole_files.read_all):
+        if await self._runtime.storage.read(whole_files.version_tables):
             _ = self.whole_files  # building it connects it to the runtime
         if await self._runtime.storage.read(adopted_files.read_all):
             await self.adoption.start()
@@ -186,8 +186,9 @@ class Services:
     def retention(self) -> RetentionService:
         from meshnode.app_files.sqlite import remnants
         from meshnode.mesh.retention.service import RetentionService
+        from meshnode.recovery.backup.kept_copies import erase_elsewhere
 
-        return RetentionService(self._runtime, self.mesh, remnants.erase)
+        return RetentionService(self._runtime, self.mesh, remnants.erase, partial(erase_elsewhere, self._runtime))
 
     @cached_property
     def replication(self) -> ReplicationService:

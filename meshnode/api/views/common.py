@@ -553,13 +553,13 @@ class HistoryRequest(View, frozen=True, kw_only=True):
 
 
 class ForgetReport(View, frozen=True, kw_only=True):
-    """The result of forgetting a row on this device or, with `undone`, of accepting it again."""
+    """The result of forgetting a row or a whole file's older versions, or with `undone` of accepting a row again."""
 
     table: str
-    events: int = 0  # events erased
+    events: int = 0  # events erased, or versions of a whole file
     undone: bool = False
     asked: int = 0  # peers asked to resend the erased events
-    copies: list[str] = []  # files in `before-adopt` that have a row with this key, or cannot be searched
+    copies: list[str] = []  # the copies that the node keeps aside and could not erase it from
     remnants: dict[str, list[str]] = {}  # by database: the indexes and other tables that may still hold its values
 
 

@@ -6,25 +6,26 @@ the application has left out, and FTS5's 'secure-delete' raises the format beyon
 """
 
 import sqlite3
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from types import ModuleType
 from typing import Final, NamedTuple
 
-from meshnode.app_files.sqlite import sql_text
+from meshnode.app_files.sqlite import app_file, missing_code, sql_text
+from meshnode.mesh.retention import space_queries
 from meshnode.model import sql_tokens
 from meshnode.model.collations import fold_case
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import search_index
 from meshnode.store.tables.definition import quote
 
 _FULL_TEXT: Final = ("fts3", "fts4", "fts5")
 _WITHOUT_DATA: Final = ("fts5vocab", "fts4aux", "fts3tokenize", "dbstat")
-_SPARE_ROWID: Final = -(2**61) - 1
+SPARE_ROWID: Final = -(2**61) - 1
 _STRUCTURE_ID: Final = 10  # of the record that lists an FTS5 index's segments
 _STRUCTURE_V2: Final = b"\xff\x00\x00\x01"
 
 
-class _Virtual(NamedTuple):
+class VirtualTable(NamedTuple):
     name: str
     module: str
     options: Mapping[str, str]
@@ -34,22 +35,50 @@ class _Virtual(NamedTuple):
         """Whether it indexes the rows of another table."""
         return self.module != "fts3" and bool(self.options.get("content"))
 
+    def columns(self, tx: Tx) -> list[str]:
+        return [name for (name,) in tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (self.name,))]
+
+    def insert(self, tx: Tx, rowid: int, values: Sequence[object]) -> None:
+        self._write(tx, {"rowid": rowid}, values)
+
+    def delete(self, tx: Tx, rowid: int, values: Sequence[object]) -> None:
+        """Remove a document from an FTS5 index. One that does not store the values has to be given them."""
+        if "content" in self.options and self.options.get("contentless_delete") != "1":
+            self._write(tx, {self.name: "delete", "rowid": rowid}, values)
+        else:
+            tx.execute(f"DELETE FROM main.{quote(self.name)} WHERE rowid = ?", (rowid,))  # noqa: S608
+
+    def _write(self, tx: Tx, hidden: Mapping[str, object], values: Sequence[object]) -> None:
+        names = [*hidden, *self.columns(tx)]
+        listed, marks = ", ".join(map(quote, names)), ", ".join("?" * len(names))
+        sql = f"INSERT INTO main.{quote(self.name)} ({listed}) VALUES ({marks})"  # noqa: S608
+        tx.execute(sql, (*hidden.values(), *values))
+
     def command(self, tx: Tx, command: str, rank: int | None = None) -> None:
         name, (column, value) = quote(self.name), ("", "") if rank is None else (", rank", f", {rank}")
         tx.execute(f"INSERT INTO main.{name} ({name}{column}) VALUES ('{command}'{value})")  # noqa: S608
 
 
+def erase_and_vacuum(db: sqlite3.Connection, tables: Collection[str]) -> dict[str, list[str]]:
+    """Call `erase` for an application's file, and rewrite that without its free pages."""
+    tx = Tx(db, no_fault)
+    with app_file.transaction(db, write=True):
+        suspects = erase(tx, sqlite3, tables)
+        space_queries.pin_rowids(tx)
+    try:
+        db.execute("VACUUM")
+    except sqlite3.OperationalError as error:
+        if not missing_code.is_cause_of(error):  # otherwise only the row itself can be erased
+            raise
+    finally:
+        while space_queries.unpin_one(tx):
+            pass
+    return suspects
+
+
 def erase(tx: Tx, sqlite: ModuleType, tables: Collection[str] = ()) -> dict[str, list[str]]:
     """Clean every full-text index. For each of `tables`, return the others that may still hold its deleted rows."""
-    catalog = tx.execute("SELECT name, rootpage, sql FROM main.sqlite_master WHERE type = 'table'").fetchall()
-    catalog = [each for each in catalog if isinstance(each[0], str) and isinstance(each[2], str)]
-    own, _ = search_index.derived_tables(name for name, _, _ in catalog)
-    names = {fold_case(name): name for name, _, _ in catalog if name not in own and not name.startswith("meshnode_")}
-    virtual = {
-        fold_case(name): _Virtual(name, *sql_text.virtual_module(sql))
-        for name, page, sql in catalog
-        if not page and fold_case(name) in names
-    }
+    names, virtual = _tables(tx)
     cleaned = {name: each for name, each in virtual.items() if each.module in _FULL_TEXT and _clean(tx, sqlite, each)}
     failed = {name for name, each in virtual.items() if each.module in _FULL_TEXT and name not in cleaned}
     # No trigger shows what the application puts into these.
@@ -65,6 +94,29 @@ def erase(tx: Tx, sqlite: ModuleType, tables: Collection[str] = ()) -> dict[str,
         suspects -= {name for name, each in cleaned.items() if each.is_external or deletes_from.get(name) == {True}}
         found[table] = sorted(names[name] for name in suspects & names.keys() - {fold_case(table)})
     return found
+
+
+def unmaintained_indexes(tx: Tx, table: str) -> list[VirtualTable]:
+    """Return the full-text indexes that may have a table's rows, and from which no trigger deletes."""
+    _, virtual = _tables(tx)
+    steps = (step for each in sql_text.triggers(tx) for step in each.steps)
+    maintained = {written for written, sql in steps if _removes(sql)}
+    indexes = (each for name, each in virtual.items() if each.module in _FULL_TEXT and name not in maintained)
+    return [each for each in indexes if not each.is_external or each.options["content"] == fold_case(table)]
+
+
+def _tables(tx: Tx) -> tuple[dict[str, str], dict[str, VirtualTable]]:
+    """Return the names of the application's tables, and its virtual tables, both by folded name."""
+    catalog = tx.execute("SELECT name, rootpage, sql FROM main.sqlite_master WHERE type = 'table'").fetchall()
+    catalog = [each for each in catalog if isinstance(each[0], str) and isinstance(each[2], str)]
+    own, _ = search_index.derived_tables(name for name, _, _ in catalog)
+    names = {fold_case(name): name for name, _, _ in catalog if name not in own and not name.startswith("meshnode_")}
+    virtual = {
+        fold_case(name): VirtualTable(name, *sql_text.virtual_module(sql))
+        for name, page, sql in catalog
+        if not page and fold_case(name) in names
+    }
+    return names, virtual
 
 
 def written_by_triggers(db: Tx | sqlite3.Connection, table: str) -> set[str]:
@@ -89,10 +141,13 @@ def _reached(db: Tx | sqlite3.Connection, table: str, event: str | None = None) 
     for source in sources:  # the list grows
         for written, step in (step for each in triggers if each.table == source for step in each.steps):
             if written is not None:
-                removes = sql_text.verb(step) == "DELETE" or sql_text.strings_in(step)[:1] == ["delete"]
-                reached.setdefault(written, set()).add(removes)
+                reached.setdefault(written, set()).add(_removes(step))
                 sources += [] if written in sources else [written]
     return reached
+
+
+def _removes(step: str) -> bool:
+    return sql_text.verb(step) == "DELETE" or sql_text.strings_in(step)[:1] == ["delete"]
 
 
 def _can_delete(tx: Tx, sqlite: ModuleType, table: str) -> bool:
@@ -104,7 +159,7 @@ def _can_delete(tx: Tx, sqlite: ModuleType, table: str) -> bool:
     return True
 
 
-def _clean(tx: Tx, sqlite: ModuleType, index: _Virtual) -> bool:
+def _clean(tx: Tx, sqlite: ModuleType, index: VirtualTable) -> bool:
     """Merge an index. Return False if that fails, as without its tokenizer, or if it differs from external content."""
     try:
         with tx.savepoint():
@@ -121,16 +176,11 @@ def _clean(tx: Tx, sqlite: ModuleType, index: _Virtual) -> bool:
     return True
 
 
-def _merge_again(tx: Tx, index: _Virtual) -> None:
+def _merge_again(tx: Tx, index: VirtualTable) -> None:
     """Make FTS5 drop its marked words, which 'optimize' keeps if there is one segment, or an empty level above all."""
-    name = quote(index.name)
-    columns = [quote(each) for (each,) in tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (index.name,))]
-    names, values = ", ".join(("rowid", *columns)), ", ".join((str(_SPARE_ROWID), *["'spare 000'"] * len(columns)))
-    tx.execute(f"INSERT INTO main.{name} ({names}) VALUES ({values})")  # noqa: S608
-    if "content" in index.options and index.options.get("contentless_delete") != "1":
-        tx.execute(f"INSERT INTO main.{name} ({name}, {names}) VALUES ('delete', {values})")  # noqa: S608
-    else:
-        tx.execute(f"DELETE FROM main.{name} WHERE rowid = {_SPARE_ROWID}")  # noqa: S608
+    values = ["spare 000"] * len(index.columns(tx))
+    index.insert(tx, SPARE_ROWID, values)
+    index.delete(tx, SPARE_ROWID, values)
     # A savepoint makes FTS5 write those changes as new segments, and a rollback makes it read their list again.
     tx.execute("SAVEPOINT meshnode_segments")
     tx.execute("ROLLBACK TO meshnode_segments")

@@ -7,6 +7,9 @@ A *version* is one consistent state of a file. It is a row of the file's *versio
 attachment: a *snapshot* of all pages, or a *delta* with the pages that differ from another version. A snapshot and the
 deltas on top of it form a *chain*. Rows are only added and deleted, so no cell ever has a winner (protocol §29).
 
+An old snapshot may hold what the application has erased since, so no device gets content from before its admission. A
+*copy* is a row that stores a version's content again, as a snapshot. `new_members` adds one for each side.
+
 A version *supersedes* its ancestors, and the versions that a user has *overruled* in its favor. One that no other
 supersedes is a *head*. Heads with equal content are one *side*, and two sides are a conflict.
 

@@ -15,7 +15,6 @@ from meshnode.app_files.whole_files.history import CHANGED_SINCE, FileRevert
 from meshnode.app_files.whole_files.versions import Side, Version, common_ancestor
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.conflict import Status
 from meshnode.model.site import site_text
 from meshnode.runtime.runtime import Runtime
@@ -123,9 +122,7 @@ async def _revert(runtime: Runtime, plan: FileRevert) -> FileRevert:
         return plan
     graph = (await storage.read(partial(version_table.read, schema=plan.schema))).graph
     if not graph.stored(target.version):  # only this device may still have it
-        with scratch_folder(runtime.home.path) as folder:
-            write = partial(version_table.write_copy, stored=target, folder=folder)
-            copies = [await storage.read_isolated(partial(write, file_no=at)) for at in range(len(target.sizes))]
+        async with writing.written_out(storage, runtime.home.path, target) as copies:
             uploaded = await writing.store(storage, graph, current, copies, target.content, pages.no_progress)
 
     def add(context: Context, tx: Tx) -> FileRevert:

@@ -4,8 +4,8 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -25,6 +25,7 @@ from meshnode.app_files.whole_files import (
     writing,
 )
 from meshnode.app_files.whole_files.handles import ChangedError, is_open
+from meshnode.app_files.whole_files.pages import Progress
 from meshnode.app_files.whole_files.snapshots import Copy
 from meshnode.app_files.whole_files.state import Defect, FileState, Stamp, Step
 from meshnode.app_files.whole_files.unit import Unit
@@ -132,6 +133,16 @@ class Follower:
         except Exception as error:
             log_failure(_WORK, error, database=str(self.path))
             self._runtime.storage.changed.notify()  # so that the background task tries again
+
+    @asynccontextmanager
+    async def storing(self) -> AsyncIterator[Progress]:
+        """Run a round, then hold off the next while the caller stores content. Yield the function for its progress."""
+        await self.sync()
+        async with self.lock:
+            try:
+                yield self.unit.progress("storing")
+            finally:
+                self.unit.phase = ""
 
     async def _run_round(self, *, only_if_closed: bool) -> None:
         """Run a round, and store its error for `status`. Only an unexpected one is also raised."""
@@ -243,7 +254,7 @@ class Follower:
             is_revoked = False  # this device wrote it after its retirement
         await unit.save(FileState(gives_way=True) if is_revoked else state.recognized(unit.state, graph))
         in_use = unit.state.base, unit.state.installation.version if unit.state.installation else None
-        if graph.heads and (inputs := (graph.versions, graph.blobs, in_use)) != self._pinned_for:
+        if graph.heads and (inputs := (graph.rows, graph.blobs, in_use)) != self._pinned_for:
             await runtime.storage.transact(lambda at, tx: retention.pin(tx, schema, in_use, at.membership, wall_ms()))
             await collect_blobs(runtime.storage, 0)
             self._pinned_for = inputs

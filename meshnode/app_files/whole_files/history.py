@@ -16,6 +16,7 @@ from meshnode.app_files.whole_files.conflicts import NOT_ARRIVED
 from meshnode.app_files.whole_files.version_table import VersionTable, device_names
 from meshnode.app_files.whole_files.versions import Stored, Version, line_of
 from meshnode.codec import cbor
+from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.home.directory import Home
 from meshnode.home.output_file import OutputFile, check_output_path
@@ -23,6 +24,7 @@ from meshnode.model.formatting import first_names, pluralize, quoted
 from meshnode.model.membership import Membership
 from meshnode.model.site import site_text
 from meshnode.store.log import event_log
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.tables import whole_files
@@ -147,9 +149,14 @@ def with_reverts(report: RevertReport, reverts: Sequence[FileRevert]) -> RevertR
 
 
 def _known(tx: Tx, table: VersionTable) -> list[Version]:
-    """Return the versions whose content exists here or on another device. Some may come twice."""
-    pinned = (each.version for each in retention.kept(tx, table).values())
-    return [*pinned, *filter(table.graph.chain_of, table.graph.versions)]
+    """Return the versions whose content is here, or may come from another device. Some may come twice."""
+    known = [each.version for each in retention.kept(tx, table).values()]
+    own = stored_membership(tx).by_site.get(meta.read_bytes(tx, meta.SITE))
+    for version in table.graph.versions:
+        chain = table.graph.chain_of(version)
+        if chain and (own is None or chain[0].hlc > own.admitted_at):
+            known.append(version)
+    return known
 
 
 def _plan(tx: Tx, table: VersionTable, target: Version | None, previewed: int | None) -> FileRevert:

@@ -45,7 +45,7 @@ def unneeded(graph: Graph, budget_bytes: int) -> list[Version]:
     wanted = [Stored.of(each, chains[each.id]) for each in graph.versions if each.id in chains]
     kept = _fitting([each for each in wanted if each.version in graph.heads], wanted, budget_bytes // 2)
     needed = {row.id for each in kept for row in (each.version, *chains[each.version.id])}
-    return [each for each in graph.versions if each.id not in needed]
+    return [each for each in graph.rows if each.id not in needed]
 
 
 def kept(tx: Tx, table: version_table.VersionTable) -> dict[str, Stored]:

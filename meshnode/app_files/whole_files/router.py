@@ -9,13 +9,13 @@ from msgspec.structs import replace
 
 from meshnode.api.states import SYNCING
 from meshnode.api.views.adoption import AdoptedView, ReleasedView
-from meshnode.api.views.common import AdoptedFileView, Status
+from meshnode.api.views.common import AdoptedFileView, ForgetReport, Status
 from meshnode.app_files.adoption.profiles.applications import recognize
 from meshnode.app_files.adoption.service import AdoptionService
 from meshnode.app_files.whole_files import usual_options, version_table
 from meshnode.app_files.whole_files.service import RELEASE_FIRST, WholeFileService
 from meshnode.app_files.whole_files.usual_options import UsualOptions
-from meshnode.errors import RegistrationError, UsageError
+from meshnode.errors import NotFoundError, RegistrationError, UsageError
 from meshnode.model.fingerprint import Match
 from meshnode.model.formatting import quoted
 from meshnode.model.problems import Problem
@@ -157,6 +157,15 @@ class FileRouter:
             released = await (self._by_rows.release_file(file) if found is None else self._whole.release(found))
         await self._runtime.publish_states()  # a node that starts without files does not
         return released
+
+    async def forget_versions(self, file: str | Path) -> ForgetReport:
+        self._runtime.check_open()
+        path = path_of(file, "file").absolute()
+        async with self._changing:
+            found = await self._whole.find(path)
+            if found is None:
+                raise NotFoundError(f"{path} does not sync whole here: to forget a row, give its table and its key")
+            return await self._whole.forget(found)
 
     async def adopted_files(self) -> list[AdoptedFileView]:
         """Return the files as the status has them, with the progress of any that is being adopted or copied."""

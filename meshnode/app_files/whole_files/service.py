@@ -15,18 +15,29 @@ from msgspec.structs import replace
 
 from meshnode.api import states
 from meshnode.api.views.adoption import AdoptedView, ReleasedView
-from meshnode.api.views.common import AdoptedFileView
+from meshnode.api.views.common import AdoptedFileView, ForgetReport
 from meshnode.app_files.sqlite.nearby_files import sync_tool_warnings
-from meshnode.app_files.whole_files import handles, pages, snapshots, state, status, version_table, writing
-from meshnode.app_files.whole_files.follower import Follower
+from meshnode.app_files.whole_files import (
+    handles,
+    new_members,
+    older_versions,
+    pages,
+    snapshots,
+    state,
+    status,
+    version_table,
+    writing,
+)
+from meshnode.app_files.whole_files.follower import POLL_S, Follower
 from meshnode.app_files.whole_files.snapshots import Copy
 from meshnode.app_files.whole_files.state import Defect, FileState, Reading
+from meshnode.app_files.whole_files.version_table import VersionTable
 from meshnode.app_files.whole_files.versions import MAX_FILES, PAGE_SIZES, PLAIN_BYTES, Graph
 from meshnode.engine.apply.local_writes import may_write
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema import registry
 from meshnode.engine.schema.registry import TableSpec
-from meshnode.errors import BusyError, MeshError, NotFoundError, RegistrationError, StoreError, UsageError
+from meshnode.errors import BusyError, MeshError, NotFoundError, RegistrationError, StoreError, UsageError, reason_of
 from meshnode.home.database_file import adopted_paths, is_encrypted
 from meshnode.home.directory import state_files
 from meshnode.home.output_file import database_files
@@ -52,6 +63,8 @@ _FREE_AGAIN_S: Final = 600.0  # content stays for as long as a member is downloa
 _LEAST_WAIT_S: Final = 1.0  # what a round gets even from a caller without time to wait
 _NEARBY_FILES: Final = 2000  # of a folder, among which other databases are looked for
 RELEASE_FIRST: Final = Remedy("release", after="first")
+_COPYING: Final = "its current version is being stored for a new device"
+_COPYING_WORK: Final = "storing versions for a new device"
 _GIVING_WAY: Final = ("replace", "copy")
 
 
@@ -70,6 +83,7 @@ class WholeFileService:
         self._followers: dict[WholeFile, Follower] = {}
         self._tasks: dict[WholeFile, asyncio.Task[None]] | None = None  # None while nothing runs in the background
         self._rounds: dict[WholeFile, asyncio.Task[None]] = {}  # those that callers have asked for
+        self._copying: asyncio.Task[None] | None = None  # stores the current versions again for a new member
         self._renamed = asyncio.Event()  # set by a follower whose file has taken another name
         runtime.sync_whole_files = self.sync
 
@@ -177,10 +191,9 @@ class WholeFileService:
         for file, follower in self._followers.items():
             if file not in self._rounds or self._rounds[file].done():  # one that outlasts a caller serves the next
                 self._rounds[file] = asyncio.create_task(follower.sync(), name="meshnode-whole-round")
-        if self._rounds:
-            await asyncio.wait(
-                self._rounds.values(), timeout=None if seconds == math.inf else max(seconds, _LEAST_WAIT_S)
-            )
+        copying = self._start_copying()
+        timeout = None if seconds == math.inf else max(seconds, _LEAST_WAIT_S)
+        await asyncio.wait([*self._rounds.values(), copying], timeout=timeout)
         if not self._runtime.running:
             try:
                 await self._free({})
@@ -189,12 +202,15 @@ class WholeFileService:
         reasons = {
             str(each.path): "its new version is being sent" for each in published if each.published > published[each]
         }
+        if self._runtime.running:
+            reasons |= {each.text: _COPYING for each in await self._due_for_copies()}
         return reasons | {view.database: view.problem for view in await self.views() if view.problem}
 
     async def follow(self) -> None:
         """Keep the files current, and free the content of deleted versions, until cancelled."""
         self._tasks = tasks = dict[WholeFile, asyncio.Task[None]]()
         freeing = self._runtime.supervisor.start("freeing old versions", self._keep_freeing)
+        watching = self._runtime.supervisor.start(_COPYING_WORK, self._keep_copying)
         try:
             while True:
                 self._renamed.clear()
@@ -203,7 +219,45 @@ class WholeFileService:
                 await self._renamed.wait()
         finally:
             self._tasks = None
-            await cancel_and_wait(freeing, *tasks.values(), *self._rounds.values())
+            await cancel_and_wait(freeing, watching, *tasks.values(), *self._rounds.values())
+            await cancel_and_wait(*filter(None, [self._copying]))
+
+    async def forget(self, file: WholeFile) -> ForgetReport:
+        """Drop all versions of a file but the current one, and the sides of a conflict."""
+        async with (await self._follower(file)).storing() as progress:
+            return await older_versions.forget(self._runtime, file, progress)
+
+    async def _keep_copying(self) -> None:
+        while True:
+            changed = self._runtime.storage.changed.listen()
+            await asyncio.shield(self._start_copying())
+            report_success()
+            await changed.wait()
+            await asyncio.sleep(POLL_S)
+
+    def _start_copying(self) -> asyncio.Task[None]:
+        """Return the task that adds the copies for new members. One that outlasts a caller serves the next."""
+        if self._copying is None or self._copying.done():
+            self._copying = asyncio.create_task(self._copy_for_new_members(), name="meshnode-whole-copies")
+        return self._copying
+
+    async def _copy_for_new_members(self) -> None:
+        try:
+            for table in await self._due_for_copies():
+                # A round comes first, because the application may have erased something since the last version.
+                follower = next((each for each in self._followers.values() if each.file.schema == table.schema), None)
+                async with follower.storing() if follower else nullcontext(pages.no_progress) as progress:
+                    await new_members.add_copies(self._runtime, table.schema, progress)
+        except (MeshError, OSError) as error:
+            log_deferred(_COPYING_WORK, reason_of(error))
+
+    async def _due_for_copies(self) -> list[VersionTable]:
+        storage = self._runtime.storage
+        tables = await storage.read(version_table.read_all)
+        due = [each for each in tables if new_members.due(storage.engine.context, each.graph)]
+        # A device that is behind would hand out a version that was replaced before the invitation.
+        is_current = bool(due) and (new_members.is_inviter(storage.engine.context) or await self._caught_up())
+        return due if is_current else []
 
     async def _keep_freeing(self) -> None:
         freed, clock = dict[str, int](), asyncio.get_running_loop().time

@@ -113,6 +113,7 @@ class Record(Struct, frozen=True, kw_only=True):
     ancestors: Vector = {}
     overruled: Vector = {}
     builds_on: Id | None = None  # the previous row of its chain; None for a snapshot
+    is_copy: bool = False  # the row is no version, and only stores the content of the one that it describes
 
     def __post_init__(self) -> None:
         if any(number >= self.number for number in (*self.ancestors.values(), *self.overruled.values())):
@@ -193,11 +194,15 @@ class Stored(Struct, frozen=True):
 
 
 class Graph:
-    """The versions that a device knows. `stored` has the blobs that it has, and `lost` those that no member has."""
+    """The versions that a device knows. `stored` has the blobs that it has, and `lost` those that no member has.
+
+    `rows` also has the copies, which can begin a chain but are never a head.
+    """
 
     def __init__(self, versions: Iterable[Version], stored: Collection[Blob] = (), lost: Collection[Blob] = ()) -> None:
-        self.versions = sorted(versions, key=attrgetter("order"), reverse=True)
-        self._by_id = {each.id: each for each in self.versions}
+        self.rows = sorted(versions, key=attrgetter("order"), reverse=True)
+        self.versions = [each for each in self.rows if not each.record.is_copy]
+        self._by_id = {each.id: each for each in self.rows}
         self.blobs = stored
         self._lost = lost
 
@@ -248,9 +253,14 @@ class Graph:
         return [base, *(each for each in others if each.digest == base.digest or self._continues(base, each))]
 
     def chain_of(self, version: Version, *, stored: bool = False) -> Chain | None:
-        """Return a chain that gives a version's content, preferably its own. With `stored`, all of it must be here."""
+        """Return a chain that gives a version's content. With `stored`, all of it must be here.
+
+        The one with the latest snapshot is preferred, because the most members may get it, and then the version's own.
+        """
         own = [self._by_id[version.id]] if version.id in self._by_id else []
-        for chain in filter(None, map(self._chain, (*own, *self.with_digest(version.digest)))):
+        alike = [each for each in self.rows if each.digest == version.digest]
+        chains = filter(None, map(self._chain, (*own, *alike)))
+        for chain in sorted(chains, key=lambda each: each[0].hlc, reverse=True):
             blobs = [each.blob for each in chain if each.blob is not None]
             if all(blob in self.blobs if stored else blob not in self._lost for blob in blobs):
                 return chain

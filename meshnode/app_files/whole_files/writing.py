@@ -1,7 +1,8 @@
 """Write to a version table: sign its rows, store a version's content, and free that of deleted versions."""
 
-from collections.abc import Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Sequence
+from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -15,6 +16,7 @@ from meshnode.engine.apply.local_writes import write_changes
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import BusyError, CodecError, DamagedError
+from meshnode.home.temp_folders import scratch_folder
 from meshnode.mesh.blobs.upload import Upload
 from meshnode.mesh.retention import eviction, maintenance
 from meshnode.model.blobs import Attachment, Blob
@@ -44,12 +46,17 @@ def add_version(context: Context, tx: Tx, schema: str, record: Record, blob: Blo
     }
     write_changes(context, tx, [LocalChange(schema, TABLE, {"id": row_id}, cells)])
     table = version_table.read(tx, schema)
-    version = next((each for each in table.graph.versions if each.id == row_id), None)
+    version = next((each for each in table.graph.rows if each.id == row_id), None)
     if version is None:
         raise BusyError(table.problem)
     unneeded = retention.unneeded(table.graph, retention.budget(tx, table.graph.versions))
     delete_rows(context, tx, schema, [each.id for each in unneeded])
     return version
+
+
+def add_copy(context: Context, tx: Tx, schema: str, version: Version, snapshot: Blob) -> Version:
+    """Add a row that has a version's content as a snapshot, and so builds on no older version."""
+    return add_version(context, tx, schema, replace(version.record, builds_on=None, is_copy=True), snapshot)
 
 
 def repeat_version(
@@ -94,14 +101,33 @@ async def store(
     builds_on, delta = None, copies[0].with_name("delta")
     if base is not None and (chain := graph.chain_of(base, stored=True)):
         builds_on = await storage.read_isolated(lambda tx: _write_delta(tx, chain, copies, content, delta))
-    paths = [delta] if builds_on else copies
+    return builds_on, await _upload(storage, [delta] if builds_on else copies, progress)
+
+
+async def store_snapshot(storage: Storage, home: Path, stored: Stored, progress: Progress) -> Blob:
+    """Return a blob with all pages of a stored version, and no others."""
+    if len(stored.blobs) == 1:
+        return stored.blobs[0]
+    async with written_out(storage, home, stored) as copies:
+        return await _upload(storage, copies, progress)
+
+
+@asynccontextmanager
+async def written_out(storage: Storage, home: Path, stored: Stored) -> AsyncIterator[list[Path]]:
+    """Write a version's files to a scratch folder, and yield their paths."""
+    with scratch_folder(home) as folder:
+        write = partial(version_table.write_copy, stored=stored, folder=folder)
+        yield [await storage.read_isolated(partial(write, file_no=at)) for at in range(len(stored.sizes))]
+
+
+async def _upload(storage: Storage, paths: Sequence[Path], progress: Progress) -> Blob:
     size, job = sum(map(file_size, paths)), Upload(storage)
     chunks = (chunk for path in paths for chunk in inspection.chunks_of(path))
     async with aclosing(job.run(chunks, size)) as steps:
         async for done in steps:
             progress(done, size)
     assert job.blob is not None
-    return builds_on, job.blob
+    return job.blob
 
 
 def _write_delta(tx: Tx, chain: Chain, copies: Sequence[Path], content: Content, delta: Path) -> str | None:

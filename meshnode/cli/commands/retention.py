@@ -1,15 +1,17 @@
 """Removing history or rows from this device, and getting them back."""
 
 import argparse
+from pathlib import Path
 
 from msgspec.structs import asdict
 
 from meshnode.api.times import TIME_FORMS, parse_time
 from meshnode.api.views.common import RetentionReport
 from meshnode.cli import connect
-from meshnode.cli.arguments import KEY, TABLE, argument, flag, table_name
+from meshnode.cli.arguments import TABLE, argument, flag, table_name
 from meshnode.cli.columns import find_key
 from meshnode.cli.output import print_one, print_progress, print_warnings
+from meshnode.errors import UsageError
 from meshnode.model.formatting import quoted
 
 
@@ -60,24 +62,32 @@ def run_rehydrate(options: argparse.Namespace) -> None:
     print_one(connect.write(options, "rehydrate", lambda node: node.rehydrate(options.table)), options.output)
 
 
-@TABLE
-@KEY
+@argument("table", metavar="TABLE|FILE", help="the row's table, or a file that syncs whole")
+@argument("fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="*", help="all key columns of the row")
 @flag("--undo", "accept the row's changes again")
 async def run_forget(options: argparse.Namespace) -> None:
-    """Erase a row from this device's database files and discard later changes for it.
+    """Erase a row from this device and discard later changes for it, or erase the older versions of a whole file.
 
-    Other devices keep the row. --undo accepts its changes again and requests them from others. Backups, copies made by
-    `adopt`, repair, restore or an application, the sync folder and free disk space are not erased. An
-    application's full-text indexes are, and the report names the tables that may still hold the row.
+    Other devices keep the row. --undo accepts its changes again and requests them from others. The row also leaves
+    full-text indexes and the copies that `adopt` and `restore` have kept, and a damaged database that a repair has kept
+    is deleted. The report names what may still hold the row. Backups, the sync folder and free disk space are not
+    erased. In a table with an origin key, leave out `meshnode_origin` to forget the versions of all origins.
 
-    In a table with an origin key, leave out `meshnode_origin` to forget the versions of all origins.
+    A whole file keeps its current version and the sides of an open conflict. Its other versions and its copies in
+    `before-adopt` are erased, which cannot be undone. Other devices keep their own history.
     """
+    if options.undo and not options.fields:
+        raise UsageError("--undo needs the table and the key of a row")
     async with connect.open_for_writing(options, "forget") as operations:
-        table, key = await find_key(operations, options.table, options.fields, "forget", any_origin=True)
-        report = await operations.forget(table, key, undo=options.undo)
+        if options.fields:
+            name = table_name(options.table)
+            table, key = await find_key(operations, name, options.fields, "forget", any_origin=True)
+            report = await operations.forget(table, key, undo=options.undo)
+        else:
+            report = await operations.forget_versions(Path(options.table).absolute())
     print_one(report, options.output)
     for copy in report.copies:
-        print_progress(f"meshnode: the unencrypted copy {copy} may still hold the row: delete it to erase the row")
+        print_progress(f"meshnode: {copy} may still hold what was forgotten: delete it if you no longer need it")
     for database, tables in report.remnants.items():
         names = ", ".join(map(quoted, tables))
         print_progress(f"meshnode: {names} in {database} may still hold the row: erase it with the application")

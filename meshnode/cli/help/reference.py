@@ -180,6 +180,7 @@ _EXAMPLES: Final = (
     "clock --repair",
     "forget notes id=n1",
     "forget notes id=n1 --undo",
+    "forget diary.db",
     "evict notes --before 2026-01-01",
     "rehydrate notes",
     "compact notes",

@@ -14,14 +14,16 @@ from meshnode.engine.core.context import Context
 from meshnode.limits import HELD_BYTES_PER_SITE
 from meshnode.model import verdict as reasons
 from meshnode.model.event import Event, KeyValue
-from meshnode.model.hlc import beyond_skew
+from meshnode.model.hlc import ZERO, beyond_skew
 from meshnode.model.origin_keys import ORIGIN, may_sign, without_origin
 from meshnode.model.policy import NEVER
+from meshnode.model.record import READER
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import ValidationResult, Verdict
 from meshnode.store.log import event_log, held, watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables.earlier_deletes import EarlierDeletes
 
 APPLIED: Final = ValidationResult(Verdict.APPLIED)
 DUPLICATE: Final = ValidationResult(Verdict.DUPLICATE)
@@ -50,6 +52,9 @@ class EventValidator:
         self._author = author
         self._local = local  # the policy limits replication, not local writes
         self._membership = context.membership
+        own = context.membership.by_site.get(context.site)
+        self._reader_admitted_at = own.admitted_at if own is not None and own.role == READER else ZERO
+        self._earlier_deletes = EarlierDeletes(tx, self._reader_admitted_at)
         self._signers: dict[bytes, Signer] = {}
         self._targets: dict[tuple[str, str], Target] = {}
         self.now_ms = context.env.wall_ms()
@@ -109,6 +114,9 @@ class EventValidator:
             return FORGOTTEN
         if self.is_known(event, signer):
             return DUPLICATE
+        # A sender that has yet to get the delete cannot withhold the values from this reader (protocol §8.14).
+        if entry.no is not None and self._earlier_deletes.erases(entry.no, event):
+            return FORGOTTEN
         if event.hlc < entry.horizon:
             return BELOW_HORIZON
         if target.destination is None:
@@ -128,6 +136,7 @@ class EventValidator:
             and all(map(lt, clocks, clocks[1:], strict=False))
             and not beyond_skew(clocks[-1].physical, self.now_ms)
             and self._membership.is_settled(signer.site, clocks[0])
+            and clocks[0] > self._reader_admitted_at
             and table is not None
             and not (table.has_origin or target.entry.forgotten)
             and self.judge(events[0], signer, target) is APPLIED

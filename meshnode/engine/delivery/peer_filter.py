@@ -1,14 +1,23 @@
-"""Filter outgoing events by the peer's scope and this node's policy (protocol §8.7)."""
+"""Filter outgoing events by the peer's scope and admission, and by this node's policy (protocol §8.7, §8.14)."""
 
+from collections.abc import Callable
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from meshnode.engine.members.membership import stored_membership
+from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.membership import Member, Membership
 from meshnode.model.policy import DAY_MS, NEVER, Policy, TableClass
+from meshnode.model.record import READER
 from meshnode.model.scope import Scope
-from meshnode.store.delivery import policies
+from meshnode.store.blobs import references
+from meshnode.store.delivery import peers, policies
+from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx, fetch_cached
-from meshnode.store.sqlite.u64 import from_sql
+from meshnode.store.sqlite.u64 import from_sql, to_sql
+from meshnode.store.tables.earlier_deletes import EarlierDeletes
 from meshnode.wire.frames import NO_HISTORY, Hello
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
@@ -22,19 +31,32 @@ class PeerFilter(msgspec.Struct, frozen=True):
 
     scope: Scope = msgspec.field(default_factory=Scope)
     history: bool = True  # whether it wants the history in a catch-up
+    sites: tuple[bytes, ...] = ()  # the peer, or every device that can read a bundle
 
     @classmethod
     def of(cls, hello: Hello, scope: Scope) -> PeerFilter:
-        return cls(scope, NO_HISTORY not in hello.features)
+        return cls(scope, NO_HISTORY not in hello.features, (hello.site,))
+
+    @classmethod
+    def stored(cls, tx: Tx, peer: bytes) -> PeerFilter:
+        """Build the filter from the scope that a peer last stated."""
+        return cls(peers.scope_of(tx, peer), sites=(peer,))
 
 
 class TableFilter:
-    """A peer's filter combined with the policy, for one transaction. `text` identifies it in staged frames."""
+    """A peer's filter combined with the policy, for one transaction."""
 
-    __slots__ = ("_budget_ms", "_expires_ms", "_now_ms", "_offered", "_oldest", "_policy", "_tx", "text")
-
-    def __init__(self, tx: Tx, offered: PeerFilter, policy: Policy, generation: int, now_ms: int) -> None:
-        self.text = f"{generation}{list(offered.scope.patterns)!r}"
+    def __init__(
+        self,
+        tx: Tx,
+        offered: PeerFilter,
+        policy: Policy,
+        generation: int,
+        now_ms: int,
+        membership: Callable[[], Membership],
+    ) -> None:
+        self._generation = generation
+        self._membership = membership
         self._tx = tx
         self._offered = offered
         self._policy = policy
@@ -46,15 +68,53 @@ class TableFilter:
     @classmethod
     def now(cls, context: Context, tx: Tx, offered: PeerFilter) -> TableFilter:
         """Build the filter from the writer's cached policy."""
-        return cls(tx, offered, context.policy, context.policy_generation, context.env.wall_ms())
+        return cls(
+            tx, offered, context.policy, context.policy_generation, context.env.wall_ms(), lambda: context.membership
+        )
 
     @classmethod
     def read(cls, tx: Tx, offered: PeerFilter, now_ms: int) -> TableFilter:
         """Build the filter from the stored policy."""
-        return cls(tx, offered, policies.read(tx), policies.generation(tx), now_ms)
+        return cls(tx, offered, policies.read(tx), policies.generation(tx), now_ms, partial(stored_membership, tx))
+
+    @cached_property
+    def text(self) -> str:
+        """Identifies the filter in staged frames and cached batches."""
+        text = f"{self._generation}{list(self._offered.scope.patterns)!r}"
+        return text if self._reader_admitted_at == ZERO else f"{text}{list(self._reader_admitted_at)}"
+
+    @cached_property
+    def earlier_deletes(self) -> EarlierDeletes:
+        """The deletes whose values the peer does not get. There are none unless it is a reader."""
+        return EarlierDeletes(self._tx, self._reader_admitted_at)
+
+    def allows_event(self, table_no: int, physical: int | bytes, position: int) -> bool:
+        """Return whether the event at a log position may be sent."""
+        if not self(table_no, physical):
+            return False
+        if from_sql(physical) > self._reader_admitted_at.physical:  # saves reading it
+            return True
+        event = event_log.read_row(self._tx, position)
+        return event is not None and not self.earlier_deletes.erases(table_no, event)
+
+    def allows_content(self, table_no: int, hlc: Hlc, position: int) -> bool:
+        """Return whether a blob may be sent for the sake of one event that refers to it."""
+        is_earlier = any(hlc <= each.admitted_at for each in self._recipients)
+        if is_earlier and references.is_version_table(self._tx, table_no):
+            return False  # it may hold what the application has erased since
+        return self.allows_event(table_no, to_sql(hlc.physical), position)
+
+    @cached_property
+    def _recipients(self) -> list[Member]:
+        members = self._membership().by_site
+        return [members[site] for site in self._offered.sites if site in members]
+
+    @cached_property
+    def _reader_admitted_at(self) -> Hlc:
+        return max((each.admitted_at for each in self._recipients if each.role == READER), default=ZERO)
 
     def __call__(self, table_no: int, physical: int | bytes) -> bool:
-        """Return whether an event may be sent, given its table and its physical time as stored in SQLite.
+        """Return whether scope and policy allow an event, given its table and its physical time as stored in SQLite.
 
         An accepted event may bring forward the expiry of the frame that is being built.
         """

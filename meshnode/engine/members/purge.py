@@ -250,7 +250,9 @@ def refetch(context: Context, tx: Tx) -> None:
     for entry in context.tables.known(tx):
         if entry.no is None or entry.no not in purged:
             continue
-        if gaps.has_sent_covering(tx, entry.no):  # a backfill left out superseded events, which may now be current
+        # A backfill, or the filter for a reader, has left out superseded events that may now be current.
+        was_withheld = purged[entry.no] <= context.membership.last_reader_admission().physical
+        if was_withheld or gaps.has_sent_covering(tx, entry.no):
             resend_table(context, tx, entry.schema, entry.name)
         # Why this device may lack the replaced values.
         if cause := gaps.cause(tx, context.membership, context.site, [entry], purged[entry.no]):

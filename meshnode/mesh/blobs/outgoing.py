@@ -6,10 +6,12 @@ from typing import NamedTuple
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.mesh.blobs.wanted import RowNeeds, needed_blobs, replicated_tables, wanted_blobs
 from meshnode.model.blobs import Blob
+from meshnode.model.hlc import Hlc
 from meshnode.store.blobs import content, references, waiting_rows
 from meshnode.store.blobs.content import Problem, StoredBlob
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.sqlite.u64 import from_sql
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.wire.blob_frames import Holding
 
@@ -26,7 +28,8 @@ def servable(tx: Tx, blob: Blob, allowed: TableFilter) -> StoredBlob | None:
     stored = content.find(tx, blob)
     if stored is None or stored.missing:
         return None
-    return stored if any(allowed(each.table_no, each.physical) for each in references.to_blob(tx, stored.no)) else None
+    found = references.to_blob(tx, stored.no)
+    return stored if any(allowed.allows_content(each.table_no, each.hlc, each.position) for each in found) else None
 
 
 def holdings(tx: Tx, blobs: Sequence[Blob], allowed: TableFilter) -> bytes:
@@ -65,15 +68,15 @@ def unconfirmed(tx: Tx, site_no: int | None, offered: PeerFilter, now_ms: int) -
         return []
     allowed, by_number = TableFilter.read(tx, offered, now_ms), {}
     rows = tx.execute(
-        "SELECT no, hash, size, position, log.site_no, log.table_no, physical FROM meshnode_blobs"
+        "SELECT no, hash, size, position, log.site_no, log.table_no, physical, logical FROM meshnode_blobs"
         " CROSS JOIN meshnode_blob_refs ON blob_no = no CROSS JOIN meshnode_log AS log USING (position)"
         " WHERE NOT missing AND NOT EXISTS (SELECT 1 FROM meshnode_blob_holders AS holder"
         "  WHERE blob_no = no AND holder.site_no = ?)"
         " ORDER BY position",
         (site_no,),
     )
-    for no, hash_, size, position, author_no, table_no, physical in rows:
-        if allowed(table_no, physical):
+    for no, hash_, size, position, author_no, table_no, physical, logical in rows:
+        if allowed.allows_content(table_no, Hlc(from_sql(physical), from_sql(logical)), position):
             by_number[no] = Outgoing(StoredBlob(no, Blob(hash_, size), 0, Problem.NONE), position, author_no, table_no)
     return list(by_number.values())
 

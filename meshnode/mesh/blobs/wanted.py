@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from functools import cached_property
 
 from meshnode.api.views.common import BlobsView
+from meshnode.engine.members.membership import stored_membership
 from meshnode.merge.rows import merge_events
 from meshnode.model.blobs import Blob, LargeValue, blobs_in
 from meshnode.model.formatting import pluralize
+from meshnode.model.hlc import Hlc
 from meshnode.store.blobs import content, references, settings, waiting_rows
 from meshnode.store.blobs.content import Problem, StoredBlob
 from meshnode.store.delivery import policies
@@ -72,8 +74,15 @@ def _worth_waiting_for(tx: Tx, wanted: Sequence[StoredBlob]) -> list[StoredBlob]
     return [
         each
         for each in wanted
+        if not needs.is_earlier_version(each.no)
         if not each.problem or (needs.is_row_value(each) if each.problem is Problem.LOST else needs.includes(each))
     ]
+
+
+def count_missing(tx: Tx, author: bytes | None = None) -> int:
+    """Count the blobs that the store lacks, or those that one author wrote. Earlier versions of files do not count."""
+    needs = RowNeeds(tx)
+    return sum(not needs.is_earlier_version(number) for number in references.missing(tx, author))
 
 
 def only_for_conflicts(tx: Tx, blobs: Sequence[StoredBlob]) -> list[Blob]:
@@ -171,9 +180,25 @@ class RowNeeds:
         )
 
     def is_row_value(self, stored: StoredBlob) -> bool:
+        if self.is_earlier_version(stored.no):
+            return False
         return waiting_rows.wait_for(self._tx, stored.no) or any(
             stored.blob in self._blobs_of_values(RowId(*row)) for row in references.rows(self._tx, stored.no)
         )
+
+    def is_earlier_version(self, blob_no: int) -> bool:
+        """Return whether a blob belongs only to versions from before a member's admission (protocol §8.14).
+
+        It may never be sent, so nothing waits for it. A later row has the content that the file needs.
+        """
+        found = references.to_blob(self._tx, blob_no)
+        return bool(found) and all(
+            references.is_version_table(self._tx, each.table_no) and each.hlc <= self._last_admission for each in found
+        )
+
+    @cached_property
+    def _last_admission(self) -> Hlc:
+        return stored_membership(self._tx).last_admission()
 
     @cached_property
     def of_conflicts(self) -> dict[RowId, set[Blob]]:

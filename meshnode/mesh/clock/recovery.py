@@ -112,7 +112,7 @@ class FutureData:
         own_records = record_rows.positions(tx, (each.record_id for each in self.records if each.signer == self.site))
         if any(is_accepted(resend_queue.RECORD, position, outbound.record_cursor) for position in own_records):
             return True
-        is_sent = TableFilter.read(tx, PeerFilter(peers.scope_of(tx, stream.peer)), self._now_ms)
+        is_sent = TableFilter.read(tx, PeerFilter.stored(tx, stream.peer), self._now_ms)
         # A peer accepts the earliest event first.
         first = next((each for each in self.events(self.site) if is_sent(each.table_no, each.hlc.physical)), None)
         return first is not None and is_accepted(resend_queue.EVENT, first.position, outbound.cursor)

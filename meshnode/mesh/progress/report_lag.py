@@ -125,6 +125,8 @@ class ReportReader:
     @cached_property
     def _logs_converge(self) -> bool:
         """Whether all members keep every event, so that checksums can reveal gaps below a watermark."""
+        if self._membership.last_reader_admission() != ZERO:  # a reader is not sent all events
+            return False
         return not self._holdings.thinned and not any(each.signed.content.thinned for each in self._stored.values())
 
     @cached_property

@@ -99,7 +99,7 @@ class MeshSnapshot:
 
     def offered_to(self, site: bytes) -> PeerFilter:
         """Return which tables a peer wants from us, according to its latest connection or its stored hello."""
-        return self.state_of(site).offered or PeerFilter(peers.scope_of(self.tx, site))
+        return self.state_of(site).offered or PeerFilter.stored(self.tx, site)
 
     def report_of(self, site: bytes) -> StoredReport | None:
         """Return another active member's progress report. For a connected member its acks count instead."""

@@ -116,7 +116,7 @@ class SessionDriver:
     ) -> None:
         self.link = link
         self.session = session
-        self.offered = PeerFilter()  # the tables that the peer wants; set by its hello
+        self.offered = PeerFilter(sites=(link.site,))  # the tables that the peer wants; set by its hello
         self.differences: tuple[str, ...] = ()  # the lasting ones that the last comparison of rows found
         self._bye_reason = ""
         self._local_error = ""  # a local error, shown to the user but never sent to the peer

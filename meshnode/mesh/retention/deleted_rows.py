@@ -80,8 +80,8 @@ class DeletedRows:
             table = self._table(row)
             sent: list[bytes] = []
             events = self._last_events(table, row) if table else []
-            if table is None or not all(may_send(table.no, to_sql(each.hlc.physical)) for each in events):
-                yield LastValues()  # empty: the row is not deleted alike here, or the policy forbids sending it
+            if table is None or not all(_may_send(may_send, table, each) for each in events):
+                yield LastValues()  # empty: the row is not deleted alike here, or may not be sent
                 continue
             # An earlier answer has covered the events from `row.below` up.
             for event in (each for each in events if each.rank < row.below):
@@ -205,6 +205,10 @@ class DeletedRows:
         if all(each.rank > row.tombstone or each.rank in edits for each in writes):
             text = f"no device has the earlier values of deleted row {key_text(writes[0].key)}, so they cannot return"
             context.record_notice(tx, "partial", None, text, table=table.entry.text)
+
+
+def _may_send(allowed: TableFilter, table: _Table, event: Event) -> bool:
+    return allowed(table.no, to_sql(event.hlc.physical)) and not allowed.earlier_deletes.erases(table.no, event)
 
 
 def _was_requested(row: DeletedRow, verified: VerifiedEvent) -> bool:

@@ -151,6 +151,18 @@ def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValu
         return request_table_history(context, tx, entry)
 
 
+def stored_keys_of(
+    context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, KeyValue]
+) -> tuple[ReplicatedTable, Sequence[Mapping[str, KeyValue]]]:
+    """Return a table, and the keys that `forget` erases for a user's key. Raises UsageError if that is invalid."""
+    _, table = _table(context, tx, schema, name)
+    if _means_every_origin(table, key):
+        return table, _of_every_origin(tx, key)
+    complete = complete_key(tx, table, key)
+    _key_bytes(table, complete)
+    return table, [complete]
+
+
 def _table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
     """Return a table that is registered, or that was once and still has its rows, as a released file's tables do."""
     entry = context.tables.named(tx, schema, name)

@@ -23,7 +23,6 @@ from meshnode.store.delivery.peer_delivery import PeerDelivery
 from meshnode.store.log import event_log, pauses, relay_positions
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.sqlite.u64 import to_sql
 from meshnode.store.tables import deleted_values
 from meshnode.store.tables.affinity import acceptance
 from meshnode.store.tables.conflict_needs import ConflictNeeds
@@ -174,7 +173,7 @@ class UnconfirmedContent:
                     continue
                 later = [write] if write is not None and write.rank > event.rank else []
                 knows_of_blob = later or self._was_sent(site, position, event)
-                may_fetch_it = knows_of_blob and may_send(self._table_no, to_sql(event.hlc.physical))
+                may_fetch_it = knows_of_blob and may_send.allows_content(self._table_no, event.hlc, position)
                 if may_fetch_it and not self._reports_no_need(site, event, *later):
                     kept.update(each.rank for each in (event, *later))
         return kept
@@ -186,7 +185,7 @@ class UnconfirmedContent:
         active = (each.site for each in context.membership.members() if each.cutoff is None)
         numbers = {site: context.sites.find(tx, site) for site in active if site != context.site}
         return {
-            site: (number, TableFilter.now(context, tx, PeerFilter(self._scope_of(site))))
+            site: (number, TableFilter.now(context, tx, PeerFilter(self._scope_of(site), sites=(site,))))
             for site, number in numbers.items()
             if number is not None
         }

@@ -5,11 +5,11 @@ from collections.abc import Iterable, Iterator
 from meshnode.api.views.common import RetirementPreview, table_text
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.errors import CorruptStateError
+from meshnode.mesh.blobs import wanted
 from meshnode.mesh.replication.peer_status import MeshSnapshot, peer_views
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
-from meshnode.store.blobs import references
 from meshnode.store.delivery import inbound
 from meshnode.store.delivery.inbound import read_request
 from meshnode.store.delivery.peer_delivery import PeerDelivery
@@ -44,7 +44,7 @@ def preview_retirement(mesh: MeshSnapshot, site: bytes, at_ms: int | None, *, al
     cause = gaps.cause(mesh.tx, mesh.membership, mesh.own, entries, since_ms)
     others = [each.site for each in mesh.others() if each.cutoff is None and each.site not in revoked]
     warnings = [_history_warning(mesh, sorted(tables), cause, others)] if tables and cause else []
-    if missing := sum(references.count_missing(mesh.tx, each) for each in revoked):
+    if missing := sum(wanted.count_missing(mesh.tx, each) for each in revoked):
         warnings.append(
             f"this device lacks the content of {missing:,} large values or attachments that a retiring device wrote. "
             "Unless another device has it, it is lost: fetch it first"

@@ -1,7 +1,6 @@
 """Operations that remove and restore history (protocol §5.5 to §5.7)."""
 
-import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from types import ModuleType
 from typing import Any
@@ -11,9 +10,10 @@ from meshnode.api.views.common import ForgetReport, HistoryRequest, RetentionRep
 from meshnode.errors import BusyError
 from meshnode.mesh.blobs import garbage
 from meshnode.mesh.replication.mesh import Mesh
-from meshnode.mesh.retention import attachment_search, eviction, maintenance
-from meshnode.mesh.retention.adoption_copies import copies_with_row, names_in_files
+from meshnode.mesh.retention import attachment_search, eviction, forgotten_row, maintenance
+from meshnode.mesh.retention.adoption_copies import names_in_files
 from meshnode.mesh.retention.erasure import erase, forget, unforget
+from meshnode.mesh.retention.forgotten_row import ForgottenRow, Leftovers
 from meshnode.model.blobs import Blob
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
@@ -24,12 +24,18 @@ from meshnode.store.tables.definition import ReplicatedTable
 type EraseRemnants = Callable[[Tx, ModuleType, Collection[str]], dict[str, list[str]]]
 """Cleans an application's full-text indexes, and returns the tables that may still hold each given table's rows."""
 
+type EraseElsewhere = Callable[[ForgottenRow], Awaitable[Leftovers]]
+"""Erases a row from the copies that the node keeps aside, and from the indexes that no trigger maintains."""
+
 
 class RetentionService:
-    def __init__(self, runtime: Runtime, mesh: Mesh, erase_remnants: EraseRemnants) -> None:
+    def __init__(
+        self, runtime: Runtime, mesh: Mesh, erase_remnants: EraseRemnants, erase_elsewhere: EraseElsewhere
+    ) -> None:
         self._runtime = runtime
         self._mesh = mesh
         self._erase_remnants = erase_remnants
+        self._erase_elsewhere = erase_elsewhere
 
     async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
         return await maintenance.evict(self._runtime.storage, self._mesh, table, before_ms, everything=everything)
@@ -48,15 +54,15 @@ class RetentionService:
         if not undo:
             files = await self._runtime.storage.read(lambda tx: adopted_files.read_all(tx, released=True))
             kept = await self._attachments_outside({text, *names_in_files(files, name)})
+            row = await self._runtime.transact(partial(forgotten_row.describe, schema=schema, name=name, key=checked))
+            left = await self._erase_elsewhere(row)
             events, table_no, in_store = await self._runtime.write(partial(self._forget, schema, name, checked, kept))
             await self._erase_from_files()
-            # The backups made at adoption are not erased, so report those that may still hold the row.
             files = await self._runtime.storage.read(lambda tx: adopted_files.read_all(tx, released=True))
-            copies = await asyncio.to_thread(copies_with_row, self._runtime.home.path, files, name, checked)
             home = self._runtime.home
             found = {home.path / each.path: each.state.remnants.get(table_no) for each in files}
             remnants = {str(path): names for path, names in {**found, home.database_path: in_store}.items() if names}
-            return ForgetReport(table=text, events=events, copies=copies, remnants=remnants)
+            return ForgetReport(table=text, events=events, copies=left.copies, remnants=remnants | left.remnants)
         asked = await self._runtime.write(lambda engine: unforget(engine.context, schema, name, checked))
         return ForgetReport(table=text, undone=True, asked=asked)
 

@@ -17,7 +17,7 @@ from meshnode.mesh.blobs.wanted import wanted_blobs
 from meshnode.model.blobs import Blob
 from meshnode.offline.bundles.bundle_format import encode_bundle_frame
 from meshnode.store.blobs import content, holders
-from meshnode.store.delivery import outbound_stream, peers
+from meshnode.store.delivery import outbound_stream
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.blob_frames import ADDRESS_BYTES, pack_addresses, unpack_addresses_untrusted
 from meshnode.wire.frames import Introduce
@@ -91,7 +91,7 @@ def finish_import(context: Context, tx: Tx, *, peer: bytes, wants: Sequence[Blob
     """Record which blobs the bundle's writer has, and mark those that are still missing here as unavailable."""
     stream = stream_of(context, tx, peer, BUNDLE_PATH)
     outbound = outbound_stream.read_outbound(tx, stream)
-    sent = outgoing.unconfirmed(tx, stream.no, PeerFilter(peers.scope_of(tx, peer)), context.env.wall_ms())
+    sent = outgoing.unconfirmed(tx, stream.no, PeerFilter.stored(tx, peer), context.env.wall_ms())
     # The peer has the blobs of all events that it has acknowledged, except those that it asks for.
     holders.add(tx, stream.no, (each.stored.no for each in sent if outbound and each.position <= outbound.cursor))
     holders.remove(tx, stream.no, [stored.no for blob in wants if (stored := content.find(tx, blob))])

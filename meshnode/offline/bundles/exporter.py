@@ -17,6 +17,7 @@ from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import MembershipError, StoreError, UsageError
 from meshnode.model.authorization import RETIRED_HERE
 from meshnode.model.blobs import Blob
+from meshnode.model.scope import Scope
 from meshnode.model.site import mesh_tag
 from meshnode.offline.bundles import content, peer_cursors
 from meshnode.offline.bundles.bundle_format import (
@@ -104,7 +105,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Ex
             raise MembershipError("cannot export a bundle for that device: it is retired or is not a member")
         start = start_for_all(context, tx, others) if to is None else start_for(context, tx, to)
         recipients = others if to is None else [to]
-        offered = PeerFilter() if to is None else PeerFilter(peers.scope_of(tx, to))
+        offered = PeerFilter(Scope() if to is None else peers.scope_of(tx, to), sites=tuple(recipients))
         vector_clock = frontier.read(tx)
         clock = frontier.tick(vector_clock, own_site)
         frontier.write_local(tx, vector_clock, own_site)

@@ -263,7 +263,7 @@ def read_outstanding(tx: Tx, peer: bytes, own_name: str, now_ms: int) -> Outstan
     # A peer that has no site number yet gets -1, which matches nothing.
     stream = Stream(peer, site_no or -1, BUNDLE_PATH)
     requests, answers = sorted(inbound.requests(tx, stream)), sorted(resend_queue.answers(tx, stream))
-    blobs = [each.stored.blob for each in unconfirmed(tx, site_no, PeerFilter(scope), now_ms)]
+    blobs = [each.stored.blob for each in unconfirmed(tx, site_no, PeerFilter(scope, sites=(peer,)), now_ms)]
     wants = sorted(pack_addresses([each.blob]) for each in wanted_blobs(tx))
     scopes = [list(each.patterns) for each in (scope, policies.read(tx).scope)]
     return Outstanding(

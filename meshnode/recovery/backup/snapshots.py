@@ -23,11 +23,11 @@ from meshnode.home.database_file import (
     read_application_files,
     read_whole_files,
 )
+from meshnode.mesh.blobs import wanted
 from meshnode.recovery.backup import archive
 from meshnode.recovery.integrity.check_adopted import file_damage
 from meshnode.recovery.integrity.check_file import check_file
 from meshnode.recovery.integrity.findings import Findings
-from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.connection import copy_pages
 from meshnode.store.sqlite.database import BUSY_MS
@@ -120,7 +120,7 @@ def check_snapshot(snapshot: DatabaseFile, progress: Progress = no_progress) -> 
 def count_missing_blobs(snapshot: DatabaseFile) -> int:
     """Count the large values and attachments whose content a snapshot lacks. Older formats have none."""
     with closing(snapshot.reader(immutable=True)) as reader, reader.snapshot() as tx:
-        return references.count_missing(tx) if table_exists(tx, "meshnode_blobs") else 0
+        return wanted.count_missing(tx) if table_exists(tx, "meshnode_blobs") else 0
 
 
 def check_adopted_copies(copies: Iterable[tuple[ApplicationFile, Path]]) -> None:

@@ -34,6 +34,7 @@ from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.earlier_deletes import EarlierDeletes
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.wire import comparison
 from meshnode.wire.comparison import Agreement, EventName, Name, Range, RowName, name_bytes
@@ -133,6 +134,7 @@ class ItemLookup:
         self._membership = membership
         self._is_replicated = is_replicated  # per table, whether it is still fully replicated
         self._sites = SiteNumbers()
+        self._earlier_deletes = EarlierDeletes(tx, membership.last_reader_admission())
         self._delivery = PeerDelivery(tx, stream.peer, stream.path)
         numbers = TableNumbers()
         self._entries = [numbers.entry(tx, each.schema, each.name) for each in agreement.tables]
@@ -224,10 +226,18 @@ class ItemLookup:
             return comparison.WAITED_FOR
         if not self._key_fits(name):
             return comparison.SCHEMA
+        if self._was_deleted_before_reader(name, entry):
+            return comparison.POLICY
         # `thinned`: one side may have dropped overwritten events, as compaction does.
         if self._agreement.thinned and self._is_superseded(name, entry):
             return comparison.HORIZON
         return comparison.UNEXPLAINED
+
+    def _was_deleted_before_reader(self, name: EventName, entry: TableEntry) -> bool:
+        """Return whether the event has values that are not sent to a reader, or in a bundle that one can read."""
+        if entry.no is None or not name.columns:
+            return False
+        return rank_bytes(name.hlc, name.site, name.id) < self._earlier_deletes.last(entry.no, name.key)
 
     def _is_waited_for(self, name: EventName, entry: TableEntry) -> bool:
         """Return whether the event is expected: it was rejected here and will be resent, or a request covers it."""

@@ -12,6 +12,7 @@ from meshnode.api.times import local_iso
 from meshnode.model.event import Event
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
+from meshnode.model.record import READER
 from meshnode.model.schema_records import TableDefinition
 from meshnode.model.site import short_text
 from meshnode.runtime.site_lookup import named_sites
@@ -25,7 +26,9 @@ from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile, Wait
 
 _NOT_SYNCED: Final = "not synced"
+_JOINED_AS_READER: Final = "joined as reader"
 _CAUSES: Final = {
+    _JOINED_AS_READER: "a reader does not get the values that were deleted before it joined",
     removed_ranges.COMPACTED: "the log was compacted",
     removed_ranges.EVICTED: "old changes were evicted",
     history_gaps.EVICTED_ALL: "old changes were evicted",
@@ -96,7 +99,11 @@ class Completeness:
 
     @cached_property
     def _recorded_gaps(self) -> Sequence[Gap]:
-        return history_gaps.of_table(self._tx, self._table)
+        gaps = history_gaps.of_table(self._tx, self._table)
+        own = self._membership.by_site.get(self._own)
+        if own is not None and own.initial_role == READER:
+            gaps.append(Gap(_JOINED_AS_READER, own.admitted_at.physical, own.admitted_at.physical))
+        return gaps
 
     @cached_property
     def _log_gaps(self) -> Sequence[Gap]:

@@ -1,12 +1,14 @@
 """The index of the logged events that refer to blobs. A trigger removes an event's entries with the event."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 from meshnode.model.blobs import VERSIONS_TABLE, Attachment, Blob, blob_of
 from meshnode.model.event import Event
+from meshnode.model.hlc import Hlc
 from meshnode.store.blobs import content, holders
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Tx, fetch_cached
+from meshnode.store.sqlite.u64 import from_sql
 
 EXPIRED_ATTACHMENT: Final = 1
 """The `kept_until_ms` of an attachment that an event has referred to. It is long past, but marks it as one."""
@@ -15,7 +17,7 @@ EXPIRED_ATTACHMENT: Final = 1
 class BlobReference(NamedTuple):
     position: int
     table_no: int
-    physical: int | bytes  # the event's time, as the log stores it
+    hlc: Hlc
     is_attachment: bool
 
 
@@ -44,14 +46,31 @@ def release(tx: Tx, position: int, blobs: Iterable[Blob]) -> None:
     )
 
 
+def release_others(tx: Tx, table_no: int, kept: Collection[Blob]) -> None:
+    """Let go of all blobs of a table but these. Its rows must not refer to any other."""
+    sql = (
+        "SELECT DISTINCT no, hash, size FROM meshnode_blob_refs JOIN meshnode_blobs ON no = blob_no WHERE table_no = ?"
+    )
+    others = [(table_no, no) for no, *address in tx.execute(sql, (table_no,)) if Blob(*address) not in kept]
+    tx.executemany("DELETE FROM meshnode_blob_refs WHERE table_no = ? AND blob_no = ?", others)
+
+
 def to_blob(tx: Tx, blob_no: int) -> list[BlobReference]:
     """Return the references to a blob, newest first."""
     found = tx.execute(
-        "SELECT position, log.table_no, physical, attachment FROM meshnode_blob_refs CROSS JOIN meshnode_log AS log"
-        " USING (position) WHERE blob_no = ? ORDER BY position DESC",
+        "SELECT position, log.table_no, physical, logical, attachment FROM meshnode_blob_refs"
+        " CROSS JOIN meshnode_log AS log USING (position) WHERE blob_no = ? ORDER BY position DESC",
         (blob_no,),
     )
-    return [BlobReference(*row) for row in found]
+    return [
+        BlobReference(position, table_no, Hlc(from_sql(physical), from_sql(logical)), is_attachment)
+        for position, table_no, physical, logical, is_attachment in found
+    ]
+
+
+def is_version_table(tx: Tx, table_no: int) -> bool:
+    """Return whether a table has the versions of a whole file."""
+    return bool(fetch_cached(tx, "SELECT 1 FROM meshnode_tables WHERE no = ? AND name = ?", (table_no, VERSIONS_TABLE)))
 
 
 def rows(tx: Tx, blob_no: int) -> list[tuple[int, bytes]]:
@@ -77,10 +96,6 @@ def missing(tx: Tx, author: bytes | None = None) -> set[int]:
         " WHERE missing AND site = coalesce(?, site)"
     )
     return {number for (number,) in tx.execute(sql, (author,))}
-
-
-def count_missing(tx: Tx, author: bytes | None = None) -> int:
-    return len(missing(tx, author))
 
 
 def largest_value(tx: Tx, table_no: int, key: bytes) -> int:

@@ -8,7 +8,7 @@ does not explain, raises CorruptStateError instead of being skipped.
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import islice, takewhile
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
@@ -27,8 +27,16 @@ SCAN_BYTES: Final = 16 * MIB  # the same limit for the bytes of filtered-out eve
 SKIP_ROWS: Final = 2_048  # the same limit for events that a catch-up examines one by one
 _POSITIONS_PER_QUERY: Final = 16
 
-Allowed = Callable[[int, int | bytes], bool]
-"""Returns whether the peer may receive an event, given its table number and stored physical time."""
+
+class Allowed(Protocol):
+    """Selects the events that a peer may receive."""
+
+    def __call__(self, table_no: int, physical: int | bytes, /) -> bool:
+        """Return whether any event with this table number and stored physical time may be sent."""
+
+    def allows_event(self, table_no: int, physical: int | bytes, position: int, /) -> bool:
+        """Return whether the event at this log position may be sent, which also depends on its row."""
+
 
 Wanted = Callable[[int, int, int, Hlc], bool]
 """Returns whether to send an event now, given its position, site number, table number and clock."""
@@ -120,7 +128,7 @@ def events_after(
             return content
         expected = row_position + 1
         if event is not None:
-            if not allowed(table_no, physical) or (skip is not None and skip(row_position)):
+            if not allowed.allows_event(table_no, physical, row_position) or (skip is not None and skip(row_position)):
                 skipped_bytes += len(event) if type(event) is bytes else 0
             elif not content.add(row_position, event_log.checked_bytes(tx, row_position, event, prefix)):
                 return content
@@ -158,7 +166,7 @@ def relayed_after(
         (*excluded, position, up_to, SCAN_ROWS),
     )
     for row_position, site_no, table_no, physical, logical, prefix, event in rows:
-        if event is None or not allowed(table_no, physical):
+        if event is None or not allowed.allows_event(table_no, physical, row_position):
             yield row_position, None
             continue
         data = event_log.checked_bytes(tx, row_position, event, prefix)
@@ -199,7 +207,7 @@ def events_at(
 ) -> tuple[FrameContent, list[int]]:
     """Return the events at `positions`, and the positions handled: included, removed, or not allowed or wanted.
 
-    `allowed` applies the policy by table and time, and `wanted` can also leave out single events. The result is not
+    `allowed` applies the peer's filter, and `wanted` can leave out further events. The result is not
     `exhausted` if the frame filled up, or too many unwanted bytes were read.
     """
     content = FrameContent.after(0, most)
@@ -213,7 +221,7 @@ def events_at(
             check_removed(tx, position, position)
         elif wanted is not None and not wanted(position, *_origin(position, origin)):
             unwanted_bytes += len(event) if type(event) is bytes else 0
-        elif state != event_log.UNRESOLVED and allowed(table_no, physical):
+        elif state != event_log.UNRESOLVED and allowed.allows_event(table_no, physical, position):
             data = event_log.checked_bytes(tx, position, event, prefix)
             if not content.add(position, data):
                 return content, handled  # the frame is full

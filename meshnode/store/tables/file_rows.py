@@ -46,6 +46,12 @@ _decode = msgspec.msgpack.Decoder(_BaseRow).decode
 _decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=stored_bases.decode_text).decode
 
 
+def remove_base(tx: Tx, table_no: int, key: bytes) -> None:
+    """Forget what a file holds of one row."""
+    for name in ("base", "undo", "unsigned"):
+        tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ? AND key = ?", (table_no, key))  # noqa: S608
+
+
 def clear_base(tx: Tx, *table_nos: int, keep_queue: bool = False) -> None:
     """Forget what a file holds of these tables. With `keep_queue`, remember which rows were not signed yet."""
     numbers = ", ".join(map(str, table_nos))

@@ -10,7 +10,7 @@ from support.records import site_key
 from meshnode.codec.cbor import decode_untrusted
 from meshnode.engine.core.context import commit_group
 from meshnode.engine.delivery import inbox, outbox
-from meshnode.engine.delivery.peer_filter import PeerFilter
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.delivery.session_setup import open_link, request_own_history
 from meshnode.errors import CorruptStateError
 from meshnode.limits import BATCH_BYTES, COUNTER_MAX, REQUESTS_PER_PEER, STORED_ACK_WINDOWS, WINDOW_FRAMES
@@ -190,7 +190,7 @@ def test_the_peers_own_events_are_skipped_and_long_filtered_ranges_span_transact
     monkeypatch.setattr(offers, "SCAN_ROWS", 100)
     monkeypatch.setattr(offers, "SCAN_BYTES", 0)
     with node.context.transaction() as tx:
-        assert offers.events_after(tx, 0, 0, lambda _table_no, _physical: False, 1).scanned_to == 1
+        assert offers.events_after(tx, 0, 0, TableFilter.read(tx, PeerFilter(Scope(("!*.*",))), 0), 1).scanned_to == 1
     node.query("UPDATE meshnode_log SET site_no = (SELECT no FROM meshnode_sites WHERE site = ?)", PEER)
     reopened = opened(node, expected=stream.epoch)
     assert [each.staged.items for each in frames_of(advance(node, reopened.epoch))] == [records.staged.items]
@@ -201,7 +201,9 @@ def test_unwanted_events_count_towards_the_scan_limit(node: Node, monkeypatch: p
         node.write(f"n{number}", "x")
     monkeypatch.setattr(offers, "SCAN_BYTES", 0)
     with node.context.transaction() as tx:
-        offer, handled = offers.events_at(tx, [1, 2, 3], lambda *_: True, wanted=lambda position, *_: position != 2)
+        offer, handled = offers.events_at(
+            tx, [1, 2, 3], TableFilter.read(tx, PeerFilter(), 0), wanted=lambda position, *_: position != 2
+        )
     assert (offer.positions, handled, offer.exhausted) == ([1], [1, 2], False)
 
 

@@ -6,6 +6,7 @@ from support.blobs import Note, chunks, data, eventually, later_than, notes, not
 from meshnode import BehindError
 from meshnode.engine.apply.local_changes import CURRENT, LocalChange
 from meshnode.engine.apply.local_writes import write_changes
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.mesh.blobs import outgoing
 from meshnode.mesh.progress import report_store
 from meshnode.mesh.progress.report_jobs import _own_report
@@ -34,7 +35,7 @@ async def limit_history(node):
 
 
 async def needs(node, blob):
-    (answer,) = await node.storage.read(lambda tx: outgoing.holdings(tx, [blob], lambda *_: True))
+    (answer,) = await node.storage.read(lambda tx: outgoing.holdings(tx, [blob], TableFilter.read(tx, PeerFilter(), 0)))
     return Holding.NEEDS in Holding(answer)
 
 

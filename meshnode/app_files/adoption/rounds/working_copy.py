@@ -76,7 +76,6 @@ from meshnode.app_files.sqlite import (
     float_indexes,
     id_blocks,
     index_order,
-    missing_code,
     remnants,
     repeated_keys,
     setup,
@@ -89,11 +88,10 @@ from meshnode.app_files.sqlite.page_writer import PageWriter
 from meshnode.errors import REPAIR_ADVICE, BusyError, MeshError, StoreError
 from meshnode.home import application_setup
 from meshnode.limits import QUIET_WATERMARKS_MS
-from meshnode.mesh.retention import erasure, space_queries
+from meshnode.mesh.retention import erasure
 from meshnode.model.collations import define_collations
 from meshnode.model.hlc import Rank
 from meshnode.model.problems import Problem, Remedy, as_problem
-from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue, Wait
 from meshnode.store.tables.pending_rows import RowId
@@ -687,18 +685,7 @@ class WorkingCopy:
         # VACUUM must copy all triggers, but a checkout gives `db` a private schema that lacks some of them.
         with app_file.open_file(self._path) as other:
             index_order.check(other, self.session.options.profile.collations)
-            tx = Tx(other, no_fault)
-            with app_file.transaction(other, write=True):
-                suspects = remnants.erase(tx, sqlite3, names.values())
-                space_queries.pin_rowids(tx)
-            try:
-                other.execute("VACUUM")
-            except sqlite3.OperationalError as error:
-                if not missing_code.is_cause_of(error):  # otherwise only the row itself can be erased
-                    raise
-            finally:
-                while space_queries.unpin_one(tx):
-                    pass
+            suspects = remnants.erase_and_vacuum(other, names.values())
         is_busy = db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
         if is_busy:
             raise BusyError(f"a forgotten row remains in old pages while another program reads {self._path}")
