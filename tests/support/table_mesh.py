@@ -20,11 +20,13 @@ class Devices:
         self.nodes: dict[str, Node] = {}  # those that are started
         self._configs: dict[str, Config] = {}
 
-    async def pair(self, name: str, *, automatic: bool = True, dials: Sequence[str] | None = None) -> None:
+    async def pair(
+        self, name: str, *, automatic: bool = True, dials: Sequence[str] | None = None, role: str = "member"
+    ) -> None:
         """Add a device without starting it. `automatic` is its setting `auto_create_tables`."""
         if self._configs:
             first = self.nodes[next(iter(self._configs))]
-            await join(self.folder / name, (await first.invite()).invite, name=name)
+            await join(self.folder / name, (await first.invite(role=role)).invite, name=name)
         ports = [config.port for other, config in self._configs.items() if dials is None or other in dials]
         self._configs[name] = replace(loopback(*ports, name=name), auto_create_tables=automatic)
 

@@ -1,6 +1,7 @@
 """Removing history or rows from this device, and getting them back."""
 
 import argparse
+import asyncio
 from pathlib import Path
 
 from msgspec.structs import asdict
@@ -84,7 +85,7 @@ async def run_forget(options: argparse.Namespace) -> None:
             table, key = await find_key(operations, name, options.fields, "forget", any_origin=True)
             report = await operations.forget(table, key, undo=options.undo)
         else:
-            report = await operations.forget_versions(Path(options.table).absolute())
+            report = await operations.forget_versions(await asyncio.to_thread(Path(options.table).absolute))
     print_one(report, options.output)
     for copy in report.copies:
         print_progress(f"meshnode: {copy} may still hold what was forgotten: delete it if you no longer need it")

@@ -19,6 +19,7 @@ _KIND_BY_COMMAND: Final = {  # for ambiguous metavars
     ("conflicts", "--table"): "tables",
     ("request-sync", "--table"): "tables",
     ("verify", "--table"): "tables",
+    ("forget", "TABLE|FILE"): "tables",
     ("table show", "NAME"): "tables",
     ("table alter", "NAME"): "tables",
     ("table class", "NAME"): "tables",

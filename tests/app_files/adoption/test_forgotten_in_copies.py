@@ -89,7 +89,7 @@ def test_the_files_that_a_restore_has_replaced_lose_only_the_row(tmp_path, tmp_p
 def test_a_damaged_database_is_deleted_only_if_it_may_have_the_row(tmp_path):
     home = tmp_path / "home"
     done(home, "init")
-    done(home, "table", "add", "t", "site:TEXT", "password:TEXT", "--key", "site")
+    done(home, "table", "add", "t", "--key", "site:TEXT", "--column", "password:TEXT")
     done(home, "put", "t", "site=bank", f"password={SECRET}")
     with (home / "meshnode.db").open("r+b") as file:
         file.write(bytes(100))

@@ -71,6 +71,43 @@ async def test_every_kind_of_index_is_cleaned(app, tmp_path):
     assert_usable(app)
 
 
+BY_HAND = [
+    "fts3(body)",
+    "fts4(id, body)",
+    "fts4(body, content=notes)",
+    "fts5(id UNINDEXED, body, tokenize=trigram)",
+    "fts5(body, content=notes)",
+    "fts5(body, content='', tokenize=porter)",
+    "fts5(body, content='', detail=none)",
+    "fts5(body, content='', contentless_delete=1)",
+]
+
+
+@pytest.mark.parametrize("module", BY_HAND)
+async def test_an_index_without_triggers_is_cleaned(app, tmp_path, module):
+    if "contentless_delete" in module and sqlite3.sqlite_version_info < (3, 43):
+        pytest.skip("this SQLite lacks the option")
+    app.executescript(
+        f"""{ROWS}; CREATE VIRTUAL TABLE found USING {module};
+        INSERT INTO found (rowid, body) SELECT rowid, body FROM notes;
+        INSERT INTO notes VALUES ('draft', 'More milk')"""
+    )
+    await forget(tmp_path)
+    assert [each.name for each in tmp_path.rglob("app*.db") if has_secret(each)] == []
+    assert app.execute("SELECT rowid FROM found WHERE found MATCH 'milk'").fetchall() == [(2,)]
+    assert app.execute("SELECT rowid FROM found WHERE found MATCH 'login'").fetchall() == []
+
+
+async def test_a_document_with_other_data_stays(app, tmp_path):
+    app.executescript(
+        f"""{ROWS}; CREATE VIRTUAL TABLE mail USING fts5(subject, body);
+        INSERT INTO mail VALUES ('Login zebra7lantern', 'Stored nowhere else')"""
+    )
+    report = await forget(tmp_path)
+    assert app.execute("SELECT body FROM mail").fetchall() == [("Stored nowhere else",)]
+    assert report.remnants[str(tmp_path / "app.db")] == ["mail"]
+
+
 async def test_an_index_that_has_shrunk_is_cleaned(app, tmp_path):
     """FTS5's own 'optimize' keeps deleted words once the index has empty levels."""
     app.executescript(index("contentless", *INDEXES["contentless"]))
@@ -116,8 +153,8 @@ def test_what_may_still_hold_the_row_is_named(app, tmp_path):
     home, path = tmp_path / "home", tmp_path / "app.db"
     done(home, "init")
     done(home, "adopt", str(path), "--rows")
-    expected = ["archive", "audit", "box", "by_hand", "titles", "undeleted"]
-    assert done(home, "forget", "notes", "id=kept", "--output", "json").json["remnants"] == {str(path): expected}
+    expected = ["archive", "audit", "box", "by_hand", "titles"]
+    assert done(home, "forget", "notes", "id=kept", "--output", "json").json["remnants"][str(path)] == expected
     app.executescript(
         """PRAGMA writable_schema = ON;
         UPDATE sqlite_master SET sql = replace(sql, 'porter', 'own') WHERE name = 'tokenized'"""
