@@ -3,6 +3,7 @@
 import sqlite3
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -51,6 +52,11 @@ class Devices:
             await node.set_online(True)
         for node in [*self.nodes.values()] * 2:  # a device publishes again after it has followed another's definition
             await node.wait_synced(timeout_s=PATIENCE_S)
+
+    async def sync_started(self) -> None:
+        """Wait until the started devices have exchanged everything, whatever the stopped ones lack."""
+        for name, other in [*permutations(self.nodes, 2)] * 2:
+            await self.nodes[name].wait_synced(other, timeout_s=PATIENCE_S)
 
 
 @asynccontextmanager

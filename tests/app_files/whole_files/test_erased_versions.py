@@ -34,9 +34,9 @@ def has_secret(device):
 async def added(mesh, name="c", **pairing):
     """Start a new device, and let it get all that it can before it adopts the file."""
     device = WholeFile(await mesh.start(name, **pairing), mesh.folder / f"files-{name}" / "app.db")
-    await mesh.sync()
+    await mesh.sync_started()
     await device.adopt()
-    await mesh.sync()
+    await mesh.sync_started()
     return device
 
 
@@ -66,9 +66,9 @@ async def test_a_change_just_before_the_invitation_counts(mesh, pair):
 async def test_a_relay_without_the_file_serves_the_current_version(mesh, pair):
     a, _ = pair
     await mesh.start("relay")
-    await mesh.sync()
+    await mesh.sync_started()
     a.do(CLEAR)
-    await mesh.sync()
+    await mesh.sync_started()
     await mesh.stop("b")
     await mesh.pair("c", dials=["relay"])
     await mesh.stop("a")
@@ -82,7 +82,7 @@ async def test_a_device_that_was_away_hands_out_no_old_version(mesh, pair):
     a.do(CLEAR)
     c = await added(mesh)
     await mesh.start("b")
-    await mesh.sync()
+    await mesh.sync_started()
     assert not has_secret(c)
 
 
@@ -132,7 +132,7 @@ async def test_a_version_stays_revocable_after_it_was_stored_for_a_new_device(me
     await mesh.stop("b")
     c = await added(mesh)
     await a.node.retire("b", at_ms=stolen_ms)
-    await mesh.sync()
+    await mesh.sync_started()
     await sync(a, c)
     assert a.notes == c.notes == ["news", "zebra7lantern"]
 
@@ -142,7 +142,7 @@ async def test_related_files_arrive_together(mesh, tmp_path):
     for path in a.paths:
         WholeFile(a.node, path).do(CLEAR)
     c = Unit(await mesh.start("c"), tmp_path / "files-c", ("app.db", "data.db"))
-    await mesh.sync()
+    await mesh.sync_started()
     await c.adopt()
     await sync(a, c)
     assert (c.notes, has_secret(c)) == (["news"], False)
@@ -157,7 +157,7 @@ async def test_forget_drops_the_older_versions_here(mesh, pair):
     report = await a.node.forget_versions(a.path)
     assert (report.events, has_secret(a), len(await a.versions())) == (2, False, 1)
     b.node = await mesh.start("b")
-    await mesh.sync()
+    await mesh.sync_started()
     await b.write("later")
     await sync(a, b)
     assert (a.notes, has_secret(a), (await a.node.check()).count) == (["news", "later"], False, 0)
@@ -180,7 +180,7 @@ async def test_the_command_deletes_the_copies_of_the_file(mesh, pair, tmp_path):
     await sync(a, b)
     c = WholeFile(await mesh.start("c"), tmp_path / "files-c" / "app.db")
     c.do(WITH_SECRET)
-    await mesh.sync()
+    await mesh.sync_started()
     await c.adopt(existing="replace")
     await sync(a, c)
     with pytest.raises(NotFoundError, match="does not sync whole"):
