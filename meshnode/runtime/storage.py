@@ -133,6 +133,10 @@ class Storage:
             raise UsageError("the node was opened for reading only")
         return self._engine
 
+    @property
+    def is_read_only(self) -> bool:
+        return self._engine is None
+
     def open_reader(self) -> Reader:
         """Open a read-only connection. That of a stopped node creates no files, so it works on read-only media."""
         return self.file.reader(immutable=self._engine is None and self.file.is_immutable)

@@ -233,6 +233,7 @@ async def _adoption(ask: Asker, file: Path) -> None:
     await ask("adopt-file", file=str(file), whole=True, schema="whole")
     (adopted,) = await ask("adopted-files")
     assert await ask("save-version", version=adopted["version"], file=f"{file}.saved") == [f"{file}.saved"]
+    assert (await ask("forget-versions", file=str(file)))["events"] == 0
     await ask("release-file", file=str(file))
 
 

@@ -2,7 +2,7 @@
 
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
@@ -11,6 +11,8 @@ from meshnode.app_files.sqlite import app_file, index_documents, remnants
 from meshnode.mesh.retention.forgotten_row import ForgottenRow
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables.definition import quote
+from meshnode.util import own_connections
+from meshnode.util.sqlite_uri import sqlite_uri
 
 
 class CopyResult(NamedTuple):
@@ -20,7 +22,8 @@ class CopyResult(NamedTuple):
 
 def has_key(path: Path, tables: Collection[str], row: ForgottenRow) -> bool:
     """Return whether a file has a row with the key. Raises StoreError if it cannot be searched."""
-    with app_file.open_file(path) as db:
+    uri = sqlite_uri(path, "ro", immutable=True)  # or SQLite might discard the WAL of a damaged copy
+    with app_file.store_errors(path), closing(own_connections.connect(uri, sqlite3, uri=True)) as db:
         tx = Tx(db, no_fault)
         return any(_select(tx, table, row.key) for table in _tables_with_key(tx, tables, row))
 

@@ -83,7 +83,8 @@ class WholeFileService:
         self._followers: dict[WholeFile, Follower] = {}
         self._tasks: dict[WholeFile, asyncio.Task[None]] | None = None  # None while nothing runs in the background
         self._rounds: dict[WholeFile, asyncio.Task[None]] = {}  # those that callers have asked for
-        self._copying: asyncio.Task[None] | None = None  # stores the current versions again for a new member
+        self._copying: asyncio.Task[None] | None = None  # the one that a caller has asked for
+        self._copying_lock = asyncio.Lock()  # held while versions are stored again for a new member
         self._renamed = asyncio.Event()  # set by a follower whose file has taken another name
         runtime.sync_whole_files = self.sync
 
@@ -191,9 +192,10 @@ class WholeFileService:
         for file, follower in self._followers.items():
             if file not in self._rounds or self._rounds[file].done():  # one that outlasts a caller serves the next
                 self._rounds[file] = asyncio.create_task(follower.sync(), name="meshnode-whole-round")
-        copying = self._start_copying()
+        if self._copying is None or self._copying.done():
+            self._copying = asyncio.create_task(self._try_copying(), name="meshnode-whole-copies")
         timeout = None if seconds == math.inf else max(seconds, _LEAST_WAIT_S)
-        await asyncio.wait([*self._rounds.values(), copying], timeout=timeout)
+        await asyncio.wait([*self._rounds.values(), self._copying], timeout=timeout)
         if not self._runtime.running:
             try:
                 await self._free({})
@@ -202,8 +204,7 @@ class WholeFileService:
         reasons = {
             str(each.path): "its new version is being sent" for each in published if each.published > published[each]
         }
-        if self._runtime.running:
-            reasons |= {each.text: _COPYING for each in await self._due_for_copies()}
+        reasons |= {each.text: _COPYING for each in await self._due_for_copies()}
         return reasons | {view.database: view.problem for view in await self.views() if view.problem}
 
     async def follow(self) -> None:
@@ -230,30 +231,29 @@ class WholeFileService:
     async def _keep_copying(self) -> None:
         while True:
             changed = self._runtime.storage.changed.listen()
-            await asyncio.shield(self._start_copying())
+            await self._copy_for_new_members()
             report_success()
             await changed.wait()
             await asyncio.sleep(POLL_S)
 
-    def _start_copying(self) -> asyncio.Task[None]:
-        """Return the task that adds the copies for new members. One that outlasts a caller serves the next."""
-        if self._copying is None or self._copying.done():
-            self._copying = asyncio.create_task(self._copy_for_new_members(), name="meshnode-whole-copies")
-        return self._copying
+    async def _try_copying(self) -> None:
+        """Add the copies for a caller. After an error, the background task tries again and reports it."""
+        try:
+            await self._copy_for_new_members()
+        except (MeshError, OSError) as error:
+            log_deferred(_COPYING_WORK, reason_of(error))
 
     async def _copy_for_new_members(self) -> None:
-        try:
+        async with self._copying_lock:
             for table in await self._due_for_copies():
                 # A round comes first, because the application may have erased something since the last version.
                 follower = next((each for each in self._followers.values() if each.file.schema == table.schema), None)
                 async with follower.storing() if follower else nullcontext(pages.no_progress) as progress:
                     await new_members.add_copies(self._runtime, table.schema, progress)
-        except (MeshError, OSError) as error:
-            log_deferred(_COPYING_WORK, reason_of(error))
 
     async def _due_for_copies(self) -> list[VersionTable]:
         storage = self._runtime.storage
-        tables = await storage.read(version_table.read_all)
+        tables = [] if storage.is_read_only else await storage.read(version_table.read_all)
         due = [each for each in tables if new_members.due(storage.engine.context, each.graph)]
         # A device that is behind would hand out a version that was replaced before the invitation.
         is_current = bool(due) and (new_members.is_inviter(storage.engine.context) or await self._caught_up())
