@@ -166,8 +166,18 @@ async def same_conflicts(state: State) -> Findings:
         known = {each.id for each in state.conflicts[other] if has_compacted or each.status == "open"}
         for each in state.open_conflicts(one):
             # A `value` depends on what one file held earlier, which no event records.
-            if each.kind != "value" and each.id not in known:
+            if each.kind == "value" or each.id in known:
+                continue
+            if not (other.is_reader and await _has_withheld_side(one, each)):
                 yield Finding(f"{other.name} does not list {one.name}'s {describe(each)}")
+
+
+async def _has_withheld_side(device: Device, conflict: ConflictView) -> bool:
+    """Return whether a delete from before the reader's admission outranks one of a conflict's writes."""
+    admitted_ms = device.node.storage.engine.context.membership.last_reader_admission().physical
+    earlier_ms, _ = min(conflict.ours.hlc, conflict.theirs.hlc)
+    history = await device.node.history(conflict.table, conflict.key, limit=1000)
+    return any(each.action == "delete" and earlier_ms <= each.time_ms <= admitted_ms for each in history.entries)
 
 
 async def converted_once(state: State) -> Findings:

@@ -8,11 +8,13 @@ import re
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from meshnode.api.states import UP_TO_DATE
 from meshnode.api.views.common import Status
 from meshnode.model.event import Event
+from meshnode.model.hlc import ZERO
 from sim.apps import notes, tasks
 from sim.apps.cluster import Finding
 from sim.apps.device import Device
@@ -75,6 +77,7 @@ class GoodStates:
         self._holdings = holdings
         self._chance = Chance(mesh.plan.seed, "status")
         self._is_thinned = any(map(mesh.has, THINNING))
+        self._reader_admitted_at = ZERO
 
     async def after_step(self, device: Device) -> None:
         """Ask now, and again while later steps run. Asking can hasten a capture, so some steps are left alone."""
@@ -117,6 +120,7 @@ class GoodStates:
     def _judge(self, device: Device, status: Status, claims: list[Claim], before: Before) -> None:
         for each in (each for each in self._mesh.members if each.is_running):
             self._holdings.read(each)
+        self._reader_admitted_at = device.node.storage.engine.context.membership.last_reader_admission()
         # A retired author's events may be revoked, and a device cannot accept those of one that it does not know.
         authors = {bytes.fromhex(each.site) for each in (status, *status.peers) if not each.retired}
         events = {each for each in before.events if each.author in authors}
@@ -137,7 +141,7 @@ class GoodStates:
     def _unsent(self, claim: Claim, before: Before) -> Iterator[str]:
         for peer in claim.peers.values():
             held = self._holdings.ever[peer]  # a confirmation does not expire, even if that device loses its disk
-            for each in self._missing(before.events, held, claim):
+            for each in self._missing(before.events - self._withheld_from(peer), held, claim):
                 yield f"but {peer.name} has never had {self._describe(each)}"
             if peer in claim.with_file:
                 for value in before.values - self._values_in_events(held):
@@ -147,10 +151,17 @@ class GoodStates:
         held = self._holdings.in_this_store[device]
         for site, peer in claim.peers.items():
             reported = self._reported([x for x in before.reports if x.member == site], self._holdings.ever[peer] - held)
-            for each in self._missing(reported, held, claim):
+            for each in self._missing(reported - self._withheld_from(device), held, claim):
                 yield f"but lacks {self._describe(each)}, which {peer.name} has reported"
         if claim.covers_own_rows and self._mesh.tasks.exist and not device.is_released:
             yield from (f"but does not show {self._describe(each)}" for each in self._not_shown(device, before.events))
+
+    def _withheld_from(self, device: Device) -> set[EventId]:
+        """Return the events that a reader must not get, because their rows were deleted before its admission."""
+        events = self._holdings.events if device.is_reader else {}
+        deletes = (each for each in events.values() if each.columns is None and each.hlc <= self._reader_admitted_at)
+        last = {(each.table, each.key_bytes): each.rank for each in sorted(deletes, key=attrgetter("rank"))}
+        return {key for key, x in events.items() if x.columns and x.rank < last.get((x.table, x.key_bytes), b"")}
 
     def _reported(self, reports: list[Report], events: Iterable[EventId]) -> set[EventId]:
         def covers(report: Report, key: EventId) -> bool:
