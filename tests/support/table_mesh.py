@@ -3,6 +3,7 @@
 import sqlite3
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
@@ -20,11 +21,13 @@ class Devices:
         self.nodes: dict[str, Node] = {}  # those that are started
         self._configs: dict[str, Config] = {}
 
-    async def pair(self, name: str, *, automatic: bool = True, dials: Sequence[str] | None = None) -> None:
+    async def pair(
+        self, name: str, *, automatic: bool = True, dials: Sequence[str] | None = None, role: str = "member"
+    ) -> None:
         """Add a device without starting it. `automatic` is its setting `auto_create_tables`."""
         if self._configs:
             first = self.nodes[next(iter(self._configs))]
-            await join(self.folder / name, (await first.invite()).invite, name=name)
+            await join(self.folder / name, (await first.invite(role=role)).invite, name=name)
         ports = [config.port for other, config in self._configs.items() if dials is None or other in dials]
         self._configs[name] = replace(loopback(*ports, name=name), auto_create_tables=automatic)
 
@@ -49,6 +52,11 @@ class Devices:
             await node.set_online(True)
         for node in [*self.nodes.values()] * 2:  # a device publishes again after it has followed another's definition
             await node.wait_synced(timeout_s=PATIENCE_S)
+
+    async def sync_started(self) -> None:
+        """Wait until the started devices have exchanged everything, whatever the stopped ones lack."""
+        for name, other in [*permutations(self.nodes, 2)] * 2:
+            await self.nodes[name].wait_synced(other, timeout_s=PATIENCE_S)
 
 
 @asynccontextmanager
