@@ -334,6 +334,10 @@ def test_a_migrations_write_to_a_renumbered_rows_old_id_neither_deletes_nor_keep
         if is_deleted:
             await act(mesh, d, "migrate")
             await send(mesh, c, d)
+            # A delete that races with a renumbering is a conflict, and the row stays until that is decided.
+            (conflict,) = await d.node.conflicts()
+            await d.node.resolve_conflict(conflict.id, prefer="d")
+            await d.flush()
             assert [row["tag"] for row in mesh.rows(d)["t0"]] == ["v1"]
         await send(mesh, b, a)  # which repeats the migration's write under the new id
         await act(mesh, a, "sync")
