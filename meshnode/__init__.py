@@ -91,6 +91,7 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.api.views.history import TransactionView as TransactionView
     from meshnode.api.views.members import LeaveView as LeaveView
     from meshnode.api.views.members import MemberView as MemberView
+    from meshnode.api.views.members import NewMeshView as NewMeshView
     from meshnode.api.views.members import RecordView as RecordView
     from meshnode.api.views.metrics import MetricView as MetricView
     from meshnode.api.views.metrics import Sample as Sample
@@ -211,7 +212,7 @@ _MODULES = {
         "ActivityPage CellChange ChangedRow HistoryEntry QueryResult RevertedRow RevertReport RowHistory RowPage "
         "TransactionView"
     ),
-    "api.views.members": "LeaveView MemberView RecordView",
+    "api.views.members": "LeaveView MemberView NewMeshView RecordView",
     "api.views.metrics": "MetricView Sample",
     "api.views.pairing": (
         "CandidateView InvitedView InviteView JoinStatus JoinView NearbyView OpenInviteView PairingState"

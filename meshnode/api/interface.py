@@ -52,7 +52,7 @@ from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.doctor import DoctorView
 from meshnode.api.views.events import EVENTS_PER_PAGE, EventPage, EventQuery
 from meshnode.api.views.history import ActivityPage, QueryResult, RevertReport, RowHistory, RowPage
-from meshnode.api.views.members import LeaveView, MemberView, RecordView
+from meshnode.api.views.members import LeaveView, MemberView, NewMeshView, RecordView
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.pairing import (
     CandidateView,
@@ -831,6 +831,17 @@ class Operations:
         In Python, use `pairing`, which takes these steps for you.
         """
 
+    @operation("joining", raises=(NotFoundError, MembershipError, BusyError), waits=True)
+    async def move_to_new_mesh(self, without: str) -> NewMeshView:
+        """Shut out a lost device that this one may not `retire`, by moving to a new mesh with all rows and files.
+
+        Ask the user first. This device is backed up, becomes the new mesh's authority, and gets its recovery key.
+        Every other device goes on syncing with the lost one until it calls `join` with an invite from here and
+        `leave_members`. It then keeps its rows too.
+
+        The lost device's writes stay as far as they have arrived, and its files in the sync folder are read first.
+        """
+
     @operation("joining", reads=True)
     async def join_status(self) -> JoinStatus:
         """Return the progress of a running `join` or `pair`."""
@@ -939,6 +950,9 @@ class Operations:
         MembershipError: `vouch` for them first, or set `alone` to false to remove them.
 
         The member's files in the sync folder are read first. Raises MembershipError if some cannot be read.
+
+        Also raises MembershipError unless this device is an authority that is senior to the member. Use
+        `move_to_new_mesh` then.
         """
 
     @operation("members", raises=_SIGNING, waits=True)

@@ -63,6 +63,7 @@ class Home:
     moved_path = _file("moved", "The marker file written when `identity export` moves this device elsewhere.")
     port_path = _file("port", "The chosen UDP port, if the settings specify none.")
     recovery_key_path = _file("recovery.key", "The recovery key, to be moved off the device (protocol §9).")
+    next_recovery_key_path = _file("recovery.key.new", "The recovery key of a new mesh while the device moves there.")
     renewed_key_path = _file("site.key.new", "The file with the new site key during `identity renew`.")
     site_key_path = _file("site.key", "The site key: a COSE_Key, or encrypted PKCS#8 if it has a passphrase.")
     socket_path = _file("control.sock", "The control socket of a running node.")
@@ -230,11 +231,18 @@ class Home:
     def write_renewed_key(self, seed: bytes) -> SiteKey:
         """Store and return a renewal's key, protected like the site key. An existing one is reused."""
         if not self.renewed_key_path.exists():
-            self.site_key()  # caches the passphrase, if there is one
-            protected = is_protected(self.site_key_path)
-            entry = keyring_entry_name(self.site_key_path)
-            write_key(self.renewed_key_path, seed, self.passphrase.said() if protected else None, entry)
+            self._write_like_site_key(self.renewed_key_path, seed)
         return self.renewed_key()
+
+    def write_next_recovery_key(self, seed: bytes) -> None:
+        """Store a new mesh's recovery key, protected like the site key. `finish_merge` installs or removes it."""
+        self._write_like_site_key(self.next_recovery_key_path, seed)
+
+    def _write_like_site_key(self, path: Path, seed: bytes) -> None:
+        self.site_key()  # caches the passphrase, if there is one
+        protected = is_protected(self.site_key_path)
+        entry = keyring_entry_name(self.site_key_path)
+        write_key(path, seed, self.passphrase.said() if protected else None, entry)
 
     def _read_key(self, path: Path) -> SiteKey:
         require_private_folder(self.path)
@@ -267,7 +275,7 @@ class Home:
 
 def state_files(home: Home) -> list[Path]:
     """Return the files that can make up a device, apart from its database. The site key comes first."""
-    keys = [home.site_key_path, home.renewed_key_path, home.recovery_key_path]
+    keys = [home.site_key_path, home.renewed_key_path, home.recovery_key_path, home.next_recovery_key_path]
     markers = [home.moved_path, home.unfinished_path, home.incarnation_path]
     return [*keys, home.config_path, home.port_path, home.manifest_path, *markers]
 

@@ -39,20 +39,29 @@ def begin_merge(home: Home, old_mesh_id: bytes) -> None:
 
 
 def finish_merge(home: Home, key: SiteKey) -> None:
-    """Set the old mesh's recovery key aside if the database has switched. Call this with the home locked."""
+    """Leave the home with no recovery key but that of its database's mesh. Call this with the home locked."""
     marker = home.path / _MARKER
-    if not marker.exists() or not home.database_path.exists():
-        return
-    with closing(database_of(home, key).reader()) as reader, reader.snapshot() as tx:
-        mesh_id = meta.read_bytes(tx, meta.MESH_ID)
     try:
-        old_mesh_id = marker.read_bytes()
-        if mesh_id != old_mesh_id and home.recovery_key_path.exists():
-            home.recovery_key_path.replace(_folder(home) / f"recovery-{mesh_tag(old_mesh_id).hex()}.key")
+        if marker.exists() and home.database_path.exists():
+            _remove_other_key(home, key, marker.read_bytes())
+            marker.unlink()
             sync_folder(home.path)
-        marker.unlink()
+        # Only once the marker is gone, or a repeat would take the new key for the old one.
+        if home.next_recovery_key_path.exists():
+            home.next_recovery_key_path.replace(home.recovery_key_path)
     except OSError as error:
         raise StoreError(f"cannot finish the merge in {home.path}: {reason_of(error)}") from error
+
+
+def _remove_other_key(home: Home, key: SiteKey, old_mesh_id: bytes) -> None:
+    """Set the old mesh's recovery key aside if the database has switched, and otherwise delete the new mesh's."""
+    with closing(database_of(home, key).reader()) as reader, reader.snapshot() as tx:
+        mesh_id = meta.read_bytes(tx, meta.MESH_ID)
+    if mesh_id == old_mesh_id:
+        home.next_recovery_key_path.unlink(missing_ok=True)
+    elif home.recovery_key_path.exists():
+        home.recovery_key_path.replace(_folder(home) / f"recovery-{mesh_tag(old_mesh_id).hex()}.key")
+    sync_folder(home.path)
 
 
 def _folder(home: Home) -> Path:

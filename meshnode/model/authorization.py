@@ -8,6 +8,7 @@ from typing import Final
 
 from meshnode.errors import UsageError
 from meshnode.model.formatting import quoted
+from meshnode.model.hlc import LAST
 from meshnode.model.membership import Member, Membership
 from meshnode.model.record import AUTHORITY, ROLES, Retirement, Role, Vouch
 from meshnode.model.site import short_text, site_id_of
@@ -49,6 +50,13 @@ def cannot_issue_reason(
 def eligible_signers(membership: Membership, body: RecordBody) -> list[Member]:
     """Return the authorities that could issue this record, most senior first."""
     return [each for each in authorities(membership) if cannot_issue_reason(membership, each.site, body) is None]
+
+
+def lacks_authority_over(membership: Membership, signer: bytes, subject: bytes) -> bool:
+    """Return whether `subject` is another active member, and `signer` may not retire it."""
+    if subject == signer or membership.retired(subject) is not None:
+        return False
+    return cannot_issue_reason(membership, signer, Retirement(subject, LAST, (), LAST)) is not None
 
 
 def authorities(membership: Membership) -> list[Member]:

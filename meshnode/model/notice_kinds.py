@@ -6,6 +6,7 @@ from meshnode.errors import CloseCode
 from meshnode.model import verdict
 
 RENAMED: Final = "renamed"  # an adopted file has taken another name in the mesh
+LEFT_BEHIND: Final = "left-behind"  # a device has yet to follow this one into its new mesh
 
 _EVENTS: Final = {
     verdict.SKEW,
@@ -71,7 +72,7 @@ _LINKS: Final = {
     "twin",
 }
 _BLOBS: Final = {"blob-damaged", "blob-invalid", "blob-lost", "blob-no-room", "blob-unsupported"}
-_NODE: Final = {"config-refused", "incarnation", "joined", "pairing-refused"}
+_NODE: Final = {"config-refused", "incarnation", "joined", LEFT_BEHIND, "pairing-refused"}
 
 CONFLICT, PAUSED, NEWER_VERSION = "conflict", "paused", "newer-version"
 DISK_FULL: Final = "disk-full"  # it cannot be stored, so it appears only in streams and in the log

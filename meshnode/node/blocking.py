@@ -230,6 +230,7 @@ class BlockingNode(BlockingTables[Node]):
     leave = blocking(Node.leave)
     members = blocking(Node.members)
     metrics = blocking(Node.metrics)
+    move_to_new_mesh = blocking(Node.move_to_new_mesh)
     nearby = blocking(Node.nearby)
     nearby_answer = blocking(Node.nearby_answer)
     nearby_close = blocking(Node.nearby_close)

@@ -290,7 +290,7 @@ class Services:
     def joining(self) -> JoinService:
         from meshnode.recovery.joining.service import JoinService
 
-        return JoinService(self._runtime, self.mesh, self.adoption, self.definitions.attach)
+        return JoinService(self._runtime, self.mesh, self.adoption, self.definitions.attach, self._read_last_files)
 
     @cached_property
     def clock(self) -> ClockService:

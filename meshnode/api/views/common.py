@@ -543,6 +543,7 @@ class RetirementPreview(View, frozen=True, kw_only=True):
     tables: list[str]
     incomplete_history: str = ""  # why this node may lack superseded events; empty if it knows no reason
     warnings: list[str] = []
+    needs_new_mesh: bool = False  # this device may not retire the member, so only `move_to_new_mesh` shuts it out
 
 
 class HistoryRequest(View, frozen=True, kw_only=True):

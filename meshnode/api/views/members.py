@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from meshnode.api.views.common import View
+from meshnode.model.formatting import first_names, quoted
 
 
 class MemberView(View, frozen=True, kw_only=True):
@@ -57,6 +58,33 @@ class LeaveView(View, frozen=True, kw_only=True):
     cutoff: tuple[int, int]
     untold: tuple[str, ...] = ()  # members not yet notified
     told: tuple[str, ...] = ()  # members notified, which will relay it to the others
+
+
+class NewMeshView(View, frozen=True, kw_only=True):
+    """This device has moved to a mesh of its own, to shut out another."""
+
+    mesh_tag: str
+    without: str  # name of the device that is shut out
+    to_pair: tuple[str, ...] = ()  # the other devices, which sync with that one until they join this mesh
+    recovery_key: str  # path of the new mesh's key
+    backup: str  # of the device as it was before
+
+
+def new_mesh_effects(lost: MemberView, views: Sequence[MemberView]) -> str:
+    """Explain a move to a new mesh without `lost` to the user who is to confirm it."""
+    others = [each for each in views if not (each.own or each.retired or each == lost)]
+    # Seniority 1 is the highest, and only authorities have any.
+    seniors = [each for each in others if each.seniority and each.seniority < (lost.seniority or len(views) + 1)]
+    text = "It is backed up first, and keeps its rows and files. The lost device's changes stay if they have arrived."
+    if others:
+        text += f" You must then pair {_names(others)} again, or the lost device still gets their changes."
+    if seniors:
+        text += f" It is simpler to retire the device on {_names(seniors)}, where no new mesh is needed."
+    return text
+
+
+def _names(views: Sequence[MemberView]) -> str:
+    return first_names([quoted(each.name or each.short) for each in views])
 
 
 def is_only_authority(views: Sequence[MemberView]) -> bool:

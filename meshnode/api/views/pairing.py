@@ -140,5 +140,5 @@ def leaving_text(names: Sequence[str]) -> str:
     return (
         f"joining another mesh leaves the other devices ({listed}) behind. They keep their rows and their mesh, but "
         "no longer sync with this device, which takes along only the writes that it has received, except their rows "
-        "in tables with an origin key. Each can follow with `meshnode join INVITE --merge`."
+        "in tables with an origin key. Each that is not there yet can follow with `meshnode join INVITE --merge`."
     )

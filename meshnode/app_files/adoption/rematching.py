@@ -80,6 +80,16 @@ def check_files_complete(context: Context, tx: Tx, table_nos: Collection[int]) -
                 raise UsageError(f"cannot merge, because the adopted table {name!r} has {problem}")
 
 
+def check_files_migrated(tx: Tx) -> None:
+    """Raise UsageError if rows wait for a file's migration. Signed here, they would pass for its present version."""
+    for file in adopted_files.read_all(tx):
+        if file.state.waiting:
+            raise UsageError(
+                f"cannot move to another mesh, because {file.path} has changes from a newer version of its "
+                "application waiting: upgrade the application, or release the file"
+            )
+
+
 def start_over(context: Context, tx: Tx, table_nos: Collection[int], mesh_id: bytes) -> None:
     """Empty these tables in the store, and have their files matched with the new mesh once it has been received."""
     for file in adopted_files.read_all(tx):
@@ -114,6 +124,7 @@ def follow_new_clocks(tx: Tx, rows: Iterable[RowId], new_clock: Callable[[bytes]
     for row in rows:
         if base := base_rows.get(tx, row):
             base.set_clocks({name: new_clock(clock) for name, clock in base.clocks.items()})
+            base.order = new_clock(base.order)
             base_rows.replace(tx, row, base, base)
 
 

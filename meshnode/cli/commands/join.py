@@ -3,7 +3,8 @@
 import argparse
 import asyncio
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
@@ -135,8 +136,7 @@ def _merge_home(options: argparse.Namespace, command: str, start: Callable[..., 
 
     async def work(node: Operations) -> tuple[JoinView, bool]:
         """Join, and return the result and whether a running node did the work."""
-        reporting = asyncio.create_task(_report(node))
-        try:
+        async with reporting(node):
             view = await start(
                 node,
                 merge=options.merge,
@@ -145,8 +145,6 @@ def _merge_home(options: argparse.Namespace, command: str, start: Callable[..., 
                 name=options.name,
                 timeout_s=options.timeout,
             )
-        finally:
-            await cancel_and_wait(reporting)
         return view, isinstance(node, ControlClient)
 
     joined, running = connect.write(options, command, work)
@@ -186,6 +184,16 @@ def _agrees_to_leave(options: argparse.Namespace) -> bool:
     if not ask("Leave them behind?"):
         raise UsageError("nothing was done: confirm at the prompt or pass --leave-members")
     return True
+
+
+@asynccontextmanager
+async def reporting(node: Operations) -> AsyncIterator[None]:
+    """Follow a move to another mesh in the terminal while the block runs."""
+    task = asyncio.create_task(_report(node))
+    try:
+        yield
+    finally:
+        await cancel_and_wait(task)
 
 
 async def _report(node: Operations) -> None:

@@ -1,10 +1,21 @@
 """Listing the members of the mesh, and changing their membership."""
 
 import argparse
+import sys
+from collections.abc import Iterator
 from typing import Any
 
+from meshnode.api.interface import Operations
 from meshnode.api.times import TIME_FORMS, local_iso, local_text, parse_time
-from meshnode.api.views.members import MemberView, RecordView, is_only_authority, only_authority
+from meshnode.api.views.common import RetirementPreview
+from meshnode.api.views.members import (
+    MemberView,
+    NewMeshView,
+    RecordView,
+    is_only_authority,
+    new_mesh_effects,
+    only_authority,
+)
 from meshnode.cli import connect
 from meshnode.cli.arguments import YES, argument, flag
 from meshnode.cli.output import message, print_many, print_one, print_result, print_table, print_warnings, printable
@@ -109,6 +120,7 @@ def run_vouch(options: argparse.Namespace) -> None:
 @_SITE
 @argument("--at", metavar="TIME", help=f"the cutoff: {TIME_FORMS} (default: now)")
 @flag("--and-whom-it-let-in", "also remove devices that only it admitted after the cutoff, and their writes")
+@flag("--new-mesh", "shut the device out by moving this one to a new mesh, which needs no authority")
 @RECOVERY
 @YES
 def run_retire(options: argparse.Namespace) -> None:
@@ -121,16 +133,22 @@ def run_retire(options: argparse.Namespace) -> None:
     A thief can backdate writes, so set `--at` to the time when you lost control of the device. Devices that only it
     admitted after the cutoff would lose their membership and all their writes: `vouch` first for those that should
     stay. --recovery signs with the recovery key, which outranks every device.
+
+    If this device is not an authority that is senior to the lost one, it offers to move to a new mesh instead, with
+    all its data. The other devices must then pair with it again. A script has to pass --new-mesh for that.
     """
     at_ms = None if options.at is None else parse_time(options.at)
     views = connect.read(options, lambda node: node.members())
     member = find_member_view(options.site, views)
     alone = not options.and_whom_it_let_in  # refuse if devices that it admitted would lose their membership
+    preview = _preview(options, member.site, at_ms, alone=alone)
+    if options.new_mesh or (preview.needs_new_mesh and not options.recovery):
+        _move_to_new_mesh(options, member, views)
+        return
     authority_warning = f" {LAST_AUTHORITY_WARNING}" if only_authority(views) == member else ""
     own_warning = " This is the local device: `meshnode leave` delivers its pending writes first." if member.own else ""
     cutoff = "now" if at_ms is None else local_text(at_ms)
-    warnings = _warnings(options, member.site, at_ms, alone=alone)
-    print_warnings(warnings)
+    print_warnings(preview.warnings)
     require_yes(
         options,
         f"Retire {printable(member.name)!r} ({member.short}) as of {cutoff}? Its later writes will be "
@@ -146,19 +164,54 @@ def run_retire(options: argparse.Namespace) -> None:
         return
     print(f"{printable(view.name)!r} ({view.short}) was retired by {printable(view.by)}.")
     print_acknowledgements(view)
-    print_warnings([each for each in view.warnings if each not in warnings])
+    print_warnings([each for each in view.warnings if each not in preview.warnings])
     if view.lost:
         lost = "No longer in the mesh, because only the retired device had admitted them: "
         print(message(f"{lost}{printable(', '.join(view.lost))}. Run `meshnode vouch DEVICE` to readmit one."))
 
 
-def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *, alone: bool) -> list[str]:
+def _preview(options: argparse.Namespace, site: str, at_ms: int | None, *, alone: bool) -> RetirementPreview:
     try:
-        return connect.read(options, lambda node: node.preview_retirement(site, at_ms=at_ms, alone=alone)).warnings
+        return connect.read(options, lambda node: node.preview_retirement(site, at_ms=at_ms, alone=alone))
     except UsageError:
         raise
     except MeshError as error:  # a lost device must be retired all the same
-        return [f"could not check whether this retirement loses data: {error}"]
+        warning = f"could not check whether this retirement loses data: {error}"
+        return RetirementPreview(events=0, tables=[], warnings=[warning])
+
+
+def _move_to_new_mesh(options: argparse.Namespace, lost: MemberView, views: list[MemberView]) -> None:
+    from meshnode.cli.commands.join import reporting  # not needed to list the members
+
+    name, effects = repr(printable(lost.name)), printable(new_mesh_effects(lost, views))
+    if options.at or options.recovery:
+        raise UsageError(
+            f"only an authority that is senior to {name}, or the recovery key, can set a cutoff, and a new mesh takes "
+            "neither --at nor --recovery. To undo a thief's changes before you move, use `meshnode revert`"
+        )
+    if not options.new_mesh and (options.yes or not sys.stdin.isatty()):
+        raise UsageError(
+            f"nothing was done: this device is not an authority that is senior to {name}. Pass --recovery FILE, or "
+            f"--new-mesh to move it to a new mesh without that device. {effects}"
+        )
+    require_yes(options, f"To shut out {name}, this device must move to a new mesh. {effects} Move it?")
+
+    async def move(node: Operations) -> NewMeshView:
+        async with reporting(node):
+            return await node.move_to_new_mesh(lost.site)
+
+    view = connect.write(options, "retire", move)
+    print_result(view, options.output, "\n".join(_after_move(view)))
+
+
+def _after_move(view: NewMeshView) -> Iterator[str]:
+    yield f"This device has moved to the new mesh {view.mesh_tag}, without {printable(view.without)!r}."
+    yield f"Its previous state is backed up in {printable(view.backup)}."
+    yield f"Move the new recovery key, {printable(view.recovery_key)}, to a safe place elsewhere."
+    if view.to_pair:
+        yield f"Still syncing with the lost device: {printable(', '.join(view.to_pair))}. For each of them:"
+        yield "  1. Here, while the node is running:  meshnode invite"
+        yield "  2. On that device:                   meshnode join INVITE --merge --leave-members"
 
 
 @YES

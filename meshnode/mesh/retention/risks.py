@@ -6,6 +6,7 @@ from meshnode.api.views.common import RetirementPreview, table_text
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.errors import CorruptStateError
 from meshnode.mesh.replication.peer_status import MeshSnapshot, peer_views
+from meshnode.model.authorization import lacks_authority_over
 from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
@@ -54,6 +55,7 @@ def preview_retirement(mesh: MeshSnapshot, site: bytes, at_ms: int | None, *, al
         tables=sorted(tables),
         incomplete_history=cause,
         warnings=warnings,
+        needs_new_mesh=lacks_authority_over(mesh.membership, mesh.own, site),
     )
 
 

@@ -3,7 +3,7 @@
 The tables keep their values and the change feed gets no entries: only the ranks in the row states change.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, groupby
 from operator import itemgetter
@@ -12,10 +12,12 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from meshnode.app_files.adoption import rematching
 from meshnode.codec import cbor
 from meshnode.codec.encoders import msgpack_encoder
 from meshnode.engine.apply.rebuild import key_values
 from meshnode.engine.apply.rematerialize import Rematerializer
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.errors import MembershipError
 from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
@@ -23,17 +25,22 @@ from meshnode.merge.rows import RowState
 from meshnode.model.blobs import from_extension, to_extension
 from meshnode.model.changeset import without_mark
 from meshnode.model.event import Event, author_event
-from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank, tick
+from meshnode.model.hlc import CLOCK_BYTES, ZERO, Hlc, Rank, hlc_of_rank, tick
 from meshnode.model.origin_keys import ORIGIN, is_forged
 from meshnode.model.schema_records import SchemaBody
+from meshnode.recovery.joining import related_meshes
 from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log, held, schema_records, watermarks
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_checksums, row_states
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.renames import with_current_names
 
 Columns = Mapping[str, Any] | None  # None for a delete
+
+_encode = msgpack_encoder(enc_hook=to_extension)
+_decode = partial(msgspec.msgpack.decode, ext_hook=from_extension)
 
 
 class Winner(NamedTuple):
@@ -44,6 +51,7 @@ class Winner(NamedTuple):
     key_bytes: bytes
     columns: Columns
     log_state: int  # applied or held
+    replaced_ms: Sequence[int] = ()  # the times of the row's writes that it is or has replaced, if that is known
 
 
 def collect(context: Context, tx: Tx, advance: Callable[[int], None]) -> int:
@@ -56,7 +64,7 @@ def collect(context: Context, tx: Tx, advance: Callable[[int], None]) -> int:
         "CREATE TEMP TABLE meshnode_history (table_no, key, rank, position, state, PRIMARY KEY (table_no, key, rank))"
         " WITHOUT ROWID"
     )
-    tx.execute("CREATE TEMP TABLE meshnode_winners (rank PRIMARY KEY, table_no, key, columns, state)")
+    tx.execute("CREATE TEMP TABLE meshnode_winners (rank PRIMARY KEY, table_no, key, columns, state, replaced)")
     tx.executemany(
         "INSERT OR IGNORE INTO temp.meshnode_history VALUES (?, ?, ?, ?, ?)", _logged_events(tx, context.site, advance)
     )
@@ -72,11 +80,14 @@ def collect(context: Context, tx: Tx, advance: Callable[[int], None]) -> int:
             (number,),
         )
         table = _TableWinners(context, tx, entry)
-        for key_bytes, events in groupby(history, itemgetter(0)):
-            for each in table.of_row(key_bytes, (event[1:] for event in events)):
-                columns = msgpack_encoder(enc_hook=to_extension)(each.columns)
-                values = (each.rank, each.table_no, each.key_bytes, columns, each.log_state)
-                tx.execute("INSERT INTO temp.meshnode_winners VALUES (?, ?, ?, ?, ?)", values)
+        for key_bytes, rows in groupby(history, itemgetter(0)):
+            events = [row[1:] for row in rows]
+            settled_ms = table.settled_times(key_bytes, events)
+            for each in table.of_row(key_bytes, events):
+                columns = _encode(each.columns)
+                replaced = related_meshes.replaced_times(settled_ms, hlc_of_rank(each.rank).physical)
+                values = (each.rank, each.table_no, each.key_bytes, columns, each.log_state, _encode(replaced))
+                tx.execute("INSERT INTO temp.meshnode_winners VALUES (?, ?, ?, ?, ?, ?)", values)
     tx.execute("DROP TABLE temp.meshnode_history")
     return int(tx.execute("SELECT count(*) FROM temp.meshnode_winners").fetchone()[0])
 
@@ -85,8 +96,9 @@ def pages(tx: Tx) -> Iterator[list[Winner]]:
     """Yield the collected winners in ascending rank, then drop the temporary table."""
     page: list[Winner] = []
     size = 0
-    for rank, table_no, key, columns, state in tx.execute("SELECT * FROM temp.meshnode_winners ORDER BY rank"):
-        page.append(Winner(rank, table_no, key, msgspec.msgpack.decode(columns, ext_hook=from_extension), state))
+    winners = tx.execute("SELECT * FROM temp.meshnode_winners ORDER BY rank")
+    for rank, table_no, key, columns, state, replaced in winners:
+        page.append(Winner(rank, table_no, key, _decode(columns), state, _decode(replaced)))
         size += len(key) + len(columns)
         if len(page) == BATCH_EVENTS or size >= BATCH_BYTES:
             yield page
@@ -161,6 +173,14 @@ class _TableWinners:
                 yield Winner(rank, self._no, key_bytes, won, log_state)
             is_latest_write = False
 
+    def settled_times(self, key_bytes: bytes, events: Iterable[tuple[Rank, int | None, int]]) -> list[int]:
+        """Return the times of a row's events if each has replaced those before it, or else none."""
+        if self._table is None:  # no conflicts were looked for
+            return []
+        if conflict_store.watched(self._tx, self._no, key_bytes) or waiting_rows.ranks(self._tx, self._no, key_bytes):
+            return []
+        return [hlc_of_rank(rank).physical for rank, _, state in events if state == event_log.APPLIED]
+
     def _accepts(self, name: str, value: Any) -> bool:
         return self._table is not None and self._table.accepts(name, value)
 
@@ -189,8 +209,11 @@ class _TableWinners:
         }
 
 
-def sign_winners(context: Context, tx: Tx, advance: Callable[[int], None]) -> None:
-    """Append the collected winners to the empty log as this site's events, in order and at their original times."""
+def sign_winners(context: Context, tx: Tx, companions: Collection[bytes], advance: Callable[[int], None]) -> None:
+    """Append the collected winners to the empty log as this site's events, in order and at their original times.
+
+    `companions` are the sites that may bring the same writes into this mesh.
+    """
     site_no, last = context.sites.number(tx, context.site), ZERO
     groups: dict[int, watermarks.Group] = {}
     for page in pages(tx):
@@ -198,10 +221,12 @@ def sign_winners(context: Context, tx: Tx, advance: Callable[[int], None]) -> No
         for winner in page:
             # Drop the changeset mark. Superseded events are left out, and a receiver would wait for them.
             original = without_mark(hlc_of_rank(winner.rank))
-            last = _writable_from(context, max(original, tick(last, 0)))  # one author's clocks must all differ
-            event = _sign(context, tx, winner, last)
-            rows.append((context.counters.allocate_position(), site_no, winner.table_no, winner.log_state, event))
+            for columns, ancestry in _payloads(winner, companions):
+                last = _writable_from(context, max(original, tick(last, 0)))  # one author's clocks must all differ
+                event = _sign(context, tx, winner._replace(columns=columns), last, ancestry)
+                rows.append((context.counters.allocate_position(), site_no, winner.table_no, winner.log_state, event))
             _replace_rank(tx, winner, event)
+            _replace_shown_clock(tx, winner, event)
             groups.setdefault(winner.table_no, watermarks.Group(site_no, winner.table_no)).reach(last)
         event_log.append(tx, rows)
         advance(len(page))
@@ -239,7 +264,18 @@ def _writable_from(context: Context, hlc: Hlc) -> Hlc:
     raise MembershipError("this device may not write to the other mesh; nothing was changed")
 
 
-def _sign(context: Context, tx: Tx, winner: Winner, hlc: Hlc) -> Event:
+def _payloads(winner: Winner, companions: Collection[bytes]) -> list[tuple[Columns, bytes | None]]:
+    """Return the columns and ancestry of each event that stands for a winner. The last is the write itself."""
+    if not (companions and winner.replaced_ms):
+        return [(winner.columns, None)]
+    is_delete = winner.columns is None
+    ancestry = related_meshes.including_copies(companions, winner.replaced_ms, is_annotation=is_delete)
+    if is_delete:  # it has no cells, so an annotation carries its ancestry
+        return [({}, ancestry), (None, None)]
+    return [(winner.columns, ancestry)]
+
+
+def _sign(context: Context, tx: Tx, winner: Winner, hlc: Hlc, ancestry: bytes | None) -> Event:
     assert context.key is not None
     entry = context.tables.numbered(tx, winner.table_no)
     key: Any = cbor.decode_untrusted(winner.key_bytes)
@@ -252,7 +288,14 @@ def _sign(context: Context, tx: Tx, winner: Winner, hlc: Hlc) -> Event:
         columns=winner.columns,
         hlc=hlc,
         store=partial(large_values.store, tx),
+        ancestry=ancestry,
     )
+
+
+def _replace_shown_clock(tx: Tx, winner: Winner, event: Event) -> None:
+    old, new = winner.rank[:CLOCK_BYTES], event.rank[:CLOCK_BYTES]
+    row = RowId(winner.table_no, winner.key_bytes)
+    rematching.follow_new_clocks(tx, [row], lambda clock: new if clock == old else clock)
 
 
 def _replace_rank(tx: Tx, winner: Winner, event: Event) -> None:

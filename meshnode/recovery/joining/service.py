@@ -3,12 +3,14 @@
 import asyncio
 import math
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from meshnode.api.views.members import NewMeshView
 from meshnode.api.views.pairing import JoinStatus, JoinView, leaving_text
 from meshnode.app_files.adoption import rematching
 from meshnode.app_files.adoption.service import AdoptionService
@@ -21,14 +23,16 @@ from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.mesh.pairing.invite_format import parse_invite_untrusted
 from meshnode.mesh.replication.mesh import Mesh
+from meshnode.model.membership import Member
 from meshnode.model.problems import Problem
-from meshnode.model.site import SiteKey
+from meshnode.model.site import SiteKey, mesh_tag
 from meshnode.recovery.identity.renewal import switch_identity
-from meshnode.recovery.joining import deleted_rows, left_behind
-from meshnode.recovery.joining.switch import JoinProgress, has_rows
+from meshnode.recovery.joining import deleted_rows, left_behind, new_mesh
+from meshnode.recovery.joining.related_meshes import are_related
+from meshnode.recovery.joining.switch import Founding, JoinProgress, has_rows
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, join_view, store_admission
 from meshnode.runtime.runtime import Runtime
-from meshnode.runtime.site_lookup import named_sites
+from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.sqlite.meta import may_publish
 from meshnode.util.tasks import racing, shielded
 
@@ -50,11 +54,19 @@ class _Confirmed(NamedTuple):
 class JoinService:
     """Joins another mesh, by invite or nearby pairing. `reattach` hooks other services into a reopened engine."""
 
-    def __init__(self, runtime: Runtime, mesh: Mesh, adoption: AdoptionService, reattach: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        mesh: Mesh,
+        adoption: AdoptionService,
+        reattach: Callable[[], None],
+        read_last_files: Callable[[Member], Awaitable[None]],
+    ) -> None:
         self._runtime = runtime
         self._mesh = mesh
         self._adoption = adoption
         self._reattach = reattach
+        self._read_last_files = read_last_files  # of a member, from the sync folder
         self._progress = JoinProgress()
         self._answer: asyncio.Future[bool] | None = None
 
@@ -84,14 +96,14 @@ class JoinService:
 
         is_own_mesh = parsed.mesh_id == self._context.mesh_id
         if not is_own_mesh or await self._is_cut_off():
-            return await self._join(handshake, name, timeout_s, confirmed, may_rejoin=is_own_mesh)
+            return await self._join(handshake, name, timeout_s, confirmed, parsed.mesh_id, may_rejoin=is_own_mesh)
         unchanged = self._already_member(parsed.site, merge=merge)
         # Unless the inviter has accepted its connection, this device may have been retired without knowing it.
         inviter = self._mesh.network.peer_states.get(parsed.site) if self._mesh.network else None
         if inviter is None or not inviter.linked:
             timeout_s = min(timeout_s, _ASK_INVITER_S)
             try:
-                return await self._join(handshake, name, timeout_s, confirmed, may_rejoin=True)
+                return await self._join(handshake, name, timeout_s, confirmed, parsed.mesh_id, may_rejoin=True)
             except PairingError:
                 if self._runtime.home.renewed_key_path.exists():  # it was, and its new key has been refused too
                     raise
@@ -117,7 +129,31 @@ class JoinService:
             return await pair_as_guest(config, key, device_name, device, self._ask, timeout_s)
 
         confirmed = _Confirmed(merge, leave_members, leave_content)
-        return await self._join(handshake, name, timeout_s, confirmed, may_rejoin=await self._is_cut_off())
+        return await self._join(handshake, name, timeout_s, confirmed, None, may_rejoin=await self._is_cut_off())
+
+    async def move_to_new_mesh(self, without: str) -> NewMeshView:
+        runtime, context = self._runtime, self._context
+        runtime.check_open()
+        members = await runtime.storage.read(lambda tx: named_sites(tx, context.membership.members()))
+        lost = context.membership.by_site[find_site(without, members)]
+        if lost.site == context.site:
+            raise UsageError("a device cannot shut itself out: name the lost device, or run `meshnode leave`")
+        followers = [each for each in members if each.current and each.site not in (context.site, lost.site)]
+        founding = Founding(SiteKey.from_seed(secrets.token_bytes(SEED_BYTES)), followers)
+        mesh = new_mesh.create(context, founding.recovery, self._mesh.own_name)
+        confirmed = _Confirmed(merge=True, leave_members=True, leave_content=True)
+        with self._joining("backup"):
+            if self._is_member and lost.cutoff is None:
+                await self._read_last_files(lost)
+            await self._check_ready(context.site, confirmed, mesh.mesh_id)
+            backup = await _uninterrupted(self._switch(own_key(context), mesh, "", confirmed, founding))
+        return NewMeshView(
+            mesh_tag=mesh_tag(mesh.mesh_id).hex(),
+            without=next(each.name for each in members if each.site == lost.site),
+            to_pair=tuple(each.name for each in followers),
+            recovery_key=str(runtime.home.recovery_key_path),
+            backup=backup,
+        )
 
     async def join_status(self) -> JoinStatus:
         return self._progress.status
@@ -139,41 +175,50 @@ class JoinService:
         return await self._answer
 
     async def _join(
-        self, handshake: Handshake, name: str, timeout_s: float, confirmed: _Confirmed, *, may_rejoin: bool
+        self,
+        handshake: Handshake,
+        name: str,
+        timeout_s: float,
+        confirmed: _Confirmed,
+        mesh_id: bytes | None,
+        *,
+        may_rejoin: bool,
     ) -> JoinView:
         """Pair with a mesh, and then move the database into it. The move is not cancellable.
 
-        With `may_rejoin`, it may be this device's own mesh, for which nothing has to be confirmed.
+        `mesh_id` is None unless an invite names the mesh. With `may_rejoin`, it may be this device's own mesh, for
+        which nothing has to be confirmed.
         """
         runtime, device_name = self._runtime, name or self._mesh.own_name
         check_name(device_name)
         if not 0 < timeout_s < math.inf:
             raise UsageError(f"`timeout_s` must be a positive number of seconds, got {timeout_s}")
-        if self._progress.status.phase:  # empty while no join is running
-            raise BusyError("this device is already joining a mesh")
-        self._progress.begin("pairing")
-        try:
+        with self._joining("pairing"):
             if not (may_rejoin and confirmed.merge):
-                await self._check_ready(self._context.site, confirmed)
+                await self._check_ready(self._context.site, confirmed, mesh_id)
             renew = may_rejoin and await self._is_cut_off()
             key, mesh, inviter_name = await self._pair(handshake, device_name, renew=renew)
             # Nearby pairing has no invite, so only the handshake reveals which mesh it is.
             if mesh.mesh_id != self._context.mesh_id:
-                await self._check_ready(key.site, confirmed)  # pairing can take minutes
+                await self._check_ready(key.site, confirmed, mesh.mesh_id)  # pairing can take minutes
             elif key.site == self._context.site:
                 # The inviter has vouched for it again if the device that admitted it was retired by then.
                 async with self._adoption.suspended():  # the restarted network dials the inviter
                     await runtime.storage.transact(partial(store_admission, mesh=mesh))
                 return self._already_member(mesh.inviter, merge=confirmed.merge)
-            switch = asyncio.ensure_future(self._switch(key, mesh, name, confirmed))
-            try:
-                backup = await shielded(switch)
-            except asyncio.CancelledError:  # the node must not stay half stopped
-                await asyncio.gather(switch, return_exceptions=True)
-                raise
+            backup = await _uninterrupted(self._switch(key, mesh, name, confirmed))
+        return replace(join_view(runtime.home, key, mesh, device_name, inviter_name), backup=backup)
+
+    @contextmanager
+    def _joining(self, phase: str) -> Iterator[None]:
+        """Report a join in progress, from this phase on. Raises BusyError if there is one already."""
+        if self._progress.status.phase:  # empty while no join is running
+            raise BusyError("this device is already joining a mesh")
+        self._progress.begin(phase)
+        try:
+            yield
         finally:
             self._progress.begin("")
-        return replace(join_view(runtime.home, key, mesh, device_name, inviter_name), backup=backup)
 
     async def _pair(self, handshake: Handshake, name: str, *, renew: bool) -> tuple[SiteKey, JoinedMesh, str]:
         """Run the handshake, under a new key if asked or if the mesh has retired this one. Return the key too."""
@@ -196,7 +241,7 @@ class JoinService:
             self._runtime.check_open()
             return pairing.result()
 
-    async def _check_ready(self, site: bytes, confirmed: _Confirmed) -> None:
+    async def _check_ready(self, site: bytes, confirmed: _Confirmed, mesh_id: bytes | None) -> None:
         """Raise UsageError if joining as `site` needs a confirmation that was not given, or would lose something."""
         storage = self._runtime.storage
         while await storage.transact(deferred_merges.step):  # rows whose content has arrived need not wait
@@ -217,8 +262,16 @@ class JoinService:
             )
         if not confirmed.leave_members:
             await storage.transact(partial(left_behind.check_no_foreign_rows, site))
-        if not confirmed.leave_content:
+        if self._needs_content(confirmed, mesh_id):
             await storage.transact(left_behind.check_content_present)
+        if self._is_related(mesh_id):
+            await storage.read(rematching.check_files_migrated)
+        else:
+            await self._check_rematchable(file_problems)
+        # A row that was edited after a concurrent delete needs its other values from the log.
+        await storage.transact(deleted_rows.check_restorable)
+
+    async def _check_rematchable(self, file_problems: Mapping[str, object]) -> None:
         for path, problem in file_problems.items():
             raise UsageError(
                 f"cannot merge while {path} is not in sync: {problem}. Fix that, or release the file",
@@ -226,11 +279,18 @@ class JoinService:
             )
         # Tables whose ids SQLite assigns are read from their file again, so it must hold all their values.
         rematched = await asyncio.to_thread(rematching.tables_with_ids, self._adoption.sessions)
-        await storage.transact(lambda context, tx: rematching.check_files_complete(context, tx, rematched))
-        # A row that was edited after a concurrent delete needs its other values from the log.
-        await storage.transact(deleted_rows.check_restorable)
+        await self._runtime.storage.transact(partial(rematching.check_files_complete, table_nos=rematched))
 
-    async def _switch(self, key: SiteKey, mesh: JoinedMesh, name: str, confirmed: _Confirmed) -> str:
+    def _is_related(self, mesh_id: bytes | None) -> bool:
+        return mesh_id is not None and are_related(self._context.mesh_id, mesh_id)
+
+    def _needs_content(self, confirmed: _Confirmed, mesh_id: bytes | None) -> bool:
+        """Return whether missing content stops a move. In a related mesh, the other devices bring what they have."""
+        return not (confirmed.leave_content or self._is_related(mesh_id))
+
+    async def _switch(
+        self, key: SiteKey, mesh: JoinedMesh, name: str, confirmed: _Confirmed, founding: Founding | None = None
+    ) -> str:
         """Move the database to the new mesh or key while adoption is paused. Return the path of the backup, if any."""
         from meshnode.recovery.joining.switch import merge_home  # loads the backup code
 
@@ -241,9 +301,19 @@ class JoinService:
             if mesh.mesh_id == self._context.mesh_id:
                 switch_identity(runtime.home, key, mesh, with_kept_writes=True)
             else:
-                old_key, rematched = own_key(self._context), rematching.tables_with_ids(self._adoption.sessions)
+                # In a related mesh, one key means the same row on both sides.
+                rematched = (
+                    () if self._is_related(mesh.mesh_id) else rematching.tables_with_ids(self._adoption.sessions)
+                )
                 backup = merge_home(
-                    runtime.home, old_key, key, mesh, rematched, self._progress, leave_content=confirmed.leave_content
+                    runtime.home,
+                    own_key(self._context),
+                    key,
+                    mesh,
+                    rematched,
+                    self._progress,
+                    leave_content=not self._needs_content(confirmed, mesh.mesh_id),
+                    founding=founding,
                 )
             if name:
                 # Edit only the file. `Home.change_setting` would also load changes that await a restart, such as
@@ -295,3 +365,13 @@ class JoinService:
     @property
     def _context(self) -> Context:
         return self._runtime.storage.engine.context
+
+
+async def _uninterrupted(switch: Awaitable[str]) -> str:
+    """Finish a move even if the caller is cancelled, because the node must not stay half stopped."""
+    task = asyncio.ensure_future(switch)
+    try:
+        return await shielded(task)
+    except asyncio.CancelledError:
+        await asyncio.gather(task, return_exceptions=True)
+        raise

@@ -1,8 +1,8 @@
 """Back a home up, and move its database to another mesh within one transaction (protocol §10.5). This code blocks."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import closing
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -26,9 +26,11 @@ from meshnode.model.record import READER
 from meshnode.model.site import SiteKey
 from meshnode.recovery.backup.backup import backup
 from meshnode.recovery.identity.renewal import finish_renewal
-from meshnode.recovery.joining import deleted_rows, left_behind, resign
+from meshnode.recovery.joining import deleted_rows, left_behind, new_mesh, resign
+from meshnode.recovery.joining.related_meshes import are_related
 from meshnode.runtime.bootstrap import JoinedMesh, store_admission
 from meshnode.runtime.engine import Engine
+from meshnode.runtime.site_lookup import NamedSite
 from meshnode.runtime.storage import environment, wall_ms
 from meshnode.store.blobs import large_values
 from meshnode.store.delivery import outbound_stream
@@ -56,8 +58,16 @@ _MESH_KEYS: Final = (
     "iroh_record_*",
     "one_run_*",
     "flag_columns_*",
+    "folder:*",
     meta.REWOUND_AT,
 )
+
+
+class Founding(NamedTuple):
+    """What a move needs if the device has created the mesh itself."""
+
+    recovery: SiteKey
+    followers: Sequence[NamedSite]  # the devices that should join it
 
 
 def has_rows(tx: Tx) -> bool:
@@ -77,6 +87,7 @@ def switch_mesh(
         rematched = rematching.unused_tables(context, tx)
     rematching.start_over(context, tx, rematched, mesh.mesh_id)
     schema = resign.own_schema(context, tx)
+    companions = _companions(context, mesh)
     if key.site != context.site:
         switch_site(context, tx, key, context.env.random_bytes(INCARNATION_BYTES))
     left_behind.remove_foreign_rows(context, tx)  # rows that only another device may sign
@@ -97,7 +108,14 @@ def switch_mesh(
     for body in schema:
         publish(context, tx, body)
     progress.begin("signing", total)
-    resign.sign_winners(context, tx, progress.advance)
+    resign.sign_winners(context, tx, companions, progress.advance)
+
+
+def _companions(context: Context, mesh: JoinedMesh) -> list[bytes]:
+    """Return the other members of the old mesh if they can bring the same rows into `mesh`."""
+    if not are_related(context.mesh_id, mesh.mesh_id):
+        return []
+    return [each.site for each in context.membership.members() if each.cutoff is None and each.site != context.site]
 
 
 def _is_reader(key: SiteKey, mesh: JoinedMesh) -> bool:
@@ -177,6 +195,7 @@ def merge_home(
     progress: JoinProgress,
     *,
     leave_content: bool,
+    founding: Founding | None,
 ) -> str:
     """Move the home to `mesh`. Return the path of the backup, or "" if the home had no rows and no other members.
 
@@ -193,9 +212,17 @@ def merge_home(
             context.transact(lambda tx: left_behind.check_content_present(context, tx))
         if context.transact(has_rows) or len(context.membership.members()) > 1:
             backup_file = backup(merge_files.backup_path(home, wall_ms()), home, progress=progress.backing_up).file
+
+        def switch(tx: Tx) -> None:
+            switch_mesh(context, tx, admitted, mesh, rematched, progress)
+            if founding:
+                new_mesh.record_left_behind(context, tx, founding.followers)
+
         merge_files.begin_merge(home, context.mesh_id)
         try:
-            context.transact(lambda tx: switch_mesh(context, tx, admitted, mesh, rematched, progress))
+            if founding:
+                home.write_next_recovery_key(founding.recovery.seed)
+            context.transact(switch)
         finally:
             merge_files.finish_merge(home, key)
     finish_renewal(home)

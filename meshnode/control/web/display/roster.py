@@ -75,11 +75,11 @@ def cannot_manage_reason(members: Sequence[MemberView]) -> str:
     elif own.retired:
         why = "This device was retired, so it cannot manage the mesh."
     else:
-        why = f"This device is a {own.role}. Only authorities can add or retire devices and set roles."
+        why = f"This device is a {own.role}. Only authorities can add devices and set roles."
     authorities = [shown(each.name or each.short, 40) for each in members if each.seniority is not None]
     if not authorities:
         return f"{why} The mesh has no authority; appoint one with `meshnode role DEVICE authority --recovery FILE`."
-    return f"{why} Manage devices on {first_names(authorities, NAMED)}."
+    return f"{why} Manage devices on {first_names(authorities, NAMED)}. If a device is lost, open it here to retire it."
 
 
 def cannot_edit_reason(member: MemberView, members: Sequence[MemberView]) -> str:
@@ -92,5 +92,5 @@ def cannot_edit_reason(member: MemberView, members: Sequence[MemberView]) -> str
     if member.own:
         return "To remove this device from the mesh, run `meshnode leave`."
     if member.seniority is not None and member.seniority < own.seniority:
-        return "That authority is senior to this device, so it cannot be changed from here."
+        return "That authority is senior to this device, so its role cannot be changed from here."
     return ""

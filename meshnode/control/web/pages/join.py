@@ -16,7 +16,7 @@ async def _warning(web: Web, _query: Query) -> Context:
     return {"leaving": leaving_text(names) if names else ""}
 
 
-async def _progress(web: Web, _query: Query) -> Context:
+async def progress(web: Web, _query: Query) -> Context:
     return {"joining": await web.operations.join_status()}
 
 
@@ -47,7 +47,7 @@ PAGE: Final = Page(
     "join",
     "Join a mesh",
     "j",
-    fragments=(Fragment("joining", frozenset({RefreshTrigger.TICK}), _progress),),
+    fragments=(Fragment("joining", frozenset({RefreshTrigger.TICK}), progress),),
     context=_warning,
     actions={"pair": _by_digits, "answer": _answer},
     under=OVERVIEW,

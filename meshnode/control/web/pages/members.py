@@ -5,7 +5,7 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
-from meshnode.api.views.members import RecordView, is_only_authority
+from meshnode.api.views.members import RecordView, is_only_authority, new_mesh_effects
 from meshnode.control.web.display import roster
 from meshnode.control.web.display.qr import qr_of
 from meshnode.control.web.display.texts import shown
@@ -24,6 +24,7 @@ from meshnode.control.web.page_context import (
 from meshnode.control.web.pages import join
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import INVITE_TTL_MS
+from meshnode.model.notice_kinds import LEFT_BEHIND
 from meshnode.model.record import AUTHORITY, MEMBER, READER
 
 TTLS: Final = (("15", "15 minutes"), ("60", "1 hour"), ("1440", "1 day"))  # minutes; the first is the default
@@ -115,6 +116,13 @@ async def _retire(web: Web, request: Request, form: Form) -> Response:
     return action_response(web, request, f"{_named(record)} is retired.{lost}{warnings}", back=_back(form))
 
 
+async def _new_mesh(web: Web, request: Request, form: Form) -> Response:
+    view = await web.operations.move_to_new_mesh(form.get("site", ""))
+    text = f"This device has moved to a new mesh without {shown(view.without, 40)}."
+    backup = f"Its previous state is backed up in {shown(view.backup, 500)}."
+    return action_response(web, request, f"{text} {backup}", kind="info", back=_HOME)
+
+
 def _named(record: RecordView) -> str:
     return f"{shown(record.name, 40)} ({record.short})"
 
@@ -128,6 +136,10 @@ def _back(form: Form) -> str:
 async def _join_requests(web: Web, _query: Query) -> Context:
     status = await web.reads.status()
     return {"asking": status.asking[:QUESTIONS], "asking_more": max(len(status.asking) - QUESTIONS, 0)}
+
+
+async def _following(web: Web, _query: Query) -> Context:
+    return {"left_behind": await web.operations.notices(kind=LEFT_BEHIND)}
 
 
 async def _pairing(web: Web, _query: Query) -> Context:
@@ -156,6 +168,7 @@ async def _device(web: Web, query: Query) -> Context:
         "device_by_own": device is not None and any(each.own and each.site == device.by_site for each in members),
         "device_rank": "" if device is None else roster.rank_of(device),
         "untouchable": "" if device is None else roster.cannot_edit_reason(device, members),
+        "new_mesh_effects": "" if device is None else new_mesh_effects(device, members),
         "roles": [(role, roster.ROLE_DESCRIPTIONS[role]) for role in _ROLES],
         "gone": "device" in query and device is None,
     }
@@ -183,7 +196,9 @@ PAGE: Final = Page(
     fragments=(
         Fragment("asking", _TICK, _join_requests),
         Fragment("pairing", _TICK, _pairing),
+        Fragment("joining", _TICK, join.progress),
         Fragment("device", _TICK, _device),
+        Fragment("following", _TICK, _following),
         Fragment("members", _TICK, _members),
     ),
     actions={
@@ -196,6 +211,7 @@ PAGE: Final = Page(
         "role": _role,
         "vouch": _vouch,
         "retire": _retire,
+        "new-mesh": _new_mesh,
         "join": join.by_invite,
     },
     count=lambda status: len(status.asking),
