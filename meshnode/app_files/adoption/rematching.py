@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.first_contact import former_births
+from meshnode.app_files.adoption.row_identity import starter_lists
 from meshnode.app_files.adoption.state import base_rows, bindings
 from meshnode.app_files.adoption.state.bindings import Scan
 from meshnode.app_files.adoption.state.session import Session
@@ -23,6 +24,7 @@ from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.mesh.blobs import garbage
+from meshnode.model.schema_records import TableDefinition
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import changes
 from meshnode.store.sqlite.database import Tx
@@ -110,6 +112,20 @@ def start_over(context: Context, tx: Tx, table_nos: Collection[int], mesh_id: by
             state.modified_ms = context.env.wall_ms()  # the latest time at which its rows can have been written
         state.former_mesh = b""
         adopted_files.save_state(tx, file.no, state)
+
+
+def with_all_starters(context: Context, tx: Tx, definition: TableDefinition) -> TableDefinition:
+    """Add the other members' lists of starter rows to a definition. Only one of them may know how a row began."""
+    if definition.file is None or not definition.file.starters:
+        return definition
+    own = starter_lists.unpack(definition.file.starters)
+    originals, moved = list(own.originals), dict(own.moved)
+    defined = mesh_schema(context, tx).table(definition.schema, definition.table)
+    for listed in starter_lists.of_writers(context, defined).values():
+        originals += [each for each in listed.originals if each not in originals]
+        moved = listed.moved | moved
+    starters = starter_lists.pack(replace(own, originals=originals, moved=moved))
+    return replace(definition, file=replace(definition.file, starters=starters))
 
 
 def switch_id_blocks(tx: Tx) -> None:

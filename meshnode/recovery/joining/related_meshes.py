@@ -10,7 +10,7 @@ from operator import or_
 from typing import Final
 
 from meshnode.model import ancestry
-from meshnode.model.ancestry import Claim, Ranges, reading
+from meshnode.model.ancestry import UNKNOWN_WRITE, Claim, Ranges, reading
 from meshnode.model.hlc import U64_MAX, Hlc, clock_bytes
 
 _SHARED_BYTES: Final = 6  # of the mesh id; the rest stays unknown to the former members
@@ -31,10 +31,17 @@ def replaced_times(written_ms: Iterable[int], until_ms: int) -> list[int]:
     return times[:1] + times[1:][-_LATEST_WRITES:]
 
 
-def including_copies(sites: Collection[bytes], times_ms: Collection[int], *, is_annotation: bool) -> bytes:
-    """Return the ancestry cell of a write that includes what these sites sign for its row at these times."""
-    copies = (_millisecond(site, at_ms) for site in sites for at_ms in times_ms)
-    return ancestry.encode({None: Claim(0, reduce(or_, copies))}, is_annotation=is_annotation)
+def including_copies(
+    sites: Collection[bytes], times_ms: Collection[int], sums: Iterable[str], *, is_annotation: bool
+) -> bytes:
+    """Return the ancestry cell of a write that includes what these sites sign for its row at these times.
+
+    The columns in `sums` may hold an increment that the sites lack, so even an equal value of theirs is a conflict.
+    """
+    copies = reduce(or_, (_millisecond(site, at_ms) for site in sites for at_ms in times_ms))
+    claims: dict[str | None, Claim] = {None: Claim(0, copies)}
+    claims.update(dict.fromkeys(sums, Claim(0, copies, (UNKNOWN_WRITE,))))
+    return ancestry.encode(claims, is_annotation=is_annotation)
 
 
 def _millisecond(site: bytes, at_ms: int) -> Ranges:

@@ -3,6 +3,7 @@
 The tables keep their values and the change feed gets no entries: only the ranks in the row states change.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, groupby
@@ -18,16 +19,18 @@ from meshnode.codec.encoders import msgpack_encoder
 from meshnode.engine.apply.rebuild import key_values
 from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.derivation import Derivation
 from meshnode.engine.core.context import Context
 from meshnode.errors import MembershipError
 from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.blobs import from_extension, to_extension
 from meshnode.model.changeset import without_mark
+from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event, author_event
 from meshnode.model.hlc import CLOCK_BYTES, ZERO, Hlc, Rank, hlc_of_rank, tick
 from meshnode.model.origin_keys import ORIGIN, is_forged
-from meshnode.model.schema_records import SchemaBody
+from meshnode.model.schema_records import MergeRule, SchemaBody
 from meshnode.recovery.joining import related_meshes
 from meshnode.store.blobs import large_values, waiting_rows
 from meshnode.store.log import event_log, held, schema_records, watermarks
@@ -216,12 +219,16 @@ def sign_winners(context: Context, tx: Tx, companions: Collection[bytes], advanc
     """
     site_no, last = context.sites.number(tx, context.site), ZERO
     groups: dict[int, watermarks.Group] = {}
+    annotated = defaultdict[int, list[bytes]](list)
     for page in pages(tx):
         rows = []
         for winner in page:
             # Drop the changeset mark. Superseded events are left out, and a receiver would wait for them.
             original = without_mark(hlc_of_rank(winner.rank))
-            for columns, ancestry in _payloads(winner, companions):
+            payloads = _payloads(context, tx, winner, companions)
+            if len(payloads) > 1:
+                annotated[winner.table_no].append(winner.key_bytes)
+            for columns, ancestry in payloads:
                 last = _writable_from(context, max(original, tick(last, 0)))  # one author's clocks must all differ
                 event = _sign(context, tx, winner._replace(columns=columns), last, ancestry)
                 rows.append((context.counters.allocate_position(), site_no, winner.table_no, winner.log_state, event))
@@ -231,6 +238,8 @@ def sign_winners(context: Context, tx: Tx, companions: Collection[bytes], advanc
         event_log.append(tx, rows)
         advance(len(page))
     context.clock = max(context.clock, last)
+    for table_no, keys in annotated.items():
+        _record_heads(context, tx, table_no, keys)
     held.recount(tx)
     # A group is this site's events in one table. Those that wait for a missing table hold its watermark back.
     for group in groups.values():
@@ -238,7 +247,7 @@ def sign_winners(context: Context, tx: Tx, companions: Collection[bytes], advanc
     watermarks.save(tx, list(groups.values()))
 
 
-def own_schema(context: Context, tx: Tx) -> list[SchemaBody]:
+def own_schema(context: Context, tx: Tx, *, with_all_starters: bool) -> list[SchemaBody]:
     """Return this site's version changes and definitions, and the definitions that its other tables were made from."""
     versions = [body for site, body in schema_records.version_changes(tx) if site == context.site]
     # The last definition of a table is used: this site's own, or else the newest.
@@ -248,6 +257,8 @@ def own_schema(context: Context, tx: Tx) -> list[SchemaBody]:
         for site, body in published
         if site == context.site or (not body.removed and context.tables.entry(tx, body.schema, body.table).registered)
     }
+    if with_all_starters:
+        definitions = {name: rematching.with_all_starters(context, tx, each) for name, each in definitions.items()}
     # A clock's changeset mark names a commit in the old log, so it is removed here as it is from the events.
     # A migration's input names the authors and clocks of the former mesh.
     return [*(replace(each, after=without_mark(each.after), input=None) for each in versions), *definitions.values()]
@@ -264,15 +275,36 @@ def _writable_from(context: Context, hlc: Hlc) -> Hlc:
     raise MembershipError("this device may not write to the other mesh; nothing was changed")
 
 
-def _payloads(winner: Winner, companions: Collection[bytes]) -> list[tuple[Columns, bytes | None]]:
+def _payloads(
+    context: Context, tx: Tx, winner: Winner, companions: Collection[bytes]
+) -> list[tuple[Columns, bytes | None]]:
     """Return the columns and ancestry of each event that stands for a winner. The last is the write itself."""
     if not (companions and winner.replaced_ms):
         return [(winner.columns, None)]
     is_delete = winner.columns is None
-    ancestry = related_meshes.including_copies(companions, winner.replaced_ms, is_annotation=is_delete)
+    sums = _own_sums(context, tx, winner)
+    ancestry = related_meshes.including_copies(companions, winner.replaced_ms, sums, is_annotation=is_delete)
     if is_delete:  # it has no cells, so an annotation carries its ancestry
         return [({}, ancestry), (None, None)]
     return [(winner.columns, ancestry)]
+
+
+def _own_sums(context: Context, tx: Tx, winner: Winner) -> list[str]:
+    """Return the columns with the rule `sum` in which a winner holds what this site has counted."""
+    table = context.destination(tx, context.tables.numbered(tx, winner.table_no))
+    if table is None or winner.columns is None or winner.rank[SITE_OF_RANK] != context.site:
+        return []
+    return [name for name, value in winner.columns.items() if value and table.merged_columns.get(name) == MergeRule.SUM]
+
+
+def _record_heads(context: Context, tx: Tx, table_no: int, keys: Sequence[bytes]) -> None:
+    """Record the annotations of these rows' deletes among the events on which their conflicts depend."""
+    entry = context.tables.numbered(tx, table_no)
+    table = context.destination(tx, entry)
+    assert table is not None
+    for chunk in row_states.chunks(keys):
+        states = {key: state for key, (state, _) in row_states.load(tx, table_no, chunk).items()}
+        Derivation(context, tx, entry, table).rebuild(states)
 
 
 def _sign(context: Context, tx: Tx, winner: Winner, hlc: Hlc, ancestry: bytes | None) -> Event:

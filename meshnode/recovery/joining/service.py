@@ -301,10 +301,8 @@ class JoinService:
             if mesh.mesh_id == self._context.mesh_id:
                 switch_identity(runtime.home, key, mesh, with_kept_writes=True)
             else:
-                # In a related mesh, one key means the same row on both sides.
-                rematched = (
-                    () if self._is_related(mesh.mesh_id) else rematching.tables_with_ids(self._adoption.sessions)
-                )
+                keeps_keys = self._is_related(mesh.mesh_id)  # there, one key means the same row on both sides
+                rematched = () if keeps_keys else rematching.tables_with_ids(self._adoption.sessions)
                 backup = merge_home(
                     runtime.home,
                     own_key(self._context),

@@ -86,8 +86,9 @@ def switch_mesh(
     if _is_reader(key, mesh):  # it may sign nothing, so its starter rows must be matched with the mesh's
         rematched = rematching.unused_tables(context, tx)
     rematching.start_over(context, tx, rematched, mesh.mesh_id)
-    schema = resign.own_schema(context, tx)
-    companions = _companions(context, mesh)
+    is_related = are_related(context.mesh_id, mesh.mesh_id)
+    schema = resign.own_schema(context, tx, with_all_starters=is_related)
+    companions = _other_members(context) if is_related else []
     if key.site != context.site:
         switch_site(context, tx, key, context.env.random_bytes(INCARNATION_BYTES))
     left_behind.remove_foreign_rows(context, tx)  # rows that only another device may sign
@@ -111,10 +112,7 @@ def switch_mesh(
     resign.sign_winners(context, tx, companions, progress.advance)
 
 
-def _companions(context: Context, mesh: JoinedMesh) -> list[bytes]:
-    """Return the other members of the old mesh if they can bring the same rows into `mesh`."""
-    if not are_related(context.mesh_id, mesh.mesh_id):
-        return []
+def _other_members(context: Context) -> list[bytes]:
     return [each.site for each in context.membership.members() if each.cutoff is None and each.site != context.site]
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from support.command import meshnode
-from support.nodes import PATIENCE_S
+from support.nodes import PATIENCE_S, until
 from support.separate import invite, separate, synced, titles, write
 from support.terminal import at_terminal
 
@@ -51,3 +51,38 @@ async def test_a_running_node_pairs_after_asking_about_its_members(tmp_path: Pat
         assert (code, f"{digits[:3]} {digits[3:]}" in shown, "meshnode up" in shown) == (0, True, False), shown
         await synced(a, b)
         assert await titles(a) == {"kept": "b"}
+
+
+async def test_retire_without_authority_moves_to_a_new_mesh_only_when_told_to(tmp_path: Path) -> None:
+    async with separate(tmp_path / "desk") as desk:
+        await write(desk, shared="desk")
+        for name in ("lap", "phone"):
+            async with separate(tmp_path / name, invite=await invite(desk)) as node:
+                await synced(node)
+                await write(node, **{name: name})
+        async with separate(tmp_path / "lap") as lap:
+            await until(lap, lambda: has_members(lap, 3))
+    home = tmp_path / "lap"
+    for arguments in ((), ("--yes",), ("--new-mesh",), ("--new-mesh", "--yes", "--at", "1 second ago")):
+        assert (await meshnode("retire", "desk", *arguments, home=home)).code == 2
+    declined = await asyncio.to_thread(at_terminal, "retire", "desk", home=home, typed=[("[y/N]", b"n\n")])
+    assert (declined[0], (home / "recovery.key").exists()) == (2, False)
+
+    code, shown = await asyncio.to_thread(at_terminal, "retire", "desk", home=home, typed=[("[y/N]", b"y\n")])
+
+    assert (code, "Still syncing with the lost device: phone" in shown) == (0, True), shown
+    assert "meshnode join INVITE --merge --leave-members" in shown
+    async with separate(home) as lap, ControlServer(lap, lap.home):
+        options = ("--merge", "--leave-members", "--yes")
+        joined = await meshnode("join", await invite(lap), *options, home=tmp_path / "phone")
+        assert joined.code == 0, joined.err
+        async with separate(tmp_path / "phone") as phone:
+            await synced(phone, lap)
+            assert await titles(lap) == await titles(phone) == {"shared": "desk", "lap": "lap", "phone": "phone"}
+        scripted = await meshnode("retire", "phone", "--new-mesh", "--yes", "--output", "json", home=home)
+        assert (scripted.json["without"], scripted.json["to_pair"]) == ("phone", [])
+        assert [each.name for each in await lap.members()] == ["lap"]
+
+
+async def has_members(node, count):
+    return len(await node.members()) == count

@@ -210,9 +210,7 @@ def test_non_authority_sees_an_explanation_instead_of_forms(browser: Browser) ->
     node.members_now[1] = msgspec.structs.replace(node.members_now[1], role="authority", seniority=1)
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members?device={node.members_now[2].site}")
-        why = (
-            "This device is a reader. Only authorities can add or retire devices and set roles. Manage devices on lap."
-        )
+        why = "This device is a reader. Only authorities can add devices and set roles. Manage devices on lap."
         expect(page.get_by_text(why)).to_have_count(2)
         expect(page.locator("main form")).to_have_count(0)
 

@@ -56,7 +56,9 @@ def test_non_authority_is_directed_to_the_authorities(own: dict[str, object], wh
     assert roster.cannot_manage_reason([desk, *others]).startswith(why)
     assert "`meshnode role DEVICE authority --recovery FILE`" in roster.cannot_manage_reason([desk, *others])
     able = [msgspec.structs.replace(each, seniority=at) for at, each in enumerate(others, 1)]
-    assert roster.cannot_manage_reason([desk, *able]).endswith("Manage devices on lap, nas, phone and 2 more.")
+    assert roster.cannot_manage_reason([desk, *able]).endswith(
+        "Manage devices on lap, nas, phone and 2 more. If a device is lost, open it here to retire it."
+    )
 
 
 def test_sole_authority_is_detected() -> None:

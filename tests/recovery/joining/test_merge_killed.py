@@ -90,3 +90,35 @@ async def test_every_state_on_disk_recovers(tmp_path: Path) -> None:
         async with separate(images.paths[merged.index(True)]) as b:
             await synced(a, b)
         assert await titles(a) == {"kept": "b"}
+
+
+@pytest.mark.parametrize("has_old_key", [True, False])
+async def test_a_move_to_a_new_mesh_leaves_the_key_of_the_mesh_that_the_device_is_in(
+    tmp_path: Path, has_old_key
+) -> None:
+    images, home = CrashImages(tmp_path / "b", tmp_path), tmp_path / "b"
+    async with separate(home) as b:
+        await write(b, kept="b")
+        await b.vouch("7a" * 32, name="lost")
+    if not has_old_key:
+        b.home.recovery_key_path.unlink()
+    async with open_local(Home.load(home), writing=True) as local:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(database_file, "Database", partial(Database, fault=images.take))
+            for name in ("replace", "unlink", "link"):
+                patch.setattr(os, name, images.around(getattr(os, name)))
+            await local.move_to_new_mesh("lost")
+
+    moved = []
+    for path in images.paths:
+        async with open_local(Home.load(path), writing=True) as local:
+            moved.append(len(await local.members()) == 1)
+            assert not (path / "recovery.key.new").exists()
+            assert (path / "recovery.key").exists() is (moved[-1] or has_old_key)
+            if not moved[-1]:
+                await local.move_to_new_mesh("lost")
+            await local.vouch("7b" * 32, name="new", recovery=str(path / "recovery.key"))
+            assert await titles(local) == {"kept": "b"}
+        assert len(list(path.glob(f"{BACKUPS}/recovery-*.key"))) == has_old_key
+    assert moved == sorted(moved)
+    assert min(moved.count(False), moved.count(True)) >= 3

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 from support.adopted_homes import select
 from support.blobs import data, read
+from support.folder import paired, settle
 from support.nodes import TABLE, until
 from support.separate import invite, separate, synced, titles, write
 from support.table_mesh import devices
@@ -273,3 +274,22 @@ async def test_a_device_that_the_thief_has_retired_can_still_move(mesh):
     await write(lap, later="lap")
     await follow(mesh.nodes["phone"], lap)
     assert await titles(mesh.nodes["phone"]) == {"mine": "lap", "later": "lap"}
+
+
+async def test_the_sync_folder_serves_the_new_mesh_and_not_the_lost_device(tmp_path):
+    lost, lap, phone = await paired(tmp_path, *[tmp_path / "cloud"] * 3)
+    await settle(lost, lap, phone)
+    await lost.visit(last="lost")
+    async with lap.on() as leader:
+        await leader.move_to_new_mesh("device0")
+        async with separate(phone.home) as follower:
+            await follower.join(await invite(leader), leave_members=True)
+            await follower.set_online(False)
+
+    await lap.visit(secret1="lap")
+    await phone.visit(secret2="phone")
+    await lost.visit(stolen="thief")
+    await settle(lost, lap, phone)
+
+    assert await lap.visit() == await phone.visit() == {"last": "lost", "secret1": "lap", "secret2": "phone"}
+    assert await lost.visit() == {"last": "lost", "stolen": "thief"}

@@ -15,11 +15,13 @@ from msgspec.structs import replace
 from meshnode.app_files.adoption.row_identity.originals import Digests, Original, row_digest
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.workspace import Workspace
+from meshnode.engine.core.context import Context
 from meshnode.engine.core.schema_signing import sign_and_store
 from meshnode.engine.schema.publishing import publish
 from meshnode.limits import KIB, MIB
 from meshnode.store.log import schema_records
 from meshnode.store.tables.pending_rows import RowId
+from meshnode.tables.definitions.mesh_schema import MeshTable
 
 LISTED_CELLS: Final = 10_000  # of one table; their digests fit in `_PACKED_BYTES`
 _PACKED_BYTES: Final = 128 * KIB  # half of a schema record
@@ -54,8 +56,11 @@ def pack(listed: StarterList) -> bytes:
 
 
 def published(workspace: Workspace, table: BoundTable) -> dict[bytes, StarterList]:
+    return of_writers(workspace.context, workspace.mesh.table(table.schema, table.name))
+
+
+def of_writers(context: Context, defined: MeshTable) -> dict[bytes, StarterList]:
     """Return the lists of a table by site: this device's, and those of the members that could write."""
-    context, defined = workspace.context, workspace.mesh.table(table.schema, table.name)
     return {
         site: unpack(file.starters)
         for site, definition, file in defined.in_files()
