@@ -106,7 +106,7 @@ async def test_every_operation_answers_as_documented(tmp_path: Path) -> None:
         await _members(ask)
         missing = {each.name for each in ROUTES.values()} - ask.asked
     # These need another device or a copy; see below.
-    assert missing == {"decide", "nearby-answer", "resume", "join", "pair", "pair-answer"}
+    assert missing == {"decide", "nearby-answer", "resume", "join", "pair", "pair-answer", "move-to-new-mesh"}
 
 
 async def _rows(ask: Asker) -> None:
@@ -280,6 +280,8 @@ async def test_joining_operations_answer_as_documented(tmp_path: Path) -> None:
         await ask("pair-answer", code=code, yes=True)
         await c.nearby_answer(code, yes=True)
         assert (await pairing)["inviter_name"] == "c"
+        assert await ask.fails("move-to-new-mesh", without="nobody") == (404, "NotFoundError")
+        assert (await ask("move-to-new-mesh", without="c"))["without"] == "c"
 
 
 async def test_every_operation_fails_as_documented(tmp_path: Path) -> None:

@@ -49,7 +49,7 @@ from meshnode.api.views.discovery import (
 )
 from meshnode.api.views.doctor import DoctorView, FindingView
 from meshnode.api.views.history import RowPage
-from meshnode.api.views.members import LeaveView, MemberView, RecordView
+from meshnode.api.views.members import LeaveView, MemberView, NewMeshView, RecordView
 from meshnode.api.views.metrics import MetricView, single
 from meshnode.api.views.pairing import (
     CandidateView,
@@ -339,6 +339,9 @@ class MemoryNode:
         if not merge:
             raise UsageError("there is already a node in this home, and it has rows")
         raise PairingError("the other device cannot be reached")
+
+    async def move_to_new_mesh(self, without: str) -> NewMeshView:
+        raise NotFoundError(f"no device is named {without!r}")
 
     async def join_status(self) -> JoinStatus:
         return JoinStatus()

@@ -294,7 +294,7 @@ def _own_sums(context: Context, tx: Tx, winner: Winner) -> list[str]:
     table = context.destination(tx, context.tables.numbered(tx, winner.table_no))
     if table is None or winner.columns is None or winner.rank[SITE_OF_RANK] != context.site:
         return []
-    return [name for name, value in winner.columns.items() if value and table.merged_columns.get(name) == MergeRule.SUM]
+    return [name for name, value in winner.columns.items() if value and table.merge_rules.get(name) is MergeRule.SUM]
 
 
 def _record_heads(context: Context, tx: Tx, table_no: int, keys: Sequence[bytes]) -> None:

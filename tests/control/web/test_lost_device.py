@@ -64,7 +64,7 @@ def test_two_devices_go_on_without_the_lost_first_one(browser, tmp_path):
             guide = page.get_by_role("region", name="Pair your other devices again")
             expect(guide).to_contain_text("'phone' is still in the old mesh")
             page.get_by_role("button", name="Create invite").click()
-            text = page.locator("#invite-shown").get_by_role("textbox").input_value()
+            text = page.locator("#invite-text").inner_text()
 
             third.do(phone.set_online(True))
             with visiting(browser, third) as (other_page, _):
