@@ -24,7 +24,7 @@ from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.mesh.blobs import garbage
-from meshnode.model.schema_records import TableDefinition
+from meshnode.model.schema_records import SchemaBody, TableDefinition
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import changes
 from meshnode.store.sqlite.database import Tx
@@ -114,9 +114,9 @@ def start_over(context: Context, tx: Tx, table_nos: Collection[int], mesh_id: by
         adopted_files.save_state(tx, file.no, state)
 
 
-def with_all_starters(context: Context, tx: Tx, definition: TableDefinition) -> TableDefinition:
-    """Add the other members' lists of starter rows to a definition. Only one of them may know how a row began."""
-    if definition.file is None or not definition.file.starters:
+def with_all_starters(context: Context, tx: Tx, definition: SchemaBody) -> SchemaBody:
+    """Add the other members' lists of starter rows to a table's record. Only one of them may know how a row began."""
+    if not isinstance(definition, TableDefinition) or definition.file is None or not definition.file.starters:
         return definition
     own = starter_lists.unpack(definition.file.starters)
     originals, moved = list(own.originals), dict(own.moved)

@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from meshnode.app_files.adoption import rematching
 from meshnode.codec import cbor
 from meshnode.codec.encoders import msgpack_encoder
 from meshnode.engine.apply.rebuild import key_values
@@ -28,7 +27,7 @@ from meshnode.model.blobs import from_extension, to_extension
 from meshnode.model.changeset import without_mark
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event, author_event
-from meshnode.model.hlc import CLOCK_BYTES, ZERO, Hlc, Rank, hlc_of_rank, tick
+from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank, tick
 from meshnode.model.origin_keys import ORIGIN, is_forged
 from meshnode.model.schema_records import MergeRule, SchemaBody
 from meshnode.recovery.joining import related_meshes
@@ -37,7 +36,6 @@ from meshnode.store.log import event_log, held, schema_records, watermarks
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_checksums, row_states
-from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.renames import with_current_names
 
 Columns = Mapping[str, Any] | None  # None for a delete
@@ -212,10 +210,12 @@ class _TableWinners:
         }
 
 
-def sign_winners(context: Context, tx: Tx, companions: Collection[bytes], advance: Callable[[int], None]) -> None:
+def sign_winners(
+    context: Context, tx: Tx, companions: Collection[bytes], signed: Callable[[Winner, Rank], None]
+) -> None:
     """Append the collected winners to the empty log as this site's events, in order and at their original times.
 
-    `companions` are the sites that may bring the same writes into this mesh.
+    `companions` are the sites that may bring the same writes into this mesh. `signed` gets each winner's new rank.
     """
     site_no, last = context.sites.number(tx, context.site), ZERO
     groups: dict[int, watermarks.Group] = {}
@@ -233,10 +233,9 @@ def sign_winners(context: Context, tx: Tx, companions: Collection[bytes], advanc
                 event = _sign(context, tx, winner._replace(columns=columns), last, ancestry)
                 rows.append((context.counters.allocate_position(), site_no, winner.table_no, winner.log_state, event))
             _replace_rank(tx, winner, event)
-            _replace_shown_clock(tx, winner, event)
+            signed(winner, event.rank)
             groups.setdefault(winner.table_no, watermarks.Group(site_no, winner.table_no)).reach(last)
         event_log.append(tx, rows)
-        advance(len(page))
     context.clock = max(context.clock, last)
     for table_no, keys in annotated.items():
         _record_heads(context, tx, table_no, keys)
@@ -247,7 +246,7 @@ def sign_winners(context: Context, tx: Tx, companions: Collection[bytes], advanc
     watermarks.save(tx, list(groups.values()))
 
 
-def own_schema(context: Context, tx: Tx, *, with_all_starters: bool) -> list[SchemaBody]:
+def own_schema(context: Context, tx: Tx) -> list[SchemaBody]:
     """Return this site's version changes and definitions, and the definitions that its other tables were made from."""
     versions = [body for site, body in schema_records.version_changes(tx) if site == context.site]
     # The last definition of a table is used: this site's own, or else the newest.
@@ -257,8 +256,6 @@ def own_schema(context: Context, tx: Tx, *, with_all_starters: bool) -> list[Sch
         for site, body in published
         if site == context.site or (not body.removed and context.tables.entry(tx, body.schema, body.table).registered)
     }
-    if with_all_starters:
-        definitions = {name: rematching.with_all_starters(context, tx, each) for name, each in definitions.items()}
     # A clock's changeset mark names a commit in the old log, so it is removed here as it is from the events.
     # A migration's input names the authors and clocks of the former mesh.
     return [*(replace(each, after=without_mark(each.after), input=None) for each in versions), *definitions.values()]
@@ -322,12 +319,6 @@ def _sign(context: Context, tx: Tx, winner: Winner, hlc: Hlc, ancestry: bytes | 
         store=partial(large_values.store, tx),
         ancestry=ancestry,
     )
-
-
-def _replace_shown_clock(tx: Tx, winner: Winner, event: Event) -> None:
-    old, new = winner.rank[:CLOCK_BYTES], event.rank[:CLOCK_BYTES]
-    row = RowId(winner.table_no, winner.key_bytes)
-    rematching.follow_new_clocks(tx, [row], lambda clock: new if clock == old else clock)
 
 
 def _replace_rank(tx: Tx, winner: Winner, event: Event) -> None:

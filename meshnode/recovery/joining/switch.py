@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Sequence
 from contextlib import closing
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -19,7 +20,7 @@ from meshnode.errors import MembershipError
 from meshnode.home import merge_files
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import INCARNATION_BYTES, Home
-from meshnode.model.hlc import ZERO
+from meshnode.model.hlc import CLOCK_BYTES, ZERO, Rank
 from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import READER
@@ -38,6 +39,7 @@ from meshnode.store.log import changes, removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, file_rows
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import load_side
 
 # The tables and meta keys that describe the old mesh or its log, apart from the streams.
@@ -86,9 +88,10 @@ def switch_mesh(
     if _is_reader(key, mesh):  # it may sign nothing, so its starter rows must be matched with the mesh's
         rematched = rematching.unused_tables(context, tx)
     rematching.start_over(context, tx, rematched, mesh.mesh_id)
-    is_related = are_related(context.mesh_id, mesh.mesh_id)
-    schema = resign.own_schema(context, tx, with_all_starters=is_related)
-    companions = _other_members(context) if is_related else []
+    schema, companions = resign.own_schema(context, tx), []
+    if are_related(context.mesh_id, mesh.mesh_id):
+        schema = [rematching.with_all_starters(context, tx, body) for body in schema]
+        companions = _other_members(context)
     if key.site != context.site:
         switch_site(context, tx, key, context.env.random_bytes(INCARNATION_BYTES))
     left_behind.remove_foreign_rows(context, tx)  # rows that only another device may sign
@@ -109,7 +112,14 @@ def switch_mesh(
     for body in schema:
         publish(context, tx, body)
     progress.begin("signing", total)
-    resign.sign_winners(context, tx, companions, progress.advance)
+    resign.sign_winners(context, tx, companions, partial(_follow_signed, tx, progress))
+
+
+def _follow_signed(tx: Tx, progress: JoinProgress, winner: resign.Winner, rank: Rank) -> None:
+    old, new = winner.rank[:CLOCK_BYTES], rank[:CLOCK_BYTES]
+    row = RowId(winner.table_no, winner.key_bytes)
+    rematching.follow_new_clocks(tx, [row], lambda clock: new if clock == old else clock)
+    progress.advance(1)
 
 
 def _other_members(context: Context) -> list[bytes]:

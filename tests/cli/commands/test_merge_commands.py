@@ -58,7 +58,8 @@ async def test_retire_without_authority_moves_to_a_new_mesh_only_when_told_to(tm
         await write(desk, shared="desk")
         for name in ("lap", "phone"):
             async with separate(tmp_path / name, invite=await invite(desk)) as node:
-                await synced(node)
+                await node.wait_synced("desk", timeout_s=PATIENCE_S)
+                await node.set_online(False)
                 await write(node, **{name: name})
         async with separate(tmp_path / "lap") as lap:
             await until(lap, lambda: has_members(lap, 3))

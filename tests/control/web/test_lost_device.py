@@ -44,7 +44,7 @@ def test_two_devices_go_on_without_the_lost_first_one(browser, tmp_path):
             node = device(name, invite=first.do(invite(desk)))
             with Served(node) as served:
                 served.do(node.adopt_file(file, whole=False))
-                served.do(synced(node))
+                served.do(node.wait_synced("desk"))
         lost_site = first.do(desk.status()).site
 
     lap, phone = device("lap"), device("phone")
