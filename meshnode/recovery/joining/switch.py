@@ -88,10 +88,10 @@ def switch_mesh(
     if _is_reader(key, mesh):  # it may sign nothing, so its starter rows must be matched with the mesh's
         rematched = rematching.unused_tables(context, tx)
     rematching.start_over(context, tx, rematched, mesh.mesh_id)
-    schema, companions = resign.own_schema(context, tx), []
+    schema, companions = resign.own_schema(context, tx), set[bytes]()
     if are_related(context.mesh_id, mesh.mesh_id):
         schema = [rematching.with_all_starters(context, tx, body) for body in schema]
-        companions = _other_members(context)
+        companions = _companions(context, mesh)
     if key.site != context.site:
         switch_site(context, tx, key, context.env.random_bytes(INCARNATION_BYTES))
     left_behind.remove_foreign_rows(context, tx)  # rows that only another device may sign
@@ -122,8 +122,10 @@ def _follow_signed(tx: Tx, progress: JoinProgress, winner: resign.Winner, rank: 
     progress.advance(1)
 
 
-def _other_members(context: Context) -> list[bytes]:
-    return [each.site for each in context.membership.members() if each.cutoff is None and each.site != context.site]
+def _companions(context: Context, mesh: JoinedMesh) -> set[bytes]:
+    """Return the other sites that may have copies of this device's rows in a related mesh."""
+    members = (each.site for each in context.membership.members() if each.cutoff is None)
+    return {*members, mesh.inviter} - {context.site}  # the inviter is no member if both have created a mesh
 
 
 def _is_reader(key: SiteKey, mesh: JoinedMesh) -> bool:

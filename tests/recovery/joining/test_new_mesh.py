@@ -2,6 +2,7 @@
 
 import sqlite3
 from contextlib import closing
+from itertools import chain
 
 import pytest
 from support.adopted_homes import select
@@ -110,6 +111,8 @@ async def test_adopted_rows_keep_their_ids_and_are_not_doubled(mesh, both_move):
     run(desk_file, "UPDATE albums SET plays = plays + 5")
     lap, phone = await lose_desk(mesh)
     ids = select(phone_file, "SELECT id FROM albums WHERE title < 'd' ORDER BY 1")
+    changed = "SELECT albums.id, tracks.id FROM albums JOIN tracks ON album_id = albums.id WHERE title IN ('b', 'd')"
+    changed_on_phone = set(chain(*select(phone_file, changed)))
     run(lap_file, album("lap") + "UPDATE albums SET title = 'a2' WHERE title = 'a'")
     run(phone_file, album("phone") + "UPDATE albums SET title = 'b2', plays = 6 WHERE title = 'b'")
     run(phone_file, "DELETE FROM tracks WHERE name = 'of d'; DELETE FROM albums WHERE title = 'd'")
@@ -132,7 +135,9 @@ async def test_adopted_rows_keep_their_ids_and_are_not_doubled(mesh, both_move):
         ]
         assert select(file, "SELECT id FROM albums WHERE title < 'd' ORDER BY 1") == ids
         assert select(file, "SELECT DISTINCT size, value FROM albums, settings") == [(1, "light")]
-        assert await node.conflicts() == []
+        # A second move no longer knows which writes the device's unsent ones have replaced.
+        in_conflict = {each.key.get("id") for each in await node.conflicts()}
+        assert in_conflict <= changed_on_phone if both_move else not in_conflict
 
 
 async def test_open_conflicts_move_too(mesh):
