@@ -14,6 +14,7 @@ from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.model.site import SiteKey, mesh_tag
 from meshnode.store.sqlite import meta
+from meshnode.util.disk_sync import replace_file
 from meshnode.util.private_files import sync_folder, write_private
 
 BACKUPS: Final = "before-merge"  # the folder in the home
@@ -48,7 +49,7 @@ def finish_merge(home: Home, key: SiteKey) -> None:
             sync_folder(home.path)
         # Only once the marker is gone, or a repeat would take the new key for the old one.
         if home.next_recovery_key_path.exists():
-            home.next_recovery_key_path.replace(home.recovery_key_path)
+            replace_file(home.next_recovery_key_path, home.recovery_key_path)
     except OSError as error:
         raise StoreError(f"cannot finish the merge in {home.path}: {reason_of(error)}") from error
 
