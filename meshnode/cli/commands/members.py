@@ -21,7 +21,7 @@ from meshnode.cli.arguments import YES, argument, flag
 from meshnode.cli.output import message, print_many, print_one, print_result, print_table, print_warnings, printable
 from meshnode.cli.passphrase import RECOVERY, recovery_from_options
 from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, require_yes
-from meshnode.errors import MeshError, UsageError
+from meshnode.errors import MembershipError, MeshError, UsageError
 from meshnode.runtime.site_lookup import find_member_view
 
 _SITE = argument("site", metavar="DEVICE", help="the device: name or id")
@@ -190,9 +190,9 @@ def _move_to_new_mesh(options: argparse.Namespace, lost: MemberView, views: list
             "neither --at nor --recovery. To undo a thief's changes before you move, use `meshnode revert`"
         )
     if not options.new_mesh and (options.yes or not sys.stdin.isatty()):
-        raise UsageError(
-            f"nothing was done: this device is not an authority that is senior to {name}. Pass --recovery FILE, or "
-            f"--new-mesh to move it to a new mesh without that device. {effects}"
+        raise MembershipError(
+            f"nothing was done: this device is not an authority that is senior to {name}. Use the recovery key "
+            f"(--recovery FILE), or pass --new-mesh to move this device to a new mesh without that one. {effects}"
         )
     require_yes(options, f"To shut out {name}, this device must move to a new mesh. {effects} Move it?")
 

@@ -64,7 +64,9 @@ async def test_retire_without_authority_moves_to_a_new_mesh_only_when_told_to(tm
         async with separate(tmp_path / "lap") as lap:
             await until(lap, lambda: has_members(lap, 3))
     home = tmp_path / "lap"
-    for arguments in ((), ("--yes",), ("--new-mesh",), ("--new-mesh", "--yes", "--at", "1 second ago")):
+    refused = await meshnode("retire", "desk", "--yes", home=home)
+    assert (refused.code, "--new-mesh" in refused.err) == (1, True)
+    for arguments in (("--new-mesh",), ("--new-mesh", "--yes", "--at", "1 second ago")):
         assert (await meshnode("retire", "desk", *arguments, home=home)).code == 2
     declined = await asyncio.to_thread(at_terminal, "retire", "desk", home=home, typed=[("[y/N]", b"n\n")])
     assert (declined[0], (home / "recovery.key").exists()) == (2, False)
