@@ -10,6 +10,7 @@ from support.separate import invite, separate, synced, titles, write
 from support.terminal import at_terminal
 
 from meshnode.control.server import ControlServer
+from meshnode.home.key_file import is_protected
 
 pytestmark = pytest.mark.slow
 
@@ -85,6 +86,18 @@ async def test_retire_without_authority_moves_to_a_new_mesh_only_when_told_to(tm
         scripted = await meshnode("retire", "phone", "--new-mesh", "--yes", "--output", "json", home=home)
         assert (scripted.json["without"], scripted.json["to_pair"]) == ("phone", [])
         assert [each.name for each in await lap.members()] == ["lap"]
+
+
+async def test_a_new_mesh_keeps_the_protection_of_the_keys(tmp_path: Path) -> None:
+    home = tmp_path / "lap"
+    for command in (
+        ("init", "--name", "lap", "--passphrase"),
+        ("vouch", "7a" * 32, "--name", "lost"),
+        ("retire", "lost", "--new-mesh", "--yes"),
+    ):
+        done = await meshnode(*command, "--passphrase-fd", "0", home=home, stdin=b"secret\n")
+        assert done.code == 0, done.err
+    assert is_protected(home / "recovery.key")
 
 
 async def has_members(node, count):
