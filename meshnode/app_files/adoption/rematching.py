@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.first_contact import former_births
+from meshnode.app_files.adoption.row_identity import starter_lists
 from meshnode.app_files.adoption.state import base_rows, bindings
 from meshnode.app_files.adoption.state.bindings import Scan
 from meshnode.app_files.adoption.state.session import Session
@@ -23,6 +24,7 @@ from meshnode.engine.apply.rebuild import ROWS_LOOKED_AT, key_values
 from meshnode.engine.core.context import Context
 from meshnode.errors import UsageError
 from meshnode.mesh.blobs import garbage
+from meshnode.model.schema_records import SchemaBody, TableDefinition
 from meshnode.model.tokens import plain_name
 from meshnode.store.log import changes
 from meshnode.store.sqlite.database import Tx
@@ -80,6 +82,16 @@ def check_files_complete(context: Context, tx: Tx, table_nos: Collection[int]) -
                 raise UsageError(f"cannot merge, because the adopted table {name!r} has {problem}")
 
 
+def check_files_migrated(tx: Tx) -> None:
+    """Raise UsageError if rows wait for a file's migration. Signed here, they would pass for its present version."""
+    for file in adopted_files.read_all(tx):
+        if file.state.waiting:
+            raise UsageError(
+                f"cannot move to another mesh, because {file.path} has changes from a newer version of its "
+                "application waiting: upgrade the application, or release the file"
+            )
+
+
 def start_over(context: Context, tx: Tx, table_nos: Collection[int], mesh_id: bytes) -> None:
     """Empty these tables in the store, and have their files matched with the new mesh once it has been received."""
     for file in adopted_files.read_all(tx):
@@ -102,6 +114,20 @@ def start_over(context: Context, tx: Tx, table_nos: Collection[int], mesh_id: by
         adopted_files.save_state(tx, file.no, state)
 
 
+def with_all_starters(context: Context, tx: Tx, definition: SchemaBody) -> SchemaBody:
+    """Add the other members' lists of starter rows to a table's record. Only one of them may know how a row began."""
+    if not isinstance(definition, TableDefinition) or definition.file is None or not definition.file.starters:
+        return definition
+    own = starter_lists.unpack(definition.file.starters)
+    originals, moved = list(own.originals), dict(own.moved)
+    defined = mesh_schema(context, tx).table(definition.schema, definition.table)
+    for listed in starter_lists.of_writers(context, defined).values():
+        originals += [each for each in listed.originals if each not in originals]
+        moved = listed.moved | moved
+    starters = starter_lists.pack(replace(own, originals=originals, moved=moved))
+    return replace(definition, file=replace(definition.file, starters=starters))
+
+
 def switch_id_blocks(tx: Tx) -> None:
     """Have the files take new ids from a new site's blocks. Any scan does that, so request one unless one is due."""
     for file in adopted_files.read_all(tx):
@@ -114,6 +140,7 @@ def follow_new_clocks(tx: Tx, rows: Iterable[RowId], new_clock: Callable[[bytes]
     for row in rows:
         if base := base_rows.get(tx, row):
             base.set_clocks({name: new_clock(clock) for name, clock in base.clocks.items()})
+            base.order = new_clock(base.order)
             base_rows.replace(tx, row, base, base)
 
 

@@ -1,8 +1,9 @@
 """Back a home up, and move its database to another mesh within one transaction (protocol §10.5). This code blocks."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import closing
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -19,16 +20,18 @@ from meshnode.errors import MembershipError
 from meshnode.home import merge_files
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import INCARNATION_BYTES, Home
-from meshnode.model.hlc import ZERO
+from meshnode.model.hlc import CLOCK_BYTES, ZERO, Rank
 from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import READER
 from meshnode.model.site import SiteKey
 from meshnode.recovery.backup.backup import backup
 from meshnode.recovery.identity.renewal import finish_renewal
-from meshnode.recovery.joining import deleted_rows, left_behind, resign
+from meshnode.recovery.joining import deleted_rows, left_behind, new_mesh, resign
+from meshnode.recovery.joining.related_meshes import are_related
 from meshnode.runtime.bootstrap import JoinedMesh, store_admission
 from meshnode.runtime.engine import Engine
+from meshnode.runtime.site_lookup import NamedSite
 from meshnode.runtime.storage import environment, wall_ms
 from meshnode.store.blobs import large_values
 from meshnode.store.delivery import outbound_stream
@@ -36,6 +39,7 @@ from meshnode.store.log import changes, removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, file_rows
+from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import load_side
 
 # The tables and meta keys that describe the old mesh or its log, apart from the streams.
@@ -56,8 +60,16 @@ _MESH_KEYS: Final = (
     "iroh_record_*",
     "one_run_*",
     "flag_columns_*",
+    "folder:*",
     meta.REWOUND_AT,
 )
+
+
+class Founding(NamedTuple):
+    """What a move needs if the device has created the mesh itself."""
+
+    recovery: SiteKey
+    followers: Sequence[NamedSite]  # the devices that should join it
 
 
 def has_rows(tx: Tx) -> bool:
@@ -76,7 +88,10 @@ def switch_mesh(
     if _is_reader(key, mesh):  # it may sign nothing, so its starter rows must be matched with the mesh's
         rematched = rematching.unused_tables(context, tx)
     rematching.start_over(context, tx, rematched, mesh.mesh_id)
-    schema = resign.own_schema(context, tx)
+    schema, companions = resign.own_schema(context, tx), set[bytes]()
+    if are_related(context.mesh_id, mesh.mesh_id):
+        schema = [rematching.with_all_starters(context, tx, body) for body in schema]
+        companions = _companions(context, mesh)
     if key.site != context.site:
         switch_site(context, tx, key, context.env.random_bytes(INCARNATION_BYTES))
     left_behind.remove_foreign_rows(context, tx)  # rows that only another device may sign
@@ -97,7 +112,20 @@ def switch_mesh(
     for body in schema:
         publish(context, tx, body)
     progress.begin("signing", total)
-    resign.sign_winners(context, tx, progress.advance)
+    resign.sign_winners(context, tx, companions, partial(_follow_signed, tx, progress))
+
+
+def _follow_signed(tx: Tx, progress: JoinProgress, winner: resign.Winner, rank: Rank) -> None:
+    old, new = winner.rank[:CLOCK_BYTES], rank[:CLOCK_BYTES]
+    row = RowId(winner.table_no, winner.key_bytes)
+    rematching.follow_new_clocks(tx, [row], lambda clock: new if clock == old else clock)
+    progress.advance(1)
+
+
+def _companions(context: Context, mesh: JoinedMesh) -> set[bytes]:
+    """Return the other sites that may have copies of this device's rows in a related mesh."""
+    members = (each.site for each in context.membership.members() if each.cutoff is None)
+    return {*members, mesh.inviter} - {context.site}  # the inviter is no member if both have created a mesh
 
 
 def _is_reader(key: SiteKey, mesh: JoinedMesh) -> bool:
@@ -177,6 +205,7 @@ def merge_home(
     progress: JoinProgress,
     *,
     leave_content: bool,
+    founding: Founding | None,
 ) -> str:
     """Move the home to `mesh`. Return the path of the backup, or "" if the home had no rows and no other members.
 
@@ -193,9 +222,17 @@ def merge_home(
             context.transact(lambda tx: left_behind.check_content_present(context, tx))
         if context.transact(has_rows) or len(context.membership.members()) > 1:
             backup_file = backup(merge_files.backup_path(home, wall_ms()), home, progress=progress.backing_up).file
+
+        def switch(tx: Tx) -> None:
+            switch_mesh(context, tx, admitted, mesh, rematched, progress)
+            if founding:
+                new_mesh.record_left_behind(context, tx, founding.followers)
+
         merge_files.begin_merge(home, context.mesh_id)
         try:
-            context.transact(lambda tx: switch_mesh(context, tx, admitted, mesh, rematched, progress))
+            if founding:
+                home.write_next_recovery_key(founding.recovery.seed)
+            context.transact(switch)
         finally:
             merge_files.finish_merge(home, key)
     finish_renewal(home)

@@ -216,6 +216,9 @@ class Database:
     """
 
     _wal_mib = 0  # the WAL size limit in effect
+    # The rows that finished transactions have written. Any thread may read it, unlike the connection's own count: that
+    # waits for the running statement while holding the GIL, which the statement's authorizer needs.
+    total_changes = 0
 
     def __init__(
         self,
@@ -282,6 +285,7 @@ class Database:
             raise
         finally:
             self._guard.unlock_writer()
+            self.total_changes = self._connection.total_changes
 
     def _begin(self, tx: Tx) -> None:
         """Begin a write transaction, and back SQLite's lock with one that closing the file elsewhere cannot drop.

@@ -5,11 +5,12 @@ from pathlib import Path
 
 import pytest
 from support.command import meshnode
-from support.nodes import PATIENCE_S
+from support.nodes import PATIENCE_S, until
 from support.separate import invite, separate, synced, titles, write
 from support.terminal import at_terminal
 
 from meshnode.control.server import ControlServer
+from meshnode.home.key_file import is_protected
 
 pytestmark = pytest.mark.slow
 
@@ -51,3 +52,53 @@ async def test_a_running_node_pairs_after_asking_about_its_members(tmp_path: Pat
         assert (code, f"{digits[:3]} {digits[3:]}" in shown, "meshnode up" in shown) == (0, True, False), shown
         await synced(a, b)
         assert await titles(a) == {"kept": "b"}
+
+
+async def test_retire_without_authority_moves_to_a_new_mesh_only_when_told_to(tmp_path: Path) -> None:
+    async with separate(tmp_path / "desk") as desk:
+        await write(desk, shared="desk")
+        for name in ("lap", "phone"):
+            async with separate(tmp_path / name, invite=await invite(desk)) as node:
+                await node.wait_synced("desk", timeout_s=PATIENCE_S)
+                await node.set_online(False)
+                await write(node, **{name: name})
+        async with separate(tmp_path / "lap") as lap:
+            await until(lap, lambda: has_members(lap, 3))
+    home = tmp_path / "lap"
+    refused = await meshnode("retire", "desk", "--yes", home=home)
+    assert (refused.code, "--new-mesh" in refused.err) == (1, True)
+    for arguments in (("--new-mesh",), ("--new-mesh", "--yes", "--at", "1 second ago")):
+        assert (await meshnode("retire", "desk", *arguments, home=home)).code == 2
+    declined = await asyncio.to_thread(at_terminal, "retire", "desk", home=home, typed=[("[y/N]", b"n\n")])
+    assert (declined[0], (home / "recovery.key").exists()) == (2, False)
+
+    code, shown = await asyncio.to_thread(at_terminal, "retire", "desk", home=home, typed=[("[y/N]", b"y\n")])
+
+    assert (code, "Still syncing with the lost device: phone" in shown) == (0, True), shown
+    assert "meshnode join INVITE --merge --leave-members" in shown
+    async with separate(home) as lap, ControlServer(lap, lap.home):
+        options = ("--merge", "--leave-members", "--yes")
+        joined = await meshnode("join", await invite(lap), *options, home=tmp_path / "phone")
+        assert joined.code == 0, joined.err
+        async with separate(tmp_path / "phone") as phone:
+            await synced(phone, lap)
+            assert await titles(lap) == await titles(phone) == {"shared": "desk", "lap": "lap", "phone": "phone"}
+        scripted = await meshnode("retire", "phone", "--new-mesh", "--yes", "--output", "json", home=home)
+        assert (scripted.json["without"], scripted.json["to_pair"]) == ("phone", [])
+        assert [each.name for each in await lap.members()] == ["lap"]
+
+
+async def test_a_new_mesh_keeps_the_protection_of_the_keys(tmp_path: Path) -> None:
+    home = tmp_path / "lap"
+    for command in (
+        ("init", "--name", "lap", "--passphrase"),
+        ("vouch", "7a" * 32, "--name", "lost"),
+        ("retire", "lost", "--new-mesh", "--yes"),
+    ):
+        done = await meshnode(*command, "--passphrase-fd", "0", home=home, stdin=b"secret\n")
+        assert done.code == 0, done.err
+    assert is_protected(home / "recovery.key")
+
+
+async def has_members(node, count):
+    return len(await node.members()) == count
