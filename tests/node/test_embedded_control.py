@@ -3,12 +3,14 @@
 import json
 import logging
 import os
+import re
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from http.cookiejar import CookieJar
 from pathlib import Path
+from urllib.parse import urljoin
 from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
 
 import pytest
@@ -36,8 +38,9 @@ def test_commands_and_the_dashboard_use_a_node_with_control(tmp_path: Path) -> N
         assert node.table("notes").get("n1") == {"id": "n1", "title": "Milk"}
         assert f"running, process {os.getpid()}, UDP port {node.status().port}" in done(tmp_path, "status").out
         url = done(tmp_path, "dashboard", "--no-browser").out.strip()
-        browser.open(url).close()
-        with browser.open("/".join(url.split("/")[:3])) as page:
+        with browser.open(url) as login:
+            (start,) = re.findall('<a href="(.*?)"', login.read().decode())
+        with browser.open(urljoin(url, start)) as page:
             assert "desk" in page.read().decode()
     assert not node.home.socket_path.exists()
     assert "not running" in done(tmp_path, "status").out

@@ -189,7 +189,18 @@ class Served:
 
     @property
     def origin(self) -> str:
-        return self.login_url().partition("/enter")[0]
+        """The address of the overview without its last slash, to which a page's path is appended."""
+        return f"http://127.0.0.1:{self.port}{self.root}"
+
+    @property
+    def port(self) -> int:
+        assert self._dashboard is not None
+        return self._dashboard.port
+
+    @property
+    def root(self) -> str:
+        assert self._dashboard is not None
+        return self._dashboard._sessions.root
 
     async def _create_login_url(self) -> str:
         assert self._dashboard is not None

@@ -27,7 +27,7 @@ from meshnode.control.requests import http_status
 from meshnode.control.restart import Restart
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.doctor_runner import DoctorRunner
-from meshnode.control.web.guard import ALIVE, ENTER, TICKET_S, Guard, SessionStore, login_response, new_secret
+from meshnode.control.web.guard import ALIVE, ENTER, TICKET_S, Guard, SessionStore, new_secret
 from meshnode.control.web.live import Hub, LiveFragment, LiveResponse, RefreshTrigger
 from meshnode.control.web.page_context import (
     ADVANCED,
@@ -102,13 +102,10 @@ def dashboard_app(
 ) -> Guard:
     """Build the guarded application. `home` is the `--home` value for commands shown on pages."""
     assets = Assets()
-    style = assets.url("app.css")
+    renderer = Renderer(assets, home, sessions.root)
     reads = SharedReads(operations, time.monotonic)
     hub = Hub(operations, stopping)
-    web = Web(operations, reads, Renderer(assets, home), hub, wall_ms, DoctorRunner(operations, hub, wall_ms), restart)
-
-    async def enter(request: Request) -> Response:
-        return login_response(sessions, request.query_params.get("token", ""), port, style)
+    web = Web(operations, reads, renderer, hub, wall_ms, DoctorRunner(operations, hub, wall_ms), restart)
 
     async def live(request: Request) -> Response:
         page = next((page for page in PAGES if page.name == request.path_params["page"]), None)
@@ -117,8 +114,6 @@ def dashboard_app(
         return LiveResponse(web.hub, fragments_of(web, page, _query(request)), request.scope[ALIVE])
 
     routes = [
-        Route(ENTER, enter),
-        Route("/static/{digest}/{name:path}", assets.serve),
         Route("/live/{page}", live, methods=["GET"]),
         *(Route(page.url, _page(web, page)) for page in PAGES),
         *(_action_route(web, page, name, action) for page in PAGES for name, action in page.actions.items()),
@@ -128,7 +123,7 @@ def dashboard_app(
         routes=routes,
         exception_handlers=dict.fromkeys((MeshError, HTTPException, Exception), partial(_error_page, web)),
     )
-    return Guard(ErrorLogging(app), sessions, port, style)
+    return Guard(ErrorLogging(app), sessions, port, assets)
 
 
 class ErrorLogging:

@@ -1,7 +1,8 @@
 """Login sessions, access checks and security headers for every dashboard request.
 
 Listening on loopback is not enough: pages of other origins can send requests there, and DNS rebinding can point other
-host names at it. A cookie alone is not enough either, because cookies are not isolated by port.
+host names at it. A cookie alone is not enough either, because browsers send it to every port of the host. So the pages
+are under a secret path, the *root*, and the cookie is limited to that path, which no other server knows.
 """
 
 import hmac
@@ -12,10 +13,12 @@ from functools import partial
 from typing import Final
 
 from starlette.datastructures import Headers, MutableHeaders
+from starlette.requests import Request
 from starlette.responses import HTMLResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshnode.codec.digest import blake3_256
+from meshnode.control.web.rendering import STATIC, Assets
 
 TICKET_S: Final = 60.0  # ticket lifetime
 TICKETS: Final = 8  # most open tickets; the oldest is evicted
@@ -23,9 +26,9 @@ SESSION_IDLE_S: Final = 12 * 3600.0  # idle timeout
 SESSIONS: Final = 16  # most sessions; the least recently used is evicted
 
 ENTER: Final = "/enter"
-STATIC: Final = "/static/"
 SAFE: Final = ("GET", "HEAD")
 UNSAFE: Final = ("POST",)
+COOKIE: Final = "meshnode-session"
 COOKIE_BYTES: Final = 16 * 1024  # most Cookie header bytes read; equal to the limit on a request head
 COOKIES: Final = 4  # most session cookies tried; another program may set one with the same name
 CSP: Final = (
@@ -52,6 +55,7 @@ class SessionStore:
     """
 
     def __init__(self, now: Callable[[], float], secret: Callable[[], str]) -> None:
+        self.root = f"/~{secret()}"  # session.js recognizes it by the tilde
         self._now = now
         self._secret = secret
         self._tickets: dict[bytes, float] = {}  # digest to expiry time, oldest first
@@ -106,6 +110,9 @@ class Refusal:
     reason: str
 
 
+_NOT_SIGNED_IN: Final = Refusal(403, _SIGN_IN)
+
+
 @dataclass(frozen=True, slots=True)
 class RequestFacts:
     method: str
@@ -113,7 +120,7 @@ class RequestFacts:
     host: str
     origin: str | None
     fetch_site: str | None  # Sec-Fetch-Site, which no script can set
-    known: bool  # has a valid session cookie
+    known: bool  # is under the root, and has a valid session cookie
 
 
 def refusal_of(request: RequestFacts, port: int) -> Refusal | None:
@@ -131,54 +138,70 @@ def refusal_of(request: RequestFacts, port: int) -> Refusal | None:
         return Refusal(403, "Cross-origin requests are not allowed.")
     if request.path.startswith(STATIC) and request.method in SAFE:  # the sign-in message needs the stylesheet
         return None
-    return None if request.known else Refusal(403, _SIGN_IN)  # known: it has a valid session
+    return None if request.known else _NOT_SIGNED_IN
 
 
-def cookie_name(port: int) -> str:
-    """Return a cookie name per port, so that two nodes on one machine keep separate sessions."""
-    return f"meshnode-{port}"
-
-
-def sessions_in(headers: Headers, port: int) -> list[str]:
-    """Return up to COOKIES session values for this port.
+def sessions_in(headers: Headers) -> list[str]:
+    """Return up to COOKIES session values.
 
     Other local programs can set malformed or identically named cookies, which must not hide ours. The header is
     therefore split only at semicolons (RFC 6265 §5.4).
     """
     text = "; ".join(headers.getlist("cookie"))[:COOKIE_BYTES]
     pairs = (each.strip().partition("=") for each in text.split(";"))
-    return [value for name, _, value in pairs if name == cookie_name(port)][:COOKIES]
+    return [value for name, _, value in pairs if name == COOKIE][:COOKIES]
 
 
 class Guard:
-    def __init__(self, app: ASGIApp, sessions: SessionStore, port: int, style: str) -> None:
-        self._style = style  # stylesheet URL for error pages
+    """Answers every request without a session itself, because the pages of `app` reveal the secret root."""
+
+    def __init__(self, app: ASGIApp, sessions: SessionStore, port: int, assets: Assets) -> None:
         self._app = app
         self._sessions = sessions
         self._port = port
+        self._assets = assets
+        self._style = assets.url("app.css")
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http":
-            return
-        headers = Headers(scope=scope)
-        session = next((each for each in sessions_in(headers, self._port) if self._sessions.renew(each)), None)
-        request = RequestFacts(
-            method=scope["method"],
-            path=scope["path"],
+        if scope["type"] == "http":
+            responder = self._responder(Request(scope))
+            await responder(scope, receive, _with_headers(send))
+
+    def _responder(self, request: Request) -> ASGIApp:
+        headers, path = request.headers, request.scope["path"]
+        session = self._session_of(path, headers)
+        facts = RequestFacts(
+            method=request.method,
+            path=path,
             host=headers.get("host", ""),
             origin=headers.get("origin"),
             fetch_site=headers.get("sec-fetch-site"),
             known=session is not None,
         )
-        refusal = refusal_of(request, self._port)
-        if refusal is None:
-            scope[ALIVE] = partial(self._sessions.renew, session or "")
-            await self._app(scope, receive, _with_headers(send))
-        else:
-            # A page whose session has expired gets one line to show in place, instead of a whole error page.
-            from_open_page = headers.get("hx-request") == "true" and refusal.reason == _SIGN_IN
-            page = ended_line() if from_open_page else plain_page(refusal.reason, refusal.status, self._style)
-            await page(scope, receive, _with_headers(send))
+        if refusal := refusal_of(facts, self._port):
+            return self._refusal_page(refusal, headers)
+        if path == ENTER:
+            return login_response(self._sessions, request.query_params.get("token", ""), self._style)
+        if session is None:
+            return self._assets.response(path)
+        request.scope["root_path"] = self._sessions.root
+        request.scope[ALIVE] = partial(self._sessions.renew, session)
+        return self._app
+
+    def _session_of(self, path: str, headers: Headers) -> str | None:
+        """Renew and return the request's session. It counts only under the secret root."""
+        root = f"{self._sessions.root}/"
+        if not hmac.compare_digest(_digest(path[: len(root)]), _digest(root)):
+            return None
+        return next((each for each in sessions_in(headers) if self._sessions.renew(each)), None)
+
+    def _refusal_page(self, refusal: Refusal, headers: Headers) -> HTMLResponse:
+        if refusal != _NOT_SIGNED_IN:
+            return plain_page(refusal.reason, refusal.status, self._style)
+        if headers.get("hx-request") == "true":  # an open page shows one line in place
+            return ended_line()
+        script = f'<script src="{self._assets.url("session.js")}" defer></script>'  # follows a bookmark if signed in
+        return plain_page(refusal.reason, refusal.status, self._style, head=script)
 
 
 def plain_page(text: str, status: int, style: str, *, head: str = "", title: str = "Access denied") -> HTMLResponse:
@@ -197,7 +220,7 @@ def ended_line() -> HTMLResponse:
     return HTMLResponse(f'<p class="note note-bad">{ENDED}</p>', 403)
 
 
-def login_response(sessions: SessionStore, ticket: str, port: int, style: str) -> HTMLResponse:
+def login_response(sessions: SessionStore, ticket: str, style: str) -> HTMLResponse:
     """Exchange a ticket for a session cookie and forward to the dashboard.
 
     This uses a meta refresh, because an HTTP redirect would count as cross-site and omit the SameSite=Strict cookie.
@@ -205,9 +228,10 @@ def login_response(sessions: SessionStore, ticket: str, port: int, style: str) -
     session = sessions.redeem(ticket)
     if session is None:
         return plain_page(f"This login link was already used or has expired. {_SIGN_IN}", 403, style)
-    refresh_tag = '<meta http-equiv="refresh" content="0;url=/">'
-    page = plain_page('Opening <a href="/">the dashboard</a>.', 200, style, head=refresh_tag, title="meshnode")
-    page.set_cookie(cookie_name(port), session, httponly=True, samesite="strict", path="/")
+    start = f"{sessions.root}/"
+    refresh_tag = f'<meta http-equiv="refresh" content="0;url={start}">'
+    page = plain_page(f'Opening <a href="{start}">the dashboard</a>.', 200, style, head=refresh_tag, title="meshnode")
+    page.set_cookie(COOKIE, session, httponly=True, samesite="strict", path=start)
     return page
 
 

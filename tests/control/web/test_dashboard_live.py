@@ -40,7 +40,7 @@ def opened(served: Served, stream_of: str = "mesh") -> Iterator[http.client.HTTP
         entered = entering.getresponse()
         entered.read()
         cookie = str(entered.getheader("set-cookie")).partition(";")[0]
-        stream.request("GET", f"/live/{stream_of}", headers={"Cookie": cookie})
+        stream.request("GET", f"{served.root}/live/{stream_of}", headers={"Cookie": cookie})
         with stream.getresponse() as answer:
             yield answer
 

@@ -39,7 +39,7 @@ class User:
 
     def open_from_menu(self):
         self.page.goto(self.desktop.launch(), wait_until="commit")
-        self.page.wait_for_url("http://127.0.0.1:*/")
+        self.page.wait_for_url("http://127.0.0.1:*/~*/")
 
     def open(self, tab):
         self.page.locator(".places").get_by_role("link", name=tab).click()

@@ -191,14 +191,15 @@ def test_open_page_reloads_after_a_new_login(browser: Browser) -> None:
     with Served(MeshInMemory([peer(0)])) as before, visiting(browser, before) as (page, watch):
         page.evaluate("window.stayed = true")
         watch.expects_loss = True
-        port = int(before.origin.rpartition(":")[2])
         before.stop()
-        with Served(MeshInMemory([peer(0), peer(1)]), port=port) as served:
+        with Served(MeshInMemory([peer(0), peer(1)]), port=before.port) as served:
             expect(page.get_by_role("alert")).to_contain_text(
                 "This session has ended: open meshnode from the application menu, or run meshnode "
                 "--home /home/ada/mesh dashboard again"
             )
-            page.context.new_page().goto(served.login_url())
+            tab = page.context.new_page()
+            tab.goto(served.login_url())
+            tab.wait_for_url(served.origin + "/")
             page.evaluate("dispatchEvent(new Event('focus'))")
             expect(page.locator(".state")).to_have_text("2 of 2 connected, up to date")
             expect(page.get_by_role("alert")).to_be_hidden()

@@ -148,7 +148,7 @@ def test_rows_are_sorted_filtered_and_exported(browser: Browser, served: Served)
         form.get_by_label("Value").fill("3")
         form.get_by_label("Value").press("Enter")
         expect(keys).to_have_text(["3", "2", "1", "0"])
-        selected = page.request.get(served.origin + page.locator("#export a").first.get_attribute("href"))
+        selected = page.request.get(page.locator("#export a").first.evaluate("link => link.href"))
         assert [line.partition(",")[0] for line in selected.text().splitlines()[1:]] == ["3", "2", "1", "0"]
         form.get_by_label("As of").fill("teatime")
         form.get_by_label("As of").press("Enter")

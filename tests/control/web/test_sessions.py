@@ -2,6 +2,7 @@
 
 import http.client
 import logging
+import re
 import socket
 import threading
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from meshnode.control.http_server import LimitedConnection
 from meshnode.control.web import page_context
 from meshnode.control.web.guard import (
     CSP,
+    ENTER,
     HEADERS,
     SESSION_IDLE_S,
     SESSIONS,
@@ -25,6 +27,7 @@ from meshnode.control.web.guard import (
     SessionStore,
     refusal_of,
 )
+from meshnode.control.web.rendering import STATIC
 
 PORT = 4711
 ACTION = "/mesh/request-sync"
@@ -36,9 +39,14 @@ class Desk:
     def __init__(self, served: Served, node: MeshInMemory) -> None:
         self.served = served
         self.node = node
-        self.host = served.origin.removeprefix("http://")
+        self.host = f"127.0.0.1:{served.port}"
 
-    def ask(
+    def ask(self, path: str, *args: str, **headers: str | None) -> tuple[int, str, dict[str, str]]:
+        """Send a request, under the secret root unless the path is public."""
+        root = "" if path.startswith((ENTER, STATIC)) else self.served.root
+        return self.send(root + path, *args, **headers)
+
+    def send(
         self, path: str, method: str = "GET", body: str = "", **headers: str | None
     ) -> tuple[int, str, dict[str, str]]:
         """Return the status, body and headers. A header set to None is omitted."""
@@ -76,9 +84,9 @@ def test_login_sets_an_httponly_strict_cookie(desk: Desk) -> None:
     status, body, headers = desk.ask(desk.served.login_url().removeprefix(f"http://{desk.host}"))
     name, *attributes = headers["set-cookie"].split("; ")
     assert status == 200
-    assert name.startswith(f"meshnode-{desk.host.partition(':')[2]}=")
-    assert {each.lower() for each in attributes} == {"httponly", "path=/", "samesite=strict"}
-    assert 'http-equiv="refresh" content="0;url=/"' in body
+    assert name.startswith("meshnode-session=")
+    assert {each.lower() for each in attributes} == {"httponly", f"path={desk.served.root.lower()}/", "samesite=strict"}
+    assert f'http-equiv="refresh" content="0;url={desk.served.root}/"' in body
     assert desk.ask("/", Cookie=name)[0] == 200
 
 
@@ -94,6 +102,20 @@ def test_only_static_files_are_served_without_a_cookie(desk: Desk) -> None:
     for path in ("/static/x/../../__init__.py", "/static/0/app.css", "/static/%2e%2e/%2e%2e/guard.py"):
         assert desk.ask(path)[0] == 404
     assert desk.ask(ACTION, "POST", Origin=f"http://{desk.host}")[0] == 403
+
+
+@pytest.mark.parametrize("path", ["/", "/members", "/~x/", "/enter", "/enter/", "/static/", "/static/x", "/static/x/y"])
+def test_nothing_outside_the_root_reveals_it_or_accepts_the_cookie(desk: Desk, path: str) -> None:
+    status, body, headers = desk.send(path, Cookie=desk.enter())
+    assert status in (403, 404)
+    assert desk.served.root not in f"{body}{headers}"
+
+
+def test_every_link_is_under_the_root(desk: Desk) -> None:
+    cookie = desk.enter()
+    for path in ("/", "/members", "/join", "/conflicts", "/nothing"):
+        links = re.findall('="(/[^"]*)"', desk.ask(path, Cookie=cookie)[1])
+        assert {link.split("/")[1] for link in links} == {"static", desk.served.root[1:]}
 
 
 def test_tickets_are_single_use_and_expire_like_sessions() -> None:
@@ -191,10 +213,8 @@ def test_cross_origin_reads_and_framing_are_refused(desk: Desk) -> None:
 def test_another_nodes_cookie_is_refused(desk: Desk) -> None:
     with Served(MeshInMemory()) as served:
         theirs = Desk(served, MeshInMemory()).enter()
-    renamed = f"meshnode-{desk.host.partition(':')[2]}={theirs.partition('=')[2]}"
     mine = desk.enter()
     assert desk.ask("/", Cookie=theirs)[0] == 403
-    assert desk.ask("/", Cookie=renamed)[0] == 403
     assert desk.ask("/", Cookie=f"{theirs}; {mine}; theme=dark")[0] == 200
     for broken in ("=", "a=b; ;;", f"{mine}x", "x" * 20_000 + f"; {mine}", "\u00e9=1"):
         assert desk.ask("/", Cookie=broken.encode().decode("latin-1"))[0] in (400, 403)
@@ -240,7 +260,8 @@ def test_same_origin_get_needs_no_origin_header() -> None:
 
 
 def half_a_form(desk: Desk) -> socket.socket:
-    head = f"POST {ACTION} HTTP/1.1\r\nHost: {desk.host}\r\nOrigin: http://{desk.host}\r\nCookie: {desk.enter()}\r\n"
+    head = f"POST {desk.served.root}{ACTION} HTTP/1.1\r\n"
+    head += f"Host: {desk.host}\r\nOrigin: http://{desk.host}\r\nCookie: {desk.enter()}\r\n"
     host, _, port = desk.host.partition(":")
     connection = socket.create_connection((host, int(port)), timeout=60)
     connection.sendall(f"{head}Content-Length: 100\r\n\r\nsite=".encode())

@@ -75,5 +75,5 @@ def test_a_sync_folder_is_checked(browser, tmp_path):
             expect(page.locator(where)).to_contain_text(text)
         assert violations(page) == []
         served.do(served.node.vouch("7a" * 32, name="phone"))
-        page.goto(served.origin)
+        page.goto(served.origin + "/")
         expect(page.locator("main")).to_contain_text("No changes travel through the sync folder")

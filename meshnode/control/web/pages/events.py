@@ -166,7 +166,7 @@ async def _event_by_id(web: Web, request: Request) -> Response:
     """Redirect to the page of the event that the URL names by its `id` and its timestamp, `ms`."""
     query = request.query_params
     position = await position_of(web, query.get("id", ""), _position({"ms": query.get("ms", "")}, "ms") or 0)
-    return RedirectResponse(address("/events/one", position=str(position)), 303)
+    return RedirectResponse(request.scope["root_path"] + address("/events/one", position=str(position)), 303)
 
 
 PAGE: Final = Page(

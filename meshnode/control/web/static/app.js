@@ -69,9 +69,7 @@
   }
   // Reload on focus if this browser has since signed in again at the same address.
   function revive() {
-    if (!over || document.hidden) return;
-    fetch(location.pathname, { method: "HEAD", cache: "no-store" })
-      .then((answer) => { if (answer.ok) location.reload(); }, () => {});
+    if (over && !document.hidden) resumeSession();
   }
   window.addEventListener("focus", revive);
   function connected(is) {
@@ -84,7 +82,7 @@
   document.addEventListener("htmx:sseOpen", () => { resting = false; connected(true); });
   // After a restart, the form must show the settings that are now in effect.
   document.addEventListener("htmx:afterRequest", ({ detail }) => {
-    if (detail.pathInfo.requestPath !== "/settings/restart" || detail.xhr.status !== 200) return;
+    if (!detail.pathInfo.requestPath.endsWith("/settings/restart") || detail.xhr.status !== 200) return;
     document.addEventListener("htmx:sseOpen", () => location.reload());
   });
   document.addEventListener("htmx:sseError", () => {
