@@ -33,13 +33,13 @@ def attested(entry: Entry, home: Home) -> bool:
     return (told.signer, told.port, announcement.site) == (key.site, PORT, key.site)
 
 
-def instance_name(home: Home, name: str) -> str:
-    return f"{name}-{short_text(home.site_key().site)}"
+def instance_name(home: Home) -> str:
+    return f"meshnode-{short_text(home.site_key().site)}"
 
 
 async def test_discovery_coexists_with_avahi_in_either_start_order(homes: list[Path], tmp_path: Path) -> None:
     keepers = [Home.load(home) for home in homes[:2]]
-    label = instance_name(keepers[FIRST], "n0")
+    label = instance_name(keepers[FIRST])
     with Lan(2) as lan:
         mesh = LanMesh(lan, homes[:2], tmp_path)
         avahi = [Avahi(lan, host, tmp_path / f"avahi{host}") for host in (FIRST, SECOND)]
@@ -60,7 +60,7 @@ async def test_discovery_coexists_with_avahi_in_either_start_order(homes: list[P
                 for node in (first, second):
                     assert (await node.client.status()).discovery == "on"
                 listed = await asyncio.gather(*(asyncio.to_thread(lists, each, lan, keepers) for each in avahi))
-                assert listed == [{"bogus", label, f"{label}-2", instance_name(keepers[SECOND], "n1")}] * 2
+                assert listed == [{"bogus", label, f"{label}-2", instance_name(keepers[SECOND])}] * 2
 
 
 def lists(avahi: Avahi, lan: Lan, keepers: list[Home]) -> set[str]:

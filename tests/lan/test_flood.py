@@ -38,7 +38,7 @@ def spoofer(lan: Lan, member: Home) -> Lines:
         address=lan.address(HOSTILE),
         mesh_tag=mesh_tag(mesh_id).hex(),
         site=member.site_key().site.hex(),
-        label=f"n1-{short_text(member.site_key().site)}",
+        label=f"meshnode-{short_text(member.site_key().site)}",
         attestation=attestation.hex(),
     )
 

@@ -21,14 +21,13 @@ from meshnode.net.mdns.rate_limit import RateLimitedProtocol, TimeBudget
 SERVICE_TYPE = "_meshnode._udp.local."
 _PTR, _TXT, _SRV, _INTERNET = 12, 16, 33, 1  # record types and the class of DNS (RFC 1035, RFC 2782)
 _PORT_UNREACHABLE = 1234  # how Windows reports WSAECONNRESET to an overlapped read
-LABEL_BYTES = 63  # one DNS label (RFC 1035)
 TXT_STRING_BYTES = 255  # one key=value pair of a TXT record (RFC 6763 §6.1)
 PROBE_S = 10.0  # timeout for claiming a name, against a host that disputes every name
 CLOSE_S = 2.0  # timeout for sending the mDNS goodbye
 
 
 class AnnouncedService(msgspec.Struct, frozen=True):
-    name: str
+    name: str  # announced only with `nearby`
     site: bytes
     tag: bytes
     port: int
@@ -47,12 +46,8 @@ class ResolvedInstance:
 
 
 def instance_label(service: AnnouncedService) -> str:
-    """Return `<name>-<short site id>` as one DNS label, without control characters or dots (zeroconf splits there)."""
-    short = service.site.hex()[:8]
-    clean = "".join("-" if char == "." or not char.isprintable() else char for char in service.name).strip()
-    room = LABEL_BYTES - len(short) - 1
-    head = (clean or "node").encode("utf-8", "replace")[:room].decode("utf-8", "ignore")
-    return f"{head}-{short}"
+    """Return the instance's DNS label. Anyone on the network can read it, so it leaves out the device's name."""
+    return f"meshnode-{service.site.hex()[:8]}"
 
 
 class Responder:

@@ -76,7 +76,7 @@ async def test_a_node_does_not_announce_on_untrusted_networks(tmp_path: Path, mo
         there = f"{lan.address(1)}:{ports[1]}"
         b = Process(homes[1], "--no-mdns", "--port", str(ports[1]), before=inside[1])
         async with Process(homes[0], "--name", "a", "--port", str(ports[0]), "--peer", there, before=inside[0]) as a:
-            name = f"a-{(await a.client.status()).short}._meshnode._udp.local."
+            name = f"meshnode-{(await a.client.status()).short}._meshnode._udp.local."
 
             async def says(state: str) -> None:
                 async with asyncio.timeout(PATIENCE_S):

@@ -31,12 +31,10 @@ from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import MULTICAST_BLOCKED, ONLY_LOOPBACK, Discovery, DiscoveryState, DiscoveryTiming
 from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import (
-    LABEL_BYTES,
     SERVICE_TYPE,
     AnnouncedService,
     ResolvedInstance,
     Responder,
-    instance_label,
 )
 
 LIMIT_S = 5.0
@@ -530,23 +528,6 @@ def test_the_number_of_multicast_interfaces_is_bounded() -> None:
     assert len(multicast_paths(Selection(many)).hosts) == MULTICAST_INTERFACES
 
 
-@pytest.mark.parametrize(
-    ("name", "label"),
-    [
-        ("Kitchen", "Kitchen-27411066"),
-        ("a.b\tc", "a-b-c-27411066"),
-        ("", "node-27411066"),
-        (" . ", "--27411066"),
-        ("é" * 100, "é" * 27 + "-27411066"),
-        ("x" * 200, "x" * 54 + "-27411066"),
-    ],
-)
-def test_instance_labels_are_one_dns_label(name: str, label: str) -> None:
-    made = instance_label(service_of({"who": 1, "name": name}))
-    assert made == label
-    assert len(made.encode()) <= LABEL_BYTES
-
-
 async def test_a_neighbour_that_disputes_every_name_does_not_silence_us(monkeypatch: pytest.MonkeyPatch) -> None:
     calls: list[dict[str, bool]] = []
 
@@ -565,7 +546,7 @@ async def test_a_neighbour_that_disputes_every_name_does_not_silence_us(monkeypa
     finally:
         await responder.close()
     assert calls == [{"allow_name_change": True}, {"cooperating_responders": True}]
-    assert responder.own_instance == "host 1-27411066._meshnode._udp.local."
+    assert responder.own_instance == "meshnode-27411066._meshnode._udp.local."
 
 
 async def test_an_attestation_too_large_for_a_txt_record_is_refused() -> None:
