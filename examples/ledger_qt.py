@@ -98,12 +98,12 @@ class Window(QMainWindow):
 
     posted = Signal(object)  # runs a function on the GUI thread
 
-    def __init__(self, app: str = "ledger", **settings: Unpack[Settings]) -> None:
+    def __init__(self, **settings: Unpack[Settings]) -> None:
         super().__init__()
         self.setWindowTitle("Ledger")
         self.posted.connect(self.run_posted, Qt.ConnectionType.QueuedConnection)
         self.worker = ThreadPoolExecutor(max_workers=1)  # one, so that changes and undos keep their order
-        self.node = BlockingNode.open(app=app, control=True, deliver=self.posted.emit, **settings)
+        self.node = BlockingNode.open(app="ledger", control=True, deliver=self.posted.emit, **settings)
         self.ledger = Ledger(self.node)
         self.accounts: list[str] = []
         self.lay_out()

@@ -25,6 +25,7 @@ class CloseCode(IntEnum):
     INTERNAL = 9
     SHUTTING_DOWN = 10
     TWIN = 11
+    OTHER_APP = 12
 
 
 class ErrorText(StrEnum):
@@ -34,6 +35,8 @@ class ErrorText(StrEnum):
     INVITE_REFUSED = "This invite has already been used or is no longer valid. Create a new one on the other device."
     OWN_INVITE = "This invite was created on this device. Enter it on the other device."
     NEWER_INVITE = "This invite comes from another version of the application. Update it on both devices."
+    OTHER_APP = "The other device belongs to a different application. Pair from the same application on both devices."
+    OLDER_DEVICE = "The other device has an older version of the application. Update it there, and try again."
     DENIED = "The other device did not accept this one. To try again, start again on both devices."
     NOT_APPROVED = "This device has not been accepted yet. Accept it on the other device, and try again."
     OUT_OF_REACH = "The other device is off or out of reach. Check that it is ready to pair, and try again."
@@ -175,6 +178,7 @@ _OUTCOME_TEXTS: Final[dict[PairingOutcome, str]] = {
 _REFUSAL_TEXTS: Final[dict[CloseCode | None, str]] = {
     CloseCode.NOT_AUTHENTICATED: ErrorText.INVITE_REFUSED,
     CloseCode.RETIRED: ErrorText.CANNOT_REJOIN,
+    CloseCode.OTHER_APP: ErrorText.OTHER_APP,
 }
 
 

@@ -61,5 +61,6 @@ def app_home(app: str) -> Path:
     return _data_path(f"{_FOLDER}/{app}")
 
 
-def is_app_home(path: Path) -> bool:
-    return path.parent.name == _FOLDER
+def app_name(home: Path) -> str:
+    """Return the name for which `app_home` gives this folder, or "" if it is no application's."""
+    return home.name if home.parent.name == _FOLDER and _NAME.fullmatch(home.name) else ""

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from meshnode.errors import ConfigError, IdentityError, NotFoundError, UsageError, reason_of
-from meshnode.home.app_home import DATABASE, is_app_home
+from meshnode.home.app_home import DATABASE, app_name
 from meshnode.home.config import Config
 from meshnode.home.config_file import change_settings, load_config
 from meshnode.home.config_toml import config_text
@@ -277,7 +277,7 @@ def choose_port(home: Home) -> int:
 
     Applications never get 4747: two that are first started at different times would both keep it.
     """
-    for port in (0,) if is_app_home(home.path) else (DEFAULT_PORT, 0):
+    for port in (0,) if app_name(home.path) else (DEFAULT_PORT, 0):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             try:
                 probe.bind(("", port))

@@ -26,4 +26,5 @@ class NetworkSettings(msgspec.Struct, frozen=True):
     config: Config  # with the port resolved
     port_asked: bool  # the port was set explicitly, so there is no fallback
     publishing: bool  # False while the database may be a restored copy (protocol §8.8)
+    app: str = ""  # the application whose home this is
     may_dial: DialFilter | None = None

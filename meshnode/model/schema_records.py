@@ -308,6 +308,7 @@ class HistoryCut(msgspec.Struct, frozen=True):
     databases: tuple[PublishedState, ...] | msgspec.UnsetType = msgspec.UNSET  # only in the cut of STATES_TABLE
     software: str | msgspec.UnsetType = msgspec.UNSET  # the release that published `databases`
     name: str | msgspec.UnsetType = msgspec.UNSET  # in the same cut, if the signer has been renamed
+    app: str | msgspec.UnsetType = msgspec.UNSET  # in the same cut, the application that the mesh belongs to
 
 
 SchemaBody = TableDefinition | VersionChange | HistoryCut
@@ -492,6 +493,7 @@ def _check_cut(cut: HistoryCut) -> None:
         _require(len(author.site) == SITE_BYTES, f"a site id has {SITE_BYTES} bytes")
         _require(0 <= author.events <= U64_MAX and 0 <= (author.checksum or 0) <= CHECKSUM_MASK, "invalid sums")
     _require(len((cut.name or "").encode()) <= limits.LABEL_BYTES, "the device's name is too long")
+    _require(len((cut.app or "").encode()) <= limits.LABEL_BYTES, "the application's name is too long")
     pauses = cut.pauses or ()
     _require(len(pauses) <= limits.PAUSES_PER_SITE, f"a cut has at most {limits.PAUSES_PER_SITE} pauses")
     for pause in pauses:

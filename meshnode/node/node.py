@@ -31,7 +31,7 @@ from meshnode.api.views.replication import SyncStatus
 from meshnode.engine.core import ancestry_periods
 from meshnode.errors import CloseCode, ClosedError, CorruptStateError, DamagedError, UsageError
 from meshnode.home import location
-from meshnode.home.app_home import app_home, default_home
+from meshnode.home.app_home import app_home, app_name, default_home
 from meshnode.home.config import Config, require_enabled
 from meshnode.home.directory import Home
 from meshnode.home.lock import EMBEDDED, LOCK_WAIT_S, HomeLock, acquire_lock, holder_of
@@ -130,6 +130,7 @@ class Node(LocalNode):
 
         `home` is the directory for keys and settings (default: `MESHNODE_HOME`, or the platform's data directory).
         Pass `app` instead to use the application's own home, `app_home(app)`, which commands select with `--app`.
+        It never pairs with a node of another application.
         `database` is the SQLite file for the tables (default: a file in the home). `settings` override `config.toml`
         for this run.
 
@@ -364,6 +365,7 @@ class Node(LocalNode):
             config=replace(config, port=config.port or self.home.port),
             port_asked=config.port not in (0, self.home.port),  # a port that the user chose has no fallback
             publishing=await self._may_publish(),
+            app=app_name(self.home.path),
             may_dial=self._options.may_dial,
         )
         self._services.build_everyday()

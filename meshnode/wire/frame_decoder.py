@@ -203,17 +203,23 @@ _EVENTS: Final[Mapping[str, FieldReader]] = {
     "live": struct(frames.Live, _BATCH),
     "offer": struct(frames.Offer, {"epoch": _EPOCH, "no": _NUMBER, "events": offered_untrusted}),
 }
+
+
+def _with_optional_app(kind: type[frames.Frame], reads: Mapping[str, FieldReader]) -> FieldReader:
+    return _if_key("app", struct(kind, {**reads, "app": text(limits.LABEL_BYTES, 1)}), struct(kind, reads))
+
+
 _PAIRING: Final[Mapping[str, FieldReader]] = {
     "pair-hello": struct(frames.PairHello, {"invite": byte_string(frames.INVITE_ID_BYTES), "nonce": _NONCE}),
     "pair-open": struct(frames.PairOpen, {"nonce": _NONCE}),
-    "pair": struct(
+    "pair": _with_optional_app(
         frames.Pair, {"public_key": _PUBLIC_KEY, "name": _LABEL, "mac": _MAC, "sig": byte_string(SIGNATURE_BYTES)}
     ),
     "paired": struct(frames.Paired, {"mac": _MAC, "records": _RECORDS, "name": _LABEL}),
 }
 _COMMITTED: Final[Mapping[str, FieldReader]] = {"commit": byte_string(DIGEST_BYTES), "name": _LABEL}
 _NEARBY: Final[Mapping[str, FieldReader]] = {
-    "near-hello": struct(frames.NearHello, _COMMITTED),
+    "near-hello": _with_optional_app(frames.NearHello, _COMMITTED),
     "near-open": struct(frames.NearOpen, _COMMITTED),
     "near-reveal": struct(frames.NearReveal, {"nonce": byte_string(pairing_code.NONCE_BYTES)}),
     "near-yes": struct(frames.NearYes, {}),

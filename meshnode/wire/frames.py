@@ -363,6 +363,7 @@ class Pair(Frame, frozen=True, tag="pair"):
     name: str
     mac: bytes
     sig: bytes
+    app: str | None = None  # the application that the joiner belongs to (protocol §10.6)
 
 
 class Paired(Frame, frozen=True, tag="paired"):
@@ -378,6 +379,7 @@ class NearHello(Frame, frozen=True, tag="near-hello"):
 
     commit: bytes
     name: str
+    app: str | None = None  # as in `pair`
 
 
 class NearOpen(Frame, frozen=True, tag="near-open"):
@@ -439,7 +441,7 @@ def encode_frame(frame: Frame) -> bytes:
     fields: dict[str, Any] = {"t": tag_of(frame)}
     for name in frame.__struct_fields__:
         value = getattr(frame, name)
-        if value is None and isinstance(frame, Request | Ack | BatchFrame | DeflatedBatch):
+        if value is None and isinstance(frame, Request | Ack | BatchFrame | DeflatedBatch | Pair | NearHello):
             continue  # unused optional keys are omitted, not null
         fields[name] = value if type(value) in (bytes, str, int) else _plain(value)
     return cbor.encode(fields)

@@ -12,6 +12,7 @@ from drive_ledger_qt import (
     add_transfer,
     change_amount,
     dialog,
+    launch,
     lines,
     open_card,
     start_qt,
@@ -19,19 +20,15 @@ from drive_ledger_qt import (
     until,
     use,
 )
-from ledger_qt import Window
-
-from meshnode import app_home
 
 
 class Computer:
-    def __init__(self, name, app=None):
-        self.name, self.app = name, app or name
+    def __init__(self, name, folder=None):
+        self.name, self.folder = name, folder or name
         self.launch()
 
     def launch(self):
-        self.window = Window(self.app, name=self.name, listen="127.0.0.1", mdns_enabled=False)
-        self.window.show()
+        self.window = launch(self.name, self.folder)
 
     def quit(self):
         """Close the window, and return the files of the database and the rest of the data folder."""
@@ -70,8 +67,8 @@ def both_show(desk, lap, memos):
 
 def move_the_folder(desk, lap):
     lap.quit()
-    shutil.move(app_home(lap.app), app_home("moved"))
-    lap.app = "moved"
+    shutil.move(FOLDER / lap.folder, FOLDER / "moved")
+    lap.folder = "moved"
     lap.launch()
 
 
@@ -125,13 +122,13 @@ def delete_the_database(desk, lap):
 
 def kill_the_application(desk, lap):
     lap.quit()
-    with subprocess.Popen([sys.executable, __file__, FOLDER, lap.app], stdin=subprocess.PIPE) as killed:
+    with subprocess.Popen([sys.executable, __file__, FOLDER, lap.folder], stdin=subprocess.PIPE) as killed:
         assert killed.wait() == -signal.SIGKILL
         lap.launch()
 
 
-def die_leaving_a_worker(app):
-    Computer("lap", app)
+def die_leaving_a_worker(folder):
+    Computer("lap", folder)
     if os.fork():
         os.kill(os.getpid(), signal.SIGKILL)
     sys.stdin.read()  # the worker lives until the application has started again

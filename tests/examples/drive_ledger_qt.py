@@ -42,8 +42,10 @@ def screenshot(widget, name):
     assert widget.grab().save(str(FOLDER / f"{name}.png"))
 
 
-def launch(name):
-    window = Window(f"ledger-{name}", name=name, listen="127.0.0.1", mdns_enabled=False)
+def launch(name, folder=None):
+    """Start the application on the computer `name`, which has a data folder of its own."""
+    platformdirs.user_data_path = lambda app, appauthor: FOLDER / (folder or name) / app
+    window = Window(name=name, listen="127.0.0.1", mdns_enabled=False)
     window.show()
     return window
 
@@ -213,7 +215,6 @@ def fail(_kind, error, _trace):
 
 
 def start_qt():
-    platformdirs.user_data_path = lambda name, appauthor: FOLDER / name
     sys.excepthook = fail
     return QApplication([])
 

@@ -1,6 +1,6 @@
 """Homes stay out of the folder that Windows deletes with the Microsoft Store's Python."""
 
-from meshnode.home.app_home import app_home, is_app_home, platform_home
+from meshnode.home.app_home import app_home, app_name, platform_home
 from meshnode.home.location import location_risk
 
 PACKAGE = "PythonSoftwareFoundation.Python.3.13_qbz5n2kfra8p0"
@@ -15,7 +15,7 @@ def test_new_homes_avoid_app_data_and_survive_a_change_of_python(tmp_path, monke
 
     monkeypatch.setattr("sys.base_prefix", rf"C:\Program Files\WindowsApps\{PACKAGE}")
     assert (app_home("old"), app_home("new"), platform_home()) == (old, new, tmp_path / ".meshnode/meshnode")
-    assert is_app_home(new)
+    assert app_name(new) == new.name
     new.mkdir(parents=True)
 
     monkeypatch.setattr("sys.base_prefix", r"C:\Python314")

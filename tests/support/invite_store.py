@@ -27,9 +27,11 @@ class SyncInviteStore:
         context = self.device.context
         return self.device.run(lambda tx: invite_validation.invite_rejection_reason(context, tx, invite_id, public_key))
 
-    async def settle(self, invite_id: bytes, proof: Proof, name: str) -> InviterReply | PendingApproval | CloseCode:
+    async def settle(
+        self, invite_id: bytes, proof: Proof, name: str, app: str
+    ) -> InviterReply | PendingApproval | CloseCode:
         context = self.device.context
-        answer = self.device.run(lambda tx: invite_validation.redeem_invite(context, tx, invite_id, proof, name))
+        answer = self.device.run(lambda tx: invite_validation.redeem_invite(context, tx, invite_id, proof, name, app))
         if isinstance(answer, PendingApproval):
             self.asked.set()
         return answer

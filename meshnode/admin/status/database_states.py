@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -14,7 +14,9 @@ from meshnode.app_files.whole_files import status as whole
 from meshnode.app_files.whole_files import version_table
 from meshnode.engine.core.schema_signing import sign_and_store
 from meshnode.errors import CorruptStateError, MeshError
+from meshnode.home.app_home import app_name
 from meshnode.home.network_settings import SOFTWARE
+from meshnode.mesh.pairing import mesh_app
 from meshnode.mesh.replication.peer_status import MeshSnapshot
 from meshnode.model.progress_report import name_tag
 from meshnode.model.record import READER
@@ -27,6 +29,9 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, whole_files
 from meshnode.util.supervisor import log_failure, report_success
+
+if TYPE_CHECKING:  # read-only commands must not load the engine
+    from meshnode.engine.core.context import Context
 
 _REST_S: Final = 0.5  # most states that a change causes are over by then
 
@@ -51,10 +56,16 @@ async def publish(runtime: Runtime) -> None:
 
 
 async def _publish(runtime: Runtime, *, even_if_unchanged: bool = False) -> None:
+    own_app = app_name(runtime.home.path)
     (before, now), name = await runtime.storage.read(lambda tx: (_read(runtime, tx), changed_own_name(tx)))
-    if (now or name) and (now != before or even_if_unchanged):
-        record = HistoryCut(*STATES_TABLE, databases=now, software=SOFTWARE, name=name or UNSET)
-        await runtime.storage.transact(lambda context, tx: sign_and_store(context, tx, record, ""))
+
+    def sign(context: Context, tx: Tx) -> None:
+        app = mesh_app.read(tx, own_app)  # in this transaction, because pairing may just have set it
+        record = HistoryCut(*STATES_TABLE, databases=now, software=SOFTWARE, name=name or UNSET, app=app or UNSET)
+        sign_and_store(context, tx, record, "")
+
+    if (now or name or own_app) and (now != before or even_if_unchanged):
+        await runtime.storage.transact(sign)
         runtime.peers.log_grew()
 
 

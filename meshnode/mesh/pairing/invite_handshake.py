@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Final, Literal, Protocol
 
 from meshnode.errors import CloseCode, ErrorText, MeshError, PairingError, ProtocolError, UnansweredError
@@ -41,7 +42,9 @@ class InviteStore(Protocol):
     async def refusal(self, invite_id: bytes, public_key: bytes) -> CloseCode | None:
         """Return why this joiner may not use the invite, or None (`invite_rejection_reason`)."""
 
-    async def settle(self, invite_id: bytes, proof: Proof, name: str) -> InviterReply | PendingApproval | CloseCode:
+    async def settle(
+        self, invite_id: bytes, proof: Proof, name: str, app: str
+    ) -> InviterReply | PendingApproval | CloseCode:
         """Check the proof, consume the invite and vouch, atomically (`redeem_invite`)."""
 
     async def decided(self, invite_id: bytes, seconds: float) -> bool:
@@ -133,13 +136,14 @@ async def _admit(
     frames.send(inviter.opened())
     proof_message = inviter.receive_untrusted(await frames.next())
     assert isinstance(proof_message, invite_protocol.ProofReceived)
-    answer = await store.settle(proof_message.invite_id, proof_message.proof, proof_message.name)
+    settle = partial(store.settle, proof_message.invite_id, proof_message.proof, proof_message.name, proof_message.app)
+    answer = await settle()
     if isinstance(answer, PendingApproval):
         # Wait a little for the user's approval. If it takes longer, the joiner connects again.
         until = asyncio.get_running_loop().time() + CONFIRM_HOLD_S
         deadline.reschedule(until + HANDSHAKE_S)
         if await _wait_for_decision(frames, store, proof_message.invite_id, until):
-            answer = await store.settle(proof_message.invite_id, proof_message.proof, proof_message.name)
+            answer = await settle()
             if answer is CloseCode.NOT_AUTHENTICATED:  # the proof was valid, so the user has denied it
                 return DECLINED
     if not isinstance(answer, InviterReply):
@@ -172,6 +176,7 @@ async def run_joiner(
     *,
     key: SiteKey,
     name: str,
+    app: str = "",
     random_bytes: Callable[[int], bytes],
     now_ms: Callable[[], int],
     on_asked: Callable[[], None] = lambda: None,
@@ -188,7 +193,7 @@ async def run_joiner(
         async with asyncio.timeout(PAIRING_S):
             if link.site != invite.site:
                 raise PairingError("a device other than the inviter answered; the invite was not sent to it")
-            joiner = invite_protocol.Joiner(invite, parties, key, name, random_bytes(NONCE_BYTES))
+            joiner = invite_protocol.Joiner(invite, parties, key, name, random_bytes(NONCE_BYTES), app)
             frames.send(joiner.hello())
             while True:
                 step = joiner.receive_untrusted(await frames.next(), now_ms())
@@ -202,6 +207,8 @@ async def run_joiner(
         code, reason = error.code, str(error)
         raise PairingError(f"the inviter broke the pairing protocol: {error}") from error
     except LinkClosedError as error:
+        if app and error.code is CloseCode.PROTOCOL_ERROR:
+            raise invite_protocol.too_old_error() from error
         raise _error_for_close(error, on_asked) from error
     except TimeoutError as error:
         raise UnansweredError("the inviter did not answer in time: try again", asked=False) from error

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from meshnode.api.views.pairing import JoinView
 from meshnode.errors import CloseCode, ErrorText, PairingError, TransportError, UnansweredError, UsageError
+from meshnode.home.app_home import app_name
 from meshnode.home.config import Config, require_enabled, require_pairing_transport
 from meshnode.home.directory import JOINING, Home
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
@@ -74,7 +75,7 @@ async def join(
     async def admit(key: SiteKey, own_name: str) -> tuple[JoinedMesh, str]:
         if key.site == parsed.site:  # possible because `write_site_key` keeps a key that is already in the home
             raise UsageError("this invite was created by this device: use it on the device that should join")
-        joined, addresses = await pair(parsed, key, device.config, own_name, timeout_s, tell)
+        joined, addresses = await pair(parsed, key, device.config, own_name, timeout_s, tell, app=app_name(device.path))
         return JoinedMesh(parsed.mesh_id, parsed.founder, parsed.site, joined.records, addresses), joined.inviter_name
 
     return await join_new_home(device, "join", name, admit)
@@ -114,10 +115,13 @@ async def pair(
     name: str,
     timeout_s: float,
     tell: ProgressCallback = lambda _text: None,
+    *,
+    app: str = "",
 ) -> tuple[Joined, tuple[str, ...]]:
     """Run the handshake, and return the result and the inviter's addresses.
 
     It is repeated after a lost connection, and while the inviter's user has yet to approve this device.
+    `app` is the application that this device belongs to. It may be left out to rejoin the device's own mesh.
     """
     require_enabled(config)
     search, last_error = InviterSearch(invite, key, config), ""
@@ -137,7 +141,8 @@ async def pair(
             try:
                 async with asyncio.timeout_at(deadline):
                     link = await search.reach()
-                return await _handshake(link, invite, key, name, announce_waiting), _addresses_to_keep(link, invite)
+                joined = await _handshake(link, invite, key, name, app, announce_waiting)
+                return joined, _addresses_to_keep(link, invite)
             except TimeoutError:
                 raise PairingError(last_error or search.unreachable(), outcome="timed out", text=timeout_text) from None
             except UnansweredError as error:
@@ -161,10 +166,20 @@ def _addresses_to_keep(link: Link, invite: Invite) -> tuple[str, ...]:
     return quic if invite.iroh is None else (*quic, invite.iroh.text())
 
 
-def _handshake(link: Link, invite: Invite, key: SiteKey, name: str, on_asked: Callable[[], None]) -> Awaitable[Joined]:
+def _handshake(
+    link: Link, invite: Invite, key: SiteKey, name: str, app: str, on_asked: Callable[[], None]
+) -> Awaitable[Joined]:
     parties = PairingParties(invite.mesh_id, invite.site, link.spki, key.public_key, link.own_spki)
     return run_joiner(
-        link, parties, invite, key=key, name=name, random_bytes=secrets.token_bytes, now_ms=wall_ms, on_asked=on_asked
+        link,
+        parties,
+        invite,
+        key=key,
+        name=name,
+        app=app,
+        random_bytes=secrets.token_bytes,
+        now_ms=wall_ms,
+        on_asked=on_asked,
     )
 
 

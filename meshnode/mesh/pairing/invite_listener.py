@@ -2,6 +2,7 @@
 
 import secrets
 from collections.abc import Awaitable
+from functools import partial
 
 from meshnode.engine.core.context import Context
 from meshnode.errors import CloseCode
@@ -23,7 +24,7 @@ class InviteListener:
 
     def __init__(self, settings: NetworkSettings, storage: Storage) -> None:
         self._settings = settings
-        self._jobs = PairingJobs(storage)
+        self._jobs = PairingJobs(storage, own_app=settings.app)
         self._unknown = UnknownInvites(wall_ms)
 
     def open_until(self, tx: Tx) -> int:
@@ -44,7 +45,8 @@ class InviteListener:
 class PairingJobs:
     """Implements `InviteStore` and `NearbyStore` on the node's storage."""
 
-    def __init__(self, storage: Storage, nearby_role: str = MEMBER) -> None:
+    def __init__(self, storage: Storage, nearby_role: str = MEMBER, own_app: str = "") -> None:
+        self._own_app = own_app
         self._nearby_role = nearby_role
         self._storage = storage
 
@@ -53,10 +55,13 @@ class PairingJobs:
             lambda context, tx: invite_validation.invite_rejection_reason(context, tx, invite_id, public_key), JOINERS
         )
 
-    async def settle(self, invite_id: bytes, proof: Proof, name: str) -> InviterReply | PendingApproval | CloseCode:
-        return await self._storage.transact(
-            lambda context, tx: invite_validation.redeem_invite(context, tx, invite_id, proof, name), JOINERS
+    async def settle(
+        self, invite_id: bytes, proof: Proof, name: str, app: str
+    ) -> InviterReply | PendingApproval | CloseCode:
+        redeem = partial(
+            invite_validation.redeem_invite, invite_id=invite_id, proof=proof, name=name, app=app, own_app=self._own_app
         )
+        return await self._storage.transact(redeem, JOINERS)
 
     async def decided(self, invite_id: bytes, seconds: float) -> bool:
         def is_decided(tx: Tx) -> bool:
@@ -65,17 +70,20 @@ class PairingJobs:
 
         return await self._storage.changed.poll(lambda: self._storage.read(is_decided), bool, seconds)
 
-    async def nearby_rejection_reason(self, public_key: bytes) -> CloseCode | None:
-        return await self._storage.transact(
-            lambda context, _tx: invite_validation.cannot_admit_reason(context, public_key), JOINERS
-        )
+    async def nearby_rejection_reason(self, public_key: bytes, app: str) -> CloseCode | None:
+        return await self._storage.transact(partial(self._guest_rejection_reason, public_key, app), JOINERS)
 
-    async def grant_access(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
+    async def grant_access(self, public_key: bytes, name: str, app: str = "") -> tuple[bytes, ...] | CloseCode:
         def vouch(context: Context, tx: Tx) -> tuple[bytes, ...] | CloseCode:
-            rejection = invite_validation.cannot_admit_reason(context, public_key)
+            rejection = self._guest_rejection_reason(public_key, app, context, tx)
             if rejection is not None:
                 return rejection
             invite_validation.admit(context, tx, public_key, name, "nearby", self._nearby_role)
-            return invite_validation.records_for(context, tx, public_key)
+            return invite_validation.records_for(context, tx, public_key, app or self._own_app)
 
         return await self._storage.transact(vouch, JOINERS)
+
+    def _guest_rejection_reason(self, public_key: bytes, app: str, context: Context, tx: Tx) -> CloseCode | None:
+        if invite_validation.is_other_app(tx, app, self._own_app):
+            return CloseCode.OTHER_APP
+        return invite_validation.cannot_admit_reason(context, public_key)

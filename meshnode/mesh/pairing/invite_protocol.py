@@ -47,6 +47,7 @@ class ProofReceived(msgspec.Struct, frozen=True):
     invite_id: bytes
     proof: Proof
     name: str
+    app: str
 
 
 class Joined(msgspec.Struct, frozen=True):
@@ -73,9 +74,8 @@ class Inviter:
             return frame
         assert isinstance(frame, Pair)
         t = transcript(self._parties, self._nonce, self._joiner_nonce)
-        return ProofReceived(
-            self._invite_id, Proof(self._parties, t, frame.public_key, frame.mac, frame.sig), frame.name
-        )
+        proof = Proof(self._parties, t, frame.public_key, frame.mac, frame.sig)
+        return ProofReceived(self._invite_id, proof, frame.name, frame.app or "")
 
     def opened(self) -> bytes:
         """Return `pair-open`, once the invite is found to be usable."""
@@ -89,13 +89,16 @@ class Inviter:
 class Joiner:
     """The joiner's side. It accepts `paired` only with a valid proof and records that make it a member."""
 
-    def __init__(self, invite: Invite, parties: PairingParties, key: SiteKey, name: str, nonce: bytes) -> None:
+    def __init__(
+        self, invite: Invite, parties: PairingParties, key: SiteKey, name: str, nonce: bytes, app: str
+    ) -> None:
         if len(name.encode()) > LABEL_BYTES:
             raise PairingError(f"a device name must be at most {LABEL_BYTES} bytes")
         self._invite = invite
         self._parties = parties
         self._key = key
         self._name = name
+        self._app = app
         self._nonce = nonce
         self._transcript = b""
         self._turns = Turns()
@@ -117,7 +120,8 @@ class Joiner:
         mac = joiner_mac(self._invite.secret, self._transcript)
         sig = joiner_signature(self._key, self._transcript)
         return self._turns.send(
-            Pair(public_key=self._key.public_key, name=self._name, mac=mac, sig=sig), after=PairOpen
+            Pair(public_key=self._key.public_key, name=self._name, mac=mac, sig=sig, app=self._app or None),
+            after=PairOpen,
         )
 
     def _joined_untrusted(self, frame: Paired, now_ms: int) -> Joined:
@@ -148,11 +152,19 @@ def verify_admission_untrusted(
     return membership
 
 
+def too_old_error() -> PairingError:
+    """Return the error for a device that rejects the key `app`, and so cannot tell applications apart."""
+    message = "the other device's meshnode is too old to pair with an application's node: upgrade it"
+    return PairingError(message, outcome="refused", text=ErrorText.OLDER_DEVICE)
+
+
 REFUSED = {
     CloseCode.NOT_AUTHENTICATED: "the inviter refused: the invite is used, expired or not for this mesh; "
     "make a new one there with `meshnode invite`",
     CloseCode.RETIRED: "this device was retired from the mesh and cannot rejoin with its old key: "
     "start with a new home folder, or keep its rows by running `meshnode identity renew` in its current mesh first",
+    CloseCode.OTHER_APP: "the other device's mesh belongs to another application: pair nodes that have the same `app` "
+    "name. A node without a name needs a new home for each application",
 }
 """The joiner's error message for each close code. The inviter reveals no more than the code."""
 DECLINED_MESSAGE = (

@@ -12,7 +12,7 @@ from meshnode.engine.members.authority import HOW_TO_REPAIR, MAX_NAMED, issue_ro
 from meshnode.engine.members.membership import all_records, load_introduction
 from meshnode.errors import CloseCode, ErrorText, MembershipError, NotFoundError, UsageError
 from meshnode.mesh.clock.recovery import is_ahead
-from meshnode.mesh.pairing import invite_store
+from meshnode.mesh.pairing import invite_store, mesh_app
 from meshnode.mesh.pairing.invite_format import SECRET_BYTES, Invite
 from meshnode.mesh.pairing.invite_store import StoredInvite
 from meshnode.mesh.pairing.proofs import Proof, inviter_mac
@@ -103,12 +103,13 @@ def invite_rejection_reason(context: Context, tx: Tx, invite_id: bytes, public_k
 
 
 def redeem_invite(
-    context: Context, tx: Tx, invite_id: bytes, proof: Proof, name: str
+    context: Context, tx: Tx, invite_id: bytes, proof: Proof, name: str, app: str = "", own_app: str = ""
 ) -> InviterReply | PendingApproval | CloseCode:
     """Check the proof, then either consume the invite and vouch, or count a failed attempt.
 
     The key that consumed an invite gets the reply again without a second vouch, in case the first reply was lost. If
     the invite requires approval, the first proven key becomes the candidate and is answered once approved.
+    `app` is the joiner's application, and `own_app` this node's.
     """
     public_key = proof.ends.joiner_public_key
     refused = invite_rejection_reason(context, tx, invite_id, public_key)
@@ -121,13 +122,16 @@ def redeem_invite(
             tx, "pairing-refused", site_id_of(public_key), "a wrong proof was given for an open invite"
         )
         return CloseCode.NOT_AUTHENTICATED
+    if is_other_app(tx, app, own_app):
+        return CloseCode.OTHER_APP
     if invite.consumed_by is None and invite.confirm:
         if invite.candidate is None:
             invite_store.request_approval(tx, invite_id, public_key, name, context.env.wall_ms())
         return PendingApproval()
     if invite.consumed_by is None:
         consume(context, tx, invite_id, public_key, name)
-    return InviterReply(inviter_mac(invite.secret, proof.transcript), records_for(context, tx, public_key))
+    records = records_for(context, tx, public_key, app or own_app)
+    return InviterReply(inviter_mac(invite.secret, proof.transcript), records)
 
 
 def consume(context: Context, tx: Tx, invite_id: bytes, public_key: bytes, name: str) -> None:
@@ -160,6 +164,12 @@ def cannot_admit_reason(context: Context, public_key: bytes) -> CloseCode | None
     return None
 
 
+def is_other_app(tx: Tx, app: str, own_app: str) -> bool:
+    """Return whether a joiner's `app` differs from the mesh's. A side without a name fits any other."""
+    ours = mesh_app.read(tx, own_app)
+    return bool(app and ours) and app != ours
+
+
 def may_admit(context: Context) -> bool:
     # Authority depends on the time, so check it at the clock that a new vouch would have.
     issued = context.next_hlc(context.env.wall_ms())
@@ -176,11 +186,13 @@ def no_authority_error(context: Context, tx: Tx) -> MembershipError:
     return MembershipError(problem, text=ErrorText.MAY_NOT_INVITE)
 
 
-def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...]:
+def records_for(context: Context, tx: Tx, public_key: bytes, app: str = "") -> tuple[bytes, ...]:
+    """Return a new member's first records. If either side has an `app`, the mesh belongs to that from now on."""
+    naming = mesh_app.publish(context, tx, mesh_app.read(tx, app))
     # The joiner may not support void records (protocol §16), so those follow on the first sync connection.
     unsendable = context.membership.voids_and_voided()
     others = (data for data in all_records(tx) if blake3_256(data) not in unsendable)
-    return _records_that_fit([*load_introduction(context, tx, site_id_of(public_key)), *others])
+    return _records_that_fit([*load_introduction(context, tx, site_id_of(public_key)), *naming, *others])
 
 
 def _records_that_fit(records: Sequence[bytes]) -> tuple[bytes, ...]:

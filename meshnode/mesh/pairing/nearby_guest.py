@@ -3,12 +3,13 @@
 import asyncio
 import os
 import secrets
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 from meshnode.api.views.pairing import ANY_DEVICE, JoinView, NearbyDeviceView
 from meshnode.errors import CloseCode, ErrorText, PairingError, TransportError, UsageError
+from meshnode.home.app_home import app_name
 from meshnode.home.config import Config, require_enabled
 from meshnode.home.directory import Home
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
@@ -135,13 +136,15 @@ async def pair_nearby(
     is using it.
     """
     device = home if isinstance(home, Home) else Home(Path(home))
-    return await join_new_home(
-        device, "pair", name, lambda key, own_name: pair_as_guest(device.config, key, own_name, where, ask, timeout_s)
-    )
+
+    def admit(key: SiteKey, own_name: str) -> Awaitable[tuple[JoinedMesh, str]]:
+        return pair_as_guest(device.config, key, own_name, where, ask, timeout_s, app=app_name(device.path))
+
+    return await join_new_home(device, "pair", name, admit)
 
 
 async def pair_as_guest(
-    config: Config, key: SiteKey, name: str, where: str, ask: Confirm, timeout_s: float
+    config: Config, key: SiteKey, name: str, where: str, ask: Confirm, timeout_s: float, *, app: str
 ) -> tuple[JoinedMesh, str]:
     require_enabled(config)
     addresses, expected = await _resolve(config, where, timeout_s)
@@ -158,7 +161,7 @@ async def pair_as_guest(
         host, at = link.site, parse_address(link.remote_address)
         parties = NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
         nonce = secrets.token_bytes(NONCE_BYTES)
-        welcome, host_name = await run_guest(link, parties, ask, name=name, nonce=nonce, now_ms=wall_ms)
+        welcome, host_name = await run_guest(link, parties, ask, name=name, app=app, nonce=nonce, now_ms=wall_ms)
     finally:
         await endpoint.close(CloseCode.DONE, "")
     # The host syncs on the port in its welcome, which need not be the one that was dialed.

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from meshnode.errors import CloseCode, MeshError, PairingError, PairingOutcome, ProtocolError
 from meshnode.limits import FRAME_BYTES, HANDSHAKE_S, HELLO_BYTES, NEARBY_CONFIRM_S
+from meshnode.mesh.pairing import invite_protocol
 from meshnode.mesh.pairing.frame_stream import FrameStream, LinkClosedError
 from meshnode.mesh.pairing.nearby_protocol import CodeComparison, Guest, Host
 from meshnode.net.transport.config import ALPN_NEARBY, EndpointConfig
@@ -46,10 +47,10 @@ def endpoint_config() -> EndpointConfig:
 class NearbyStore(Protocol):
     """The host's store; each call is one transaction on the writer."""
 
-    async def nearby_rejection_reason(self, public_key: bytes) -> CloseCode | None:
+    async def nearby_rejection_reason(self, public_key: bytes, app: str) -> CloseCode | None:
         """Return why this site cannot be admitted even if confirmed, or None."""
 
-    async def grant_access(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
+    async def grant_access(self, public_key: bytes, name: str, app: str) -> tuple[bytes, ...] | CloseCode:
         """Vouch for the site and return its initial records, or a close code."""
 
 
@@ -84,7 +85,7 @@ def run_host(
         try:
             async with asyncio.timeout(HANDSHAKE_S) as deadline:
                 host.receive_untrusted(await frames.next())
-                refused = await store.nearby_rejection_reason(parties.guest.public_key)
+                refused = await store.nearby_rejection_reason(parties.guest.public_key, host.guest_app)
                 if refused is not None:
                     close_code, close_reason = refused, REFUSED
                     return HostResult(
@@ -105,7 +106,7 @@ def run_host(
                     close_reason = DECLINED
                     return HostResult(host.guest_name, compared=True, reason="declined here", outcome="refused")
                 deadline.reschedule(None)  # a timeout could not undo a stored vouch
-                records = await store.grant_access(parties.guest.public_key, host.guest_name)
+                records = await store.grant_access(parties.guest.public_key, host.guest_name, host.guest_app)
                 if isinstance(records, CloseCode):
                     close_code, close_reason = records, REFUSED
                     return HostResult(host.guest_name, compared=True, reason=_UNABLE)
@@ -158,14 +159,21 @@ async def _until_closed(frames: FrameStream) -> None:
 
 
 async def run_guest(
-    link: Link, parties: NearbyParties, ask: Confirm, *, name: str, nonce: bytes, now_ms: Callable[[], int]
+    link: Link,
+    parties: NearbyParties,
+    ask: Confirm,
+    *,
+    name: str,
+    app: str = "",
+    nonce: bytes,
+    now_ms: Callable[[], int],
 ) -> tuple[NearWelcome, str]:
     """Run the guest's side and return the welcome and the host's name. Raises PairingError."""
     frames, guest = FrameStream(link, FRAME_BYTES, _FRAMES), Guest(parties, nonce, name)
     close_code, close_reason = CloseCode.NOT_AUTHENTICATED, "pairing cancelled"
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
-            frames.send(guest.hello())
+            frames.send(guest.hello(app))
             # The host commits to its nonce, `step` reveals ours, and the host then reveals its own.
             step = guest.receive_untrusted(await frames.next(), now_ms())
             assert isinstance(step, bytes)
@@ -183,6 +191,10 @@ async def run_guest(
         close_code, close_reason = error.code, str(error)
         raise PairingError(f"the other device broke the pairing protocol: {error}") from error
     except LinkClosedError as error:
+        if app and error.code is CloseCode.PROTOCOL_ERROR:
+            raise invite_protocol.too_old_error() from error
+        if error.code is CloseCode.OTHER_APP:
+            raise PairingError(invite_protocol.REFUSED[error.code], error.code) from error
         refusal = error.code if error.code is CloseCode.RETIRED else None
         raise PairingError(_guest_message(error), refusal, outcome=_outcome(error)) from error
     except TimeoutError as error:

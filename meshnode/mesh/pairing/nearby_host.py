@@ -50,7 +50,7 @@ class PairingMode:
         self._settings = settings
         self._founder = founder
         self._network = network
-        self._jobs = PairingJobs(storage, role)
+        self._jobs = PairingJobs(storage, role, settings.app)
         self._storage = storage
         self._endpoint: Endpoint | None = None  # while open
         self._identity = EndpointIdentity.create(NO_MESH, settings.key, wall_ms())

@@ -31,7 +31,7 @@ class Host:
         self._name = name
         self._turns = Turns()
         self._their_commitment = b""
-        self.guest_name = ""
+        self.guest_name = self.guest_app = ""
 
     def receive_untrusted(self, cbor: bytes) -> CodeComparison | None:
         """Accept the guest's next frame. Return the code once it has revealed its nonce."""
@@ -39,6 +39,7 @@ class Host:
         self._turns.receive(frame, {None: NearHello, NearOpen: NearReveal, NearReveal: NearYes})
         if isinstance(frame, NearHello):
             self._their_commitment, self.guest_name = frame.commit, frame.name
+            self.guest_app = frame.app or ""
         elif isinstance(frame, NearReveal):
             if not matches_commitment(self._parties, PairingRole.GUEST, self._their_commitment, frame.nonce):
                 raise ProtocolError("the revealed nonce does not match the commitment")
@@ -70,10 +71,10 @@ class Guest:
         self._turns = Turns()
         self.host_name = ""
 
-    def hello(self) -> bytes:
+    def hello(self, app: str) -> bytes:
         """Return `near-hello`, which commits to a nonce without revealing it."""
         commit = commitment(self._parties, PairingRole.GUEST, self._nonce)
-        return self._turns.send(NearHello(commit=commit, name=self._name), after=None)
+        return self._turns.send(NearHello(commit=commit, name=self._name, app=app or None), after=None)
 
     def agreed(self) -> bytes:
         """Return `near-yes`, once the user has confirmed the code."""

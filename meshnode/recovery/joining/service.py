@@ -16,9 +16,11 @@ from meshnode.engine.apply import deferred_merges
 from meshnode.engine.core.context import Context
 from meshnode.engine.members.authority import own_key
 from meshnode.errors import BusyError, CloseCode, ErrorText, NotFoundError, PairingError, UsageError
+from meshnode.home.app_home import app_name
 from meshnode.home.config import Config
 from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import DatabaseFile, database_of
+from meshnode.mesh.pairing import mesh_app
 from meshnode.mesh.pairing.invite_format import parse_invite_untrusted
 from meshnode.mesh.replication.mesh import Mesh
 from meshnode.model.problems import Problem
@@ -78,7 +80,8 @@ class JoinService:
 
         async def handshake(key: SiteKey, config: Config, device_name: str) -> tuple[JoinedMesh, str]:
             check_not_expired(parsed)
-            joined, addresses = await pair(parsed, key, config, device_name, timeout_s, self._progress.tell)
+            app = await self._app()
+            joined, addresses = await pair(parsed, key, config, device_name, timeout_s, self._progress.tell, app=app)
             mesh = JoinedMesh(parsed.mesh_id, parsed.founder, parsed.site, joined.records, addresses)
             return mesh, joined.inviter_name
 
@@ -114,7 +117,7 @@ class JoinService:
             raise UsageError("`device` must be a name, an id or an address; `meshnode nearby` lists the open devices")
 
         async def handshake(key: SiteKey, config: Config, device_name: str) -> tuple[JoinedMesh, str]:
-            return await pair_as_guest(config, key, device_name, device, self._ask, timeout_s)
+            return await pair_as_guest(config, key, device_name, device, self._ask, timeout_s, app=await self._app())
 
         confirmed = _Confirmed(merge, leave_members, leave_content)
         return await self._join(handshake, name, timeout_s, confirmed, may_rejoin=await self._is_cut_off())
@@ -284,6 +287,10 @@ class JoinService:
     async def _is_cut_off(self) -> bool:
         """Return whether this device needs a new key to sync with its mesh: it was removed, or it is a copy."""
         return not (self._is_member and await self._may_publish())
+
+    async def _app(self) -> str:
+        """Return the application whose rows this device would bring along."""
+        return await self._runtime.storage.read(partial(mesh_app.read, own_app=app_name(self._runtime.home.path)))
 
     async def _may_publish(self) -> bool:
         return await self._runtime.storage.read(lambda tx: may_publish(tx, self._runtime.incarnation()))

@@ -65,6 +65,17 @@ def cut_by(tx: Queryable, signer: bytes, schema: str, table: str) -> HistoryCut 
     return found[0].body if found else None
 
 
+def raw_cut_by(tx: Queryable, signer: bytes, schema: str, table: str) -> list[bytes]:
+    """Return the signed bytes of that cut, if there is one."""
+    query = "SELECT record FROM meshnode_schema_records WHERE signer = ? AND schema = ? AND name = ? AND cut"
+    return [record for (record,) in tx.execute(query, (signer, schema, table))]
+
+
+def cuts_of(tx: Queryable, schema: str, table: str) -> list[Published[HistoryCut]]:
+    """Return each signer's latest history cut of a table."""
+    return _read(tx, "schema = ? AND name = ? AND cut ORDER BY signer", schema, table)
+
+
 def definitions_of(tx: Queryable, schema: str, table: str) -> list[TableDefinition]:
     """Return each signer's latest definition of a table, oldest first."""
     return [each.body for each in signed_definitions_of(tx, schema, table)]

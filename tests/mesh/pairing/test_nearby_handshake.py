@@ -47,10 +47,10 @@ class HostDesk:
     def __init__(self, device: NodeStore) -> None:
         self.device = device
 
-    async def nearby_rejection_reason(self, public_key: bytes) -> CloseCode | None:
+    async def nearby_rejection_reason(self, public_key: bytes, app: str) -> CloseCode | None:
         return self.device.run(lambda tx: invite_validation.cannot_admit_reason(self.device.context, public_key))
 
-    async def grant_access(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
+    async def grant_access(self, public_key: bytes, name: str, app: str = "") -> tuple[bytes, ...] | CloseCode:
         context = self.device.context
 
         def vouch(tx: Any) -> tuple[bytes, ...]:
