@@ -12,6 +12,8 @@ _UNSYNCED: Final = {
     "no-key": "does not sync, because it has no primary key: add one, or list it in `local`",
     "name-taken": "does not sync, because another file has a table with that name: give each file its own `name`",
     "was-local": "does not sync, because it was local in an earlier release: list it in `local` or in `synced`",
+    "renamed-local": "does not sync, because it may be the local {detail!r} under a new name: list it in `local` or in "
+    "`synced`, or correct the profile",
     "cannot-sync": "does not sync, because {detail}: change that, or list it in `local`",
     "null-key": "has rows that do not sync, because their key ({detail}) has a null{example}: give them a whole key",
     "float-key": "has rows that do not sync, because their key has a floating-point number{example}: store it as text "

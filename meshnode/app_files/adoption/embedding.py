@@ -4,7 +4,7 @@ from meshnode.app_files.adoption.adopting.moved_files import moved_to
 from meshnode.app_files.adoption.adopting.store_move import move_store_out
 from meshnode.app_files.adoption.declarations import arguments, findings
 from meshnode.app_files.adoption.declarations.sections import with_sections
-from meshnode.app_files.adoption.migrations import blocks
+from meshnode.app_files.adoption.migrations import blocks, local_renames
 from meshnode.app_files.adoption.rounds.follower import Follower
 from meshnode.app_files.adoption.rounds.undo_stack import Barrier, UndoStep
 from meshnode.app_files.adoption.state import empty_file
@@ -21,6 +21,7 @@ __all__ = [
     "empty_file",
     "findings",
     "has_events",
+    "local_renames",
     "mesh_name",
     "move_store_out",
     "moved_to",

@@ -331,9 +331,10 @@ def _wanted_triggers(tables: Sequence[AppTable]) -> dict[str, str]:
 def _trace(table: AppTable) -> dict[str, str]:
     """Return the trigger that records renames, if the table has columns outside its key."""
     name = f"{_TRACE}{table.number}_update"
-    names = json.dumps([*table.columns]).replace("'", "''")
-    event = f"UPDATE OF {', '.join(map(quote, table.columns))} ON {quote(table.name)}"
-    return {name: f"CREATE TRIGGER {name} AFTER {event} WHEN 0 BEGIN SELECT '{names}'; END"} if table.columns else {}
+    columns = [*table.columns, *table.local]
+    names = json.dumps(columns).replace("'", "''")
+    event = f"UPDATE OF {', '.join(map(quote, columns))} ON {quote(table.name)}"
+    return {name: f"CREATE TRIGGER {name} AFTER {event} WHEN 0 BEGIN SELECT '{names}'; END"} if columns else {}
 
 
 def _triggers(table: AppTable) -> dict[str, str]:

@@ -34,6 +34,7 @@ from meshnode.node.database.local_data import LocalWrites
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.database.statements import NO_BEGIN, READ, ROW_VERBS, Authorizer, Statement, Statements
 from meshnode.store.sqlite.connection import flush_fully
+from meshnode.store.sqlite.database import read_text
 
 BUFFERED_ROWS: Final = 250_000  # a cursor with more rows left keeps its snapshot
 
@@ -247,6 +248,20 @@ class Connection(sqlite3.Connection):
             plain.execute(f"PRAGMA foreign_keys = {block is None and self._had_foreign_keys:d}")
         self._block = block
 
+    def _note_layout(self) -> None:
+        """Let the node see the tables after a schema change, which may have renamed local data."""
+        with self._keeping_deferral(), self._reading_text():
+            self.file.note_layout(self._plain())
+
+    @contextmanager
+    def _reading_text(self) -> Iterator[None]:
+        """Set the application's `text_factory` aside."""
+        text_factory, self.text_factory = self.text_factory, read_text
+        try:
+            yield
+        finally:
+            self.text_factory = text_factory
+
     # --- Committing
 
     def _end(self, end: Callable[[], object], *, commits: bool) -> None:
@@ -300,16 +315,13 @@ class Connection(sqlite3.Connection):
 
     def _record(self, recorder: Recorder, captured: NoteId | None) -> tuple[int, NoteId] | None:
         """Add the boundary, and return the range of its notes."""
-        text_factory, self.text_factory = self.text_factory, str
         try:
-            with self._changes.paused(self):
+            with self._reading_text(), self._changes.paused(self):
                 return recorder.record(self._plain(), captured)
         except sqlite3.Error:
             if recorder.stale or not self.in_transaction:  # otherwise the commit can do without a boundary
                 raise
             return None
-        finally:
-            self.text_factory = text_factory
 
 
 class _Cursor(sqlite3.Cursor):
@@ -362,6 +374,8 @@ class _Cursor(sqlite3.Cursor):
             db._changes.add_write(db, before, self.rowcount)
         elif verb == "ROLLBACK":
             db._changes.rewind(db)
+        elif verb in ("CREATE", "ALTER", "DROP"):
+            db._note_layout()
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         before_last_run: int

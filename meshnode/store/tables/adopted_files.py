@@ -83,6 +83,27 @@ class Missing(StrEnum):
     RESTORE = "restore"
 
 
+class LocalName(NamedTuple):
+    """A table or column that the user, the program or the profile has stated to be local."""
+
+    table: str
+    column: str = ""
+
+    @property
+    def text(self) -> str:
+        return f"{self.table}.{self.column}" if self.column else self.table
+
+
+class TableLayout(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A table as it was last seen. Each local part has an *origin*: its own name, or one that it may have had."""
+
+    columns: tuple[str, ...] = ()
+    # Its row in `sqlite_master`, its root page, and whether it has capture triggers. A rename keeps all three.
+    place: tuple[int, int, bool] | None = None
+    origin: LocalName | None = None  # if the whole table is local
+    column_origins: dict[str, LocalName] = {}
+
+
 class FileOptions(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """What the user chose at adoption, and what `release` must restore."""
 
@@ -98,7 +119,8 @@ class FileOptions(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     stated_renames: dict[str, str] = {}  # by the user, from `table` or `table.column` to its new name or to ""
     own: bool = False  # the application opens the file with `node.database`
     declared: Declarations | None = None  # what it passed there
-    sections: dict[str, TableProfile] = {}  # what that means for the present tables; it overrides `flags`
+    layout: dict[str, TableLayout] = {}  # all the file's tables, if it has anything local
+    sections: dict[str, TableProfile] = {}  # what those two mean for the present tables; it overrides `flags`
     was_empty: bool = False  # the file gets the tables of other members' files
     check_versions: bool = True
     table_class: TableClass | None = None  # the class of the tables that the application adds

@@ -38,11 +38,13 @@ async def by_invite(host, guest, role="member"):
 async def by_digits(host, guest, role="member"):
     opened = await host.nearby_open(role=role)
 
+    async def is_asking():
+        return (await guest.join_status()).code
+
     async def confirm():
         asked = await host.nearby(seen="open", timeout_s=60)
         await host.nearby_answer(asked.code, yes=True)
-        while not (await guest.join_status()).code:
-            await asyncio.sleep(0.01)
+        await eventually(is_asking)
         await guest.pair_answer(asked.code, yes=True)
 
     confirming = asyncio.create_task(confirm())

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from meshnode.api.views.table_warnings import TableWarning
+from meshnode.app_files.adoption.declarations import local_names
 from meshnode.app_files.adoption.profiles import catalog, fit
 from meshnode.app_files.adoption.profiles.mistakes import ProfileError
 from meshnode.app_files.adoption.state.bindings import SAME_NAME
@@ -29,6 +30,7 @@ def check_schema(
 ) -> None:
     """Record the findings about the file's schema. `tables` are those that sync."""
     found = list(_unkept_references(db, session.options, tables))
+    found += _renamed_local(session.options)
     if (declared := session.options.declared) is not None:
         found += _in_local_tables(db, session.options, declared, local)
         for table in tables:
@@ -75,6 +77,14 @@ def _record(session: Session, found: Collection[Finding]) -> None:
 
     if set(found) != set(session.state.findings):
         session.update(job)
+
+
+def _renamed_local(options: FileOptions) -> Iterator[Finding]:
+    for name, origin in local_names.inherited(options):
+        if name != origin:
+            yield Finding("renamed-local", *name, detail=origin.text)
+        elif not name.column:  # a column only waits for the migration that its profile expects
+            yield Finding("was-local", name.table)
 
 
 def _unkept_references(db: sqlite3.Connection, options: FileOptions, tables: Sequence[AppTable]) -> Iterator[Finding]:

@@ -5,6 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from meshnode.app_files.adoption.declarations import local_names
 from meshnode.app_files.adoption.profiles import catalog, companion
 from meshnode.app_files.adoption.state.questions import flags
 from meshnode.app_files.sqlite import (
@@ -22,9 +23,11 @@ from meshnode.app_files.sqlite.undeclared import MissingParent, missing_parents
 from meshnode.errors import RegistrationError, UsageError
 from meshnode.model.formatting import pluralize, quoted
 from meshnode.model.profiles import Profile
-from meshnode.store.tables.adopted_files import FileOptions
+from meshnode.store.tables.adopted_files import FileOptions, LocalName
 
 BY_PROFILE: Final = "the profile says so"
+_MAY_BE_RENAMED: Final = "it may be a local table under a new name"
+_ON_PURPOSE: Final = (schema.NOT_CHOSEN, BY_PROFILE, _MAY_BE_RENAMED)
 _PROFILE_ADVICE: Final = (
     "`--whole` syncs any file. A profile can supply a missing key or collation: see `--draft-profile`. If another "
     "device has chosen one, let this device connect to it first"
@@ -104,9 +107,7 @@ def _check_parents(
 ) -> list[str]:
     """Raise RegistrationError if a new table's parent cannot sync. Only warn about parents kept local on purpose."""
     lacking = missing_parents(db, [table.name for table in tables], local, options.profile)
-    unsyncable = {
-        name: why for name, why in local.items() if why not in (schema.NOT_CHOSEN, BY_PROFILE) and name not in left_out
-    }
+    unsyncable = {name: why for name, why in local.items() if why not in _ON_PURPOSE and name not in left_out}
     # Refusing would not stop a table that syncs already.
     if blocking := [each for each in lacking if each.parent in unsyncable and each.table not in options.tables]:
         children = {each.table for each in blocking}
@@ -121,7 +122,9 @@ def _check_parents(
 
 
 def stated_reason(options: FileOptions, name: str) -> str:
-    return schema.NOT_CHOSEN if options.flags.is_local(name) else BY_PROFILE
+    if options.flags.is_local(name):
+        return schema.NOT_CHOSEN
+    return BY_PROFILE if local_names.is_stated(options, LocalName(name)) else _MAY_BE_RENAMED
 
 
 def check_references(db: sqlite3.Connection, choice: Choice, references: Mapping[str, str]) -> None:

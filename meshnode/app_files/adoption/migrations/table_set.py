@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.declarations.sections import with_sections
-from meshnode.app_files.adoption.migrations import announce
+from meshnode.app_files.adoption.migrations import announce, local_renames
 from meshnode.app_files.adoption.migrations.table_choice import ledger_warnings, stated_reason, with_descendants
 from meshnode.app_files.adoption.state import bindings
 from meshnode.app_files.adoption.state.bindings import Binding, Scan
@@ -41,7 +41,7 @@ RUN_APPLICATION: Final = (
 
 def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) -> dict[str, str]:
     """Update the file's options to its present tables. Return why each table outside them stays local."""
-    _follow_declarations(session, db)
+    _follow_local_data(session, db, catalog)
     _follow_ledgers(session, db)
     options = session.options
     names = set(schema.application_tables(db))
@@ -73,7 +73,7 @@ def follow_tables(session: Session, db: sqlite3.Connection, catalog: Catalog) ->
     # The options can change only if a table has appeared or gone.
     local.update(session.update(job) if new or not names.issuperset(options.tables) else {})
     if session.options.renamed != options.renamed:
-        _follow_declarations(session, db)
+        _save_with_sections(session, db, session.options)
     return {name: reason for name, reason in {**local, **unfit}.items() if name not in session.options.tables}
 
 
@@ -127,8 +127,15 @@ def include_added_tables(workspace: Workspace, options: FileOptions, present: Co
     )
 
 
-def _follow_declarations(session: Session, db: sqlite3.Connection) -> None:
-    updated = with_sections(db, session.options)
+def _follow_local_data(session: Session, db: sqlite3.Connection, catalog: Catalog) -> None:
+    between = session.layouts.copy()
+    layout = local_renames.follow(session, db, between, setup.renamed_columns(catalog))
+    _save_with_sections(session, db, replace(session.options, layout=layout))
+    del session.layouts[: len(between)]  # a connection may have added more meanwhile
+
+
+def _save_with_sections(session: Session, db: sqlite3.Connection, options: FileOptions) -> None:
+    updated = with_sections(db, options)
     if updated != session.options:
         session.update(lambda each, state: adopted_files.save(each.tx, session.read_file(each.tx).path, updated, state))
 
@@ -205,13 +212,6 @@ def _adopt_new_tables(
     """Sync the new tables of a wholly adopted file. Return the options, and why some of the tables stay local."""
     context, tx, refused = workspace.context, workspace.tx, {}
     options = replace(options, tables=[name for name in options.tables if name in names or name in options.created])
-    # A table that the user kept local has vanished. A new one may have its rows, which must not sync by accident.
-    if tables and (lost := [name for name in state.local if name not in names and options.flags.is_local(name)]):
-        reason = (
-            f"it may be {lost[0]!r}, which was left out, under a new name; `meshnode adopt FILE --table NAME` adds it"
-        )
-        flags = options.flags.with_tables((table.name for table in tables), local=True)
-        return replace(options, flags=flags), {table.name: reason for table in tables}
     bound = bindings.read_bindings(tx, workspace.file_no)
     members_renames = {
         name: replicated

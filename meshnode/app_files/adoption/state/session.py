@@ -33,7 +33,16 @@ from meshnode.model.problems import Problem
 from meshnode.model.schema_records import Creation, FileVersion
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, pending_rows
-from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position, Question, Queue, Wait
+from meshnode.store.tables.adopted_files import (
+    AdoptedFile,
+    FileOptions,
+    FileState,
+    Position,
+    Question,
+    Queue,
+    TableLayout,
+    Wait,
+)
 from meshnode.tables.definitions.versions import AppVersion, version_of
 
 _RANDOM_BYTES: Final = 8
@@ -88,6 +97,7 @@ class Session:
         self.state = FileState()
         self.tables: list[BoundTable] = []  # those that the file has now, parents first
         self.bindings: dict[int, Binding] = {}
+        self.layouts: list[dict[str, TableLayout]] = []  # as the program's connections have seen them since a round did
         self.blocks = IdBlocks(0, 1)  # the id ranges of this device
         self.mesh_id = b""
         self.now_ms = 0

@@ -1,0 +1,161 @@
+"""Keep local tables and columns local when a migration gives them new names.
+
+This is the opposite of `renames`, where a rename needs proof. A missed rename would publish local data for good, so
+each new name that may continue a local one stays local, until the user says otherwise:
+
+- After ALTER TABLE RENAME, that is the one new name.
+- If a local table or column has vanished in any other way, it is every table or column that has appeared meanwhile.
+
+The file's layout is compared with the one last seen. A connection of `node.database` adds the layouts in between, so a
+new installation that runs all its migrations at once is covered too.
+"""
+
+import sqlite3
+from collections.abc import Collection, Iterable, Mapping
+
+from msgspec.structs import replace
+
+from meshnode.app_files.adoption.declarations import local_names
+from meshnode.app_files.adoption.state.session import Session
+from meshnode.app_files.sqlite import ledgers, peer_sql, schema, setup
+from meshnode.app_files.sqlite.setup import Traces
+from meshnode.model.collations import fold_case
+from meshnode.model.profiles import ANY
+from meshnode.store.tables.adopted_files import FileOptions, LocalName, TableLayout
+
+type Layout = dict[str, TableLayout]
+
+
+def note_layout(session: Session, db: sqlite3.Connection) -> None:
+    """Record the layout after a connection's schema change. A drop counts together with the change before it."""
+    if not _may_have_local_data(session.options):
+        return
+    layout = _read_layout(db)
+    if any(_names(layout) <= _names(last) for last in session.layouts[-1:]):
+        session.layouts[-1:] = [layout]
+    else:
+        session.layouts.append(layout)
+
+
+def follow(session: Session, db: sqlite3.Connection, between: Iterable[Layout], traces: Traces) -> Layout:
+    """Return the file's present layout with its origins, or an empty one if nothing is stated to be local."""
+    options = session.options
+    if not _may_have_local_data(options):
+        return {}
+    layout = _restated(options, options.layout or _last_bound(session))
+    for each in between:
+        layout = _step(options, layout, each, {})
+    return _restated(options, _step(options, layout, _read_layout(db), traces))
+
+
+def _may_have_local_data(options: FileOptions) -> bool:
+    sections = (each for profile in (options.flags, *local_names.profiles(options)) for each in profile.tables.values())
+    is_declared = bool(options.declared and options.declared.once_local)
+    return is_declared or any(each.local or each.local_columns for each in sections)
+
+
+def _read_layout(db: sqlite3.Connection) -> Layout:
+    """Return the file's tables, without origins."""
+    names, unwatched = set(schema.application_tables(db)), setup.unwatched_tables(db)
+    places = db.execute("SELECT name, rowid, rootpage FROM main.sqlite_master WHERE type = 'table'").fetchall()
+    return {
+        name: TableLayout(tuple(schema.column_names(db, name)), (row, page, name not in unwatched))
+        for name, row, page in places
+        if name in names
+    }
+
+
+def _names(layout: Layout) -> set[tuple[str, str]]:
+    return {(name, column) for name, table in layout.items() for column in table.columns}
+
+
+def _last_bound(session: Session) -> Layout:
+    """Return the layout as far as the store knows it, for a file that has none stored."""
+    layout = dict.fromkeys(session.state.local, TableLayout())
+    for binding in session.bindings.values():
+        if binding.name in session.options.tables:
+            layout[binding.name] = TableLayout((*binding.key, *binding.columns, *binding.local))
+    return layout
+
+
+def _step(options: FileOptions, before: Layout, found: Layout, traces: Traces) -> Layout:
+    """Return the tables that were `found`, with the origins that they take over from the layout `before`."""
+    present = {name: table for name, table in found.items() if not ledgers.is_scratch(name)}
+    by_place = {table.place: name for name, table in before.items()}
+    former_names = {name: by_place.get(table.place, name) for name, table in present.items()}
+    continued = set(former_names.values())
+    gone = {name: table for name, table in before.items() if name not in continued}
+    new_tables = (table for name, table in present.items() if former_names[name] not in before)
+    new_columns = {column for table in new_tables for column in table.columns}
+
+    after = {}
+    for name, table in present.items():
+        if former := before.get(former_names[name]):
+            origins = _column_origins(former, table, traces.get(fold_case(name), {}), table.columns)
+            table = replace(table, origin=former.origin, column_origins=origins)
+        elif not (ledgers.is_tool_table(name, options) or peer_sql.matches(options.profile.create, name)):
+            table = _as_successor(table, gone.values(), new_columns)
+        after[name] = table if table == before.get(name) else _with_stated(options, name, table)
+    # During a rebuild, a table that is gone may yet return under the scratch table's final name.
+    return after if len(present) == len(found) else gone | after
+
+
+def _as_successor(table: TableLayout, gone: Iterable[TableLayout], new_columns: Collection[str]) -> TableLayout:
+    """Return a new table with the origins of all the vanished tables, since it may have the rows of any."""
+    for former in gone:
+        origins = _column_origins(former, table, {}, new_columns)
+        table = replace(table, origin=table.origin or former.origin, column_origins=table.column_origins | origins)
+    return table
+
+
+def _column_origins(
+    former: TableLayout, table: TableLayout, trace: Mapping[str, str], remaining: Collection[str]
+) -> dict[str, LocalName]:
+    """Return the origin of each column that may continue a local one. `remaining` are the names that still exist."""
+    renamed = {new: old for new, old in trace.items() if old in former.columns}
+    lost = [origin for name, origin in former.column_origins.items() if name not in (*remaining, *renamed.values())]
+    origins = {}
+    for column in table.columns:
+        old = renamed.get(column, column)
+        if old in former.column_origins:
+            origins[column] = former.column_origins[old]
+        elif lost and old not in former.columns:
+            origins[column] = lost[0]
+    return origins
+
+
+def _restated(options: FileOptions, layout: Layout) -> Layout:
+    """Return a layout whose origins agree with what is stated now."""
+    kept = {name: _still_local(options, name, table, layout) for name, table in layout.items()}
+    return {name: _with_stated(options, name, table) for name, table in kept.items()}
+
+
+def _still_local(options: FileOptions, name: str, table: TableLayout, present: Layout) -> TableLayout:
+    """Return a table without the origins that are no longer stated, or that the user has overruled.
+
+    A profile that has replaced a local name with one that the file lacks may be for the file's next version, so the
+    old name stays local until the file has the new one.
+    """
+    profiles = local_names.profiles(options)
+    awaits_column = any(column not in table.columns for each in profiles for column in each.table(name).local_columns)
+    stated_tables = (other for each in profiles for other, section in each.tables.items() if section.local)
+    awaits_table = any(ANY not in other and other not in present for other in stated_tables)
+
+    def holds(column: str, origin: LocalName) -> bool:
+        is_awaiting = awaits_column if column else awaits_table
+        is_in_force = is_awaiting or local_names.is_stated(options, origin)
+        return is_in_force and not local_names.is_shared(options, LocalName(name, column))
+
+    return replace(
+        table,
+        origin=table.origin if table.origin and holds("", table.origin) else None,
+        column_origins={column: origin for column, origin in table.column_origins.items() if holds(column, origin)},
+    )
+
+
+def _with_stated(options: FileOptions, name: str, table: TableLayout) -> TableLayout:
+    """Return a table in which each part that is stated to be local is its own origin."""
+    columns = (LocalName(name, column) for column in table.columns)
+    stated = {each.column: each for each in columns if local_names.is_stated(options, each)}
+    origin = LocalName(name) if local_names.is_stated(options, LocalName(name)) else table.origin
+    return replace(table, origin=origin, column_origins=table.column_origins | stated)
