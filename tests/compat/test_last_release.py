@@ -104,3 +104,15 @@ def test_a_running_node_of_the_release_is_refused_but_can_be_stopped(last_releas
         old.run("put", "notes", "id=kept")
         assert python(last_release, "-c", ATTACH, tmp_path / "older.db", new.home, "task").split() == ["task"]
     assert [row["id"] for row in new.json("rows", "notes")] == ["kept"]
+
+
+def test_an_application_admits_the_release_and_is_told_to_upgrade_it_before_joining(last_release, tmp_path):
+    old_host, old_guest = (Device(tmp_path / name, last_release) for name in ("host", "guest"))
+    diary = Device(tmp_path / "meshnode-apps" / "diary")
+    old_host.run("init")
+    with old_host.running():
+        refused = diary.attempt("join", old_host.json("invite")["invite"], "--yes")
+    assert (refused.code, "too old" in refused.err) == (1, True)
+    diary.run("init")
+    with diary.running():
+        old_guest.run("join", diary.json("invite")["invite"], "--yes")

@@ -17,7 +17,7 @@ from support.lines import stdin_lines
 
 
 class PacketReporter(asyncio.DatagramProtocol):
-    """Reports each packet's sender, whether it is a query, and the names that it announces or withdraws."""
+    """Reports each packet's sender and bytes, whether it is a query, and the names that it announces or withdraws."""
 
     def datagram_received(self, data: bytes, address: tuple[Any, ...]) -> None:
         packet = DNSIncoming(data)
@@ -28,6 +28,7 @@ class PacketReporter(asyncio.DatagramProtocol):
         say(
             "packet",
             host=address[0],
+            text=data.decode("latin-1"),
             asks=packet.is_query(),
             given=sorted({record.name for record in answers if record.ttl}),
             taken=sorted({record.name for record in answers if not record.ttl}),

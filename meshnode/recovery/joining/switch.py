@@ -19,6 +19,7 @@ from meshnode.errors import MembershipError
 from meshnode.home import merge_files
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import INCARNATION_BYTES, Home
+from meshnode.mesh.pairing import mesh_app
 from meshnode.model.hlc import ZERO
 from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.membership import evaluate_membership
@@ -76,7 +77,7 @@ def switch_mesh(
     if _is_reader(key, mesh):  # it may sign nothing, so its starter rows must be matched with the mesh's
         rematched = rematching.unused_tables(context, tx)
     rematching.start_over(context, tx, rematched, mesh.mesh_id)
-    schema = resign.own_schema(context, tx)
+    schema, app = resign.own_schema(context, tx), mesh_app.read(tx, "")
     if key.site != context.site:
         switch_site(context, tx, key, context.env.random_bytes(INCARNATION_BYTES))
     left_behind.remove_foreign_rows(context, tx)  # rows that only another device may sign
@@ -96,6 +97,7 @@ def switch_mesh(
     announce_from_the_start(context, tx)
     for body in schema:
         publish(context, tx, body)
+    mesh_app.publish(context, tx, mesh_app.read(tx, "") or app)  # the rows still belong to their application
     progress.begin("signing", total)
     resign.sign_winners(context, tx, progress.advance)
 

@@ -44,7 +44,7 @@ def start(node, *migration, **declared):
 
 def assert_only_the_name_arrives(mesh, here, there):
     sql(here, "INSERT INTO accounts VALUES (2, 'chat', 'SECRET')", "INSERT INTO prefs VALUES (2, 'SECRET')")
-    mesh.wait_synced(timeout_s=12)
+    mesh.wait_synced()
     assert sql(there, "SELECT DISTINCT access FROM accounts") == [(None,)]
     assert sql(there, "SELECT name FROM accounts WHERE id = 2 UNION ALL SELECT value FROM prefs") == [("chat",)]
     for node in mesh:
@@ -56,7 +56,7 @@ def test_an_upgrade_shares_nothing(mesh, desk, second):
     lap = mesh.add("lap")
     start(lap, *FIRST, local=LOCAL)
     sql(start(desk, *FIRST, local=LOCAL), *ROWS)
-    mesh.wait_synced(timeout_s=12)
+    mesh.wait_synced()
     here, there = (start(mesh.restart(node), *second, local=LOCAL) for node in (desk, lap))
     assert_only_the_name_arrives(mesh, here, there)
     for node in mesh:
@@ -101,5 +101,5 @@ def test_synced_shares_what_was_held_back(mesh, desk):
     sql(here, "INSERT INTO accounts VALUES (1, 'mail', 'open')", "INSERT INTO prefs VALUES (1, 'dark')")
     for node in nodes:
         start(node, local=LOCAL, synced=["accounts.access", "prefs"])
-    mesh.wait_synced(timeout_s=12)
+    mesh.wait_synced()
     assert (sql(there, "SELECT access, value FROM accounts, prefs"), warned(desk)) == ([("open", "dark")], [])
