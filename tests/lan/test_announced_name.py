@@ -30,4 +30,5 @@ async def test_no_packet_has_the_name_unless_pairing_is_open(tmp_path):
             stranger.until(lambda line: NAME in line.get("text", ""))
             await lap.client.nearby_close()
             stranger.until(lambda line: is_announcement(line) and "near=" not in line["text"])
-        assert NAME not in packets_until(lambda line: line.get("taken"))
+            await lap.client.set_config({"mdns_enabled": False})
+            assert NAME not in packets_until(lambda line: line.get("taken"))

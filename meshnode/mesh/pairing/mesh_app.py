@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from meshnode.engine.core.schema_signing import sign_and_store
-from meshnode.home.network_settings import SOFTWARE
 from meshnode.model.schema_records import STATES_TABLE, HistoryCut
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
@@ -29,7 +28,7 @@ def publish(context: Context, tx: Tx, app: str) -> list[bytes]:
     if not app:
         return []
     states = schema_records.cut_by(tx, context.site, *STATES_TABLE)
-    states = states or HistoryCut(*STATES_TABLE, databases=(), software=SOFTWARE)
+    states = states or HistoryCut(*STATES_TABLE, databases=())
     if states.app != app:
         sign_and_store(context, tx, replace(states, app=app), "")
     return schema_records.raw_cut_by(tx, context.site, *STATES_TABLE)
