@@ -117,3 +117,11 @@ def test_naming_a_table_that_was_held_back_shares_it(tmp_path):
     assert a.copy.session.state.local == {"tags": "it may be a local table under a new name"}
     a.adopt(tables=["tags"])
     assert ([each[0] for each in a.signed()], warnings(a)) == (["tags"], [])
+
+
+def test_a_file_that_is_created_again_in_another_order_holds_nothing_back(tmp_path):
+    (a,) = with_profile(tmp_path, SCHEMA, PROFILE, ROWS, count=1)
+    a.do("DROP TABLE accounts; DROP TABLE settings; DROP TABLE notes")
+    a.do(";".join(SCHEMA.split(";")[at] for at in (0, 2, 1)))
+    a.settle()
+    assert (list(a.copy.session.state.local), warnings(a)) == (["settings"], [])

@@ -103,3 +103,14 @@ def test_synced_shares_what_was_held_back(mesh, desk):
         start(node, local=LOCAL, synced=["accounts.access", "prefs"])
     mesh.wait_synced()
     assert (sql(there, "SELECT access, value FROM accounts, prefs"), warned(desk)) == ([("open", "dark")], [])
+
+
+def test_a_deleted_file_whose_migrations_run_again_holds_nothing_back(mesh, desk):
+    history = ["CREATE TABLE memos (id INTEGER PRIMARY KEY, title)", "ALTER TABLE memos RENAME TO notes", *FIRST]
+    start(desk, *history, local=LOCAL)
+    desk.close()
+    for file in desk.home.path.glob("mail.db*"):
+        file.unlink()
+    desk = mesh.restart(desk)
+    start(desk, *history, local=LOCAL)
+    assert (warned(desk), sorted(desk.adopted_files()[0].tables)) == ([], ["accounts", "notes"])

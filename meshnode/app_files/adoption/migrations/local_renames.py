@@ -81,8 +81,7 @@ def _last_bound(session: Session) -> Layout:
 def _step(options: FileOptions, before: Layout, found: Layout, traces: Traces) -> Layout:
     """Return the tables that were `found`, with the origins that they take over from the layout `before`."""
     present = {name: table for name, table in found.items() if not ledgers.is_scratch(name)}
-    by_place = {table.place: name for name, table in before.items()}
-    former_names = {name: by_place.get(table.place, name) for name, table in present.items()}
+    former_names = _former_names(before, present)
     continued = set(former_names.values())
     gone = {name: table for name, table in before.items() if name not in continued}
     new_tables = (table for name, table in present.items() if former_names[name] not in before)
@@ -98,6 +97,18 @@ def _step(options: FileOptions, before: Layout, found: Layout, traces: Traces) -
         after[name] = table if table == before.get(name) else _with_stated(options, name, table)
     # During a rebuild, a table that is gone may yet return under the scratch table's final name.
     return after if len(present) == len(found) else gone | after
+
+
+def _former_names(before: Layout, present: Layout) -> dict[str, str]:
+    """Return the name from which ALTER TABLE has renamed each table, or else its present one."""
+    by_place = {table.place: name for name, table in before.items()}
+    names = {}
+    for name, table in present.items():
+        former = by_place.get(table.place, name)
+        # In a file that was created again, a known table may have another one's place by chance.
+        is_by_chance = name in before and before[former].columns != table.columns
+        names[name] = name if is_by_chance else former
+    return names
 
 
 def _as_successor(table: TableLayout, gone: Iterable[TableLayout], new_columns: Collection[str]) -> TableLayout:
