@@ -20,6 +20,7 @@ from meshnode.errors import MembershipError
 from meshnode.home import merge_files
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import INCARNATION_BYTES, Home
+from meshnode.mesh.pairing import mesh_app
 from meshnode.model.hlc import CLOCK_BYTES, ZERO, Rank
 from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.membership import evaluate_membership
@@ -88,6 +89,7 @@ def switch_mesh(
     if _is_reader(key, mesh):  # it may sign nothing, so its starter rows must be matched with the mesh's
         rematched = rematching.unused_tables(context, tx)
     rematching.start_over(context, tx, rematched, mesh.mesh_id)
+    app = mesh_app.read(tx, "")
     schema, companions = resign.own_schema(context, tx), set[bytes]()
     if are_related(context.mesh_id, mesh.mesh_id):
         schema = [rematching.with_all_starters(context, tx, body) for body in schema]
@@ -111,6 +113,7 @@ def switch_mesh(
     announce_from_the_start(context, tx)
     for body in schema:
         publish(context, tx, body)
+    mesh_app.publish(context, tx, mesh_app.read(tx, "") or app)  # the rows still belong to their application
     progress.begin("signing", total)
     resign.sign_winners(context, tx, companions, partial(_follow_signed, tx, progress))
 
