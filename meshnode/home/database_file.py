@@ -6,23 +6,23 @@ from the file itself.
 
 import os
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal
 
-from meshnode.errors import REPAIR_ADVICE, BusyError, DamagedError, StoreError, UsageError, unreadable_file
-from meshnode.home import application_setup
+from meshnode.errors import REPAIR_ADVICE, BusyError, DamagedError, MeshError, StoreError, UsageError, unreadable_file
+from meshnode.home import application_setup, file_keys
 from meshnode.home.app_home import default_home
 from meshnode.home.directory import Home
-from meshnode.home.sqlcipher import sqlcipher
 from meshnode.model.collations import Collation, define_collations
-from meshnode.store.sqlite import connection, migrations
+from meshnode.store.sqlite import connection, meta, migrations
 from meshnode.store.sqlite.connection import connect, unreadable_error
 from meshnode.store.sqlite.database import BUSY_MS, Database, Timing
 from meshnode.store.sqlite.reader import Reader
+from meshnode.store.sqlite.sqlcipher import sqlcipher
 from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.application_files import ApplicationFile
 from meshnode.util.file_guard import is_open_database
@@ -99,7 +99,22 @@ def is_encrypted(path: Path) -> bool:
 
 def database_of(home: Home, key: SiteKey | None = None) -> DatabaseFile:
     """Return the home's database. If it is encrypted and `key` is None, the site key is read."""
-    return replace(_detect(home, key), manifest=home.manifest_path)
+    store = replace(_detect(home, key), manifest=home.manifest_path)
+    _register_file_key(home, store)
+    return store
+
+
+def _register_file_key(home: Home, store: DatabaseFile) -> None:
+    """Let this process open and create the files of a home's application. They are encrypted if its store is."""
+    if store.key is None:
+        if store.path.exists():
+            file_keys.register(home.path, None)
+        return
+    with suppress(MeshError):  # opening the store reports its problems
+        with closing(store.reader(immutable=store.is_immutable)) as reader, reader.snapshot() as tx:
+            key = meta.read(tx, meta.FILE_KEY) or store.key
+        for path in (home.path, *(home.path / file.path for file in read_adopted_files(store))):
+            file_keys.register(path, key)
 
 
 def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
@@ -110,8 +125,8 @@ def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
     if not is_encrypted(path):
         if home.encrypt and home.founded and path.exists():
             raise StoreError(
-                f"the database {path} was created without encryption; open the home without `encrypt`, or move it to a "
-                "new home with `meshnode identity export` and `meshnode identity import --encrypt`"
+                f"the database {path} was created without encryption; open the home without `encrypt`, or open a "
+                "`Node` on it first, which encrypts it"
             )
         return DatabaseFile(path)
     # Any file without SQLite's header looks encrypted, but a database consists of whole pages.
@@ -131,21 +146,31 @@ def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
 
 def adopted_paths(home: Home) -> list[Path]:
     """Return the resolved paths of a home's adopted files, of both modes."""
-    files = read_application_files(DatabaseFile(home.database_path)) if _can_adopt(home) else []
+    files = _listed_files(home)
     companions = (each for file in files if isinstance(file, whole_files.WholeFile) for each in file.companions)
     return [(home.path / each).resolve() for each in (*(file.path for file in files), *companions)]
 
 
+def _listed_files(home: Home) -> list[ApplicationFile]:
+    """Return a home's adopted files. Those of an encrypted home are unknown if its key would need a prompt."""
+    path = home.database_path
+    if not (path.exists() and path.stat().st_size):  # SQLite would delete an empty file's WAL
+        return []
+    if not is_encrypted(path):
+        return read_application_files(DatabaseFile(path))
+    with suppress(MeshError):
+        return read_application_files(database_of(Home(home.path, home.config) if home.passphrase.may_ask else home))
+    return []
+
+
+def application_database(path: Path, collations: dict[str, Collation] | None = None) -> DatabaseFile:
+    """Return an application's file, or a copy of one, with its key."""
+    return DatabaseFile(path, key=file_keys.of_file(path), collations=collations or {})
+
+
 def adopted_database(home: Home, file: adopted_files.AdoptedFile) -> DatabaseFile:
     """Return an adopted file, with the stand-ins for its application's collations."""
-    return DatabaseFile(home.path / file.path, collations=file.stand_ins)
-
-
-def _can_adopt(home: Home) -> bool:
-    """Return whether a home can have adopted files. One with a missing, empty or encrypted database has none."""
-    path = home.database_path
-    # SQLite would delete an empty file's WAL.
-    return path.exists() and path.stat().st_size > 0 and not is_encrypted(path)
+    return application_database(home.path / file.path, file.stand_ins)
 
 
 def read_application_files(store: DatabaseFile, *, immutable: bool = False) -> list[ApplicationFile]:
@@ -171,18 +196,20 @@ def open_database(
 ) -> Any:
     """Open a DB-API connection to a node's database, to read replicated tables or use the application's own.
 
-    The connection and its exceptions come from `sqlite3`, or from `sqlcipher3` if the database is encrypted. `home` is
-    the same as for `Node`. After an adoption, this opens the first adopted file, and writes to its synced tables
-    replicate; `adopted=False` opens the node's own database instead. Write to its replicated tables through the node.
+    The connection and its exceptions come from `sqlite3`, or from `sqlcipher3` for the node's own database if that
+    is encrypted. `home` is the same as for `Node`. After an adoption, this opens the first adopted file, and writes to
+    its synced tables replicate; `adopted=False` opens the node's own database instead. Write to its replicated tables
+    through the node.
 
     Raises NotFoundError if the home has no node, IdentityError if its key cannot be read, and StoreError if the
     database cannot be opened.
     """
     place = home if isinstance(home, Home) else Home(home if home is not None else default_home())
     place.refuse_empty()
-    files = read_adopted_files(DatabaseFile(place.database_path)) if adopted and _can_adopt(place) else []
+    store = database_of(place)
+    files = read_adopted_files(store) if adopted and store.path.exists() else []
     primary = next((adopted_database(place, each) for each in files if each.options.primary), None)
-    file = primary or database_of(place)
+    file = primary or store
     target = sqlite_uri(file.path, "ro" if read_only else "rw")
     try:
         opened = connect(file.sqlite, target, file.key, adapts=True, uri=True)

@@ -21,8 +21,8 @@ from meshnode.home.config_toml import config_text
 from meshnode.home.key_file import is_protected, keyring_entry_name, read_key, write_key
 from meshnode.home.lock import TOKEN_FILE
 from meshnode.home.passphrase import Passphrase
-from meshnode.home.sqlcipher import sqlcipher
 from meshnode.limits import DEFAULT_PORT
+from meshnode.store.sqlite.sqlcipher import sqlcipher
 from meshnode.util.private_files import (
     make_folder_private,
     require_private_file,
@@ -49,8 +49,9 @@ class Home:
     """The directory that holds a node's keys, settings and, by default, its database.
 
     Pass a `Home` instead of a path to use these options. `config` is used instead of reading `config.toml`.
-    `passphrase` unlocks protected keys, and protects the keys of a new node. `encrypt` encrypts a new node's database,
-    which needs the `meshnode[encrypted]` extra.
+    `passphrase` unlocks protected keys, and protects the keys of a new node. `encrypt` encrypts the node's database
+    and the files of `node.database`, which needs the `meshnode[encrypted]` extra. To encrypt an existing home, it needs
+    a passphrase too.
     """
 
     __slots__ = ("config", "encrypt", "passphrase", "path")

@@ -19,7 +19,7 @@ _LOCK: Final = "lock"
 @contextmanager
 def scratch_folder(parent: Path) -> Iterator[Path]:
     """Create a folder of mode 0700 in `parent`, and remove it afterwards. Raises OSError."""
-    _remove_abandoned(parent)
+    remove_abandoned(parent)
     folder = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
     try:
         # The lock shows other processes that the folder is in use. "backup" only labels its holder.
@@ -29,7 +29,7 @@ def scratch_folder(parent: Path) -> Iterator[Path]:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _remove_abandoned(parent: Path) -> None:
+def remove_abandoned(parent: Path) -> None:
     """Delete the folders whose creator has died: their lock file names a holder, but the lock is free."""
     for folder in parent.glob(f"{_PREFIX}*"):
         with suppress(OSError, ConfigError):

@@ -341,6 +341,10 @@ class Node(LocalNode):
 
     def _prepare_home(self) -> SiteKey:
         """Finish an interrupted identity renewal, check that this home may run, and return its key. Blocks on disk."""
+        if self.home.encrypt:
+            from meshnode.recovery.identity.home_encryption import encrypt_home  # slow to load
+
+            encrypt_home(self.home)
         use_database(self.home, self._options.database)
         self._runtime.home = self.home.reloaded()
         finish_renewal(self.home)

@@ -33,14 +33,14 @@ class Binder:
         # A copy of the registry, and the storable types in it. One tuple, because all threads share it.
         self._seen: tuple[object, frozenset[type]] = None, frozenset()
 
-    def execute(self, run: Any, target: Any, sql: str, parameters: Any, *, many: bool = False) -> Any:
-        """Call `run`, which is the `execute` or with `many` the `executemany` of a connection's or cursor's class."""
+    def execute(self, run: Any, sql: str, parameters: Any, *, many: bool = False) -> Any:
+        """Call `run`, which is the `execute` or with `many` the `executemany` of a connection or a cursor."""
         seen, adapted = self._seen
         if seen != self._registry:
             seen, adapted = self._read_registry()
         if adapted:
             parameters = (_wrapped(each, adapted) for each in parameters) if many else _wrapped(parameters, adapted)
-        cursor = run(target, sql, parameters)
+        cursor = run(sql, parameters)
         if seen != self._registry and not self.adapted_types() <= adapted:
             raise self._sqlite.OperationalError("another thread registered an adapter during the statement: try again")
         return cursor
@@ -73,14 +73,14 @@ binder_of: Final = cache(Binder)
 @cache
 def connection_class(sqlite: ModuleType) -> type[Any]:
     """Return a module's connection class for the node's own statements."""
-    bound, run, run_many = binder_of(sqlite).execute, sqlite.Connection.execute, sqlite.Connection.executemany
+    bound = binder_of(sqlite).execute
 
     class Connection(sqlite.Connection):  # type: ignore[misc, name-defined]
         def execute(self, sql: str, parameters: Any = (), /) -> Any:
-            return bound(run, self, sql, parameters) if parameters else run(self, sql)
+            return bound(super().execute, sql, parameters) if parameters else super().execute(sql)
 
         def executemany(self, sql: str, parameters: Iterable[Any], /) -> Any:
-            return bound(run_many, self, sql, parameters, many=True)
+            return bound(super().executemany, sql, parameters, many=True)
 
     return Connection
 

@@ -15,8 +15,8 @@ from support.nodes import loopback
 from meshnode import IdentityError, Node, StoreError, UsageError
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.lock import try_lock
-from meshnode.home.sqlcipher import sqlcipher
 from meshnode.mesh.members.administration import recovery_signer
+from meshnode.store.sqlite.sqlcipher import sqlcipher
 from meshnode.util import file_locks
 
 OUTSIDER = """

@@ -132,10 +132,10 @@ class AdoptionService:
             if not await asyncio.to_thread(os.path.isdir, folder):  # its application may delete rows without a file
                 raise UsageError(f"the root {quoted(name)} is not a folder: correct, create or mount {folder}")
         path = path_of(file, "file").absolute()
-        if self._runtime.storage.file.key is not None:
+        if self._runtime.storage.file.key is not None and declared is None and not await self._find(path):
             raise UsageError(
                 "a node whose own database is encrypted cannot adopt tables, because other programs lack the key; "
-                "register them with `meshnode table add` and write through the node"
+                "use `node.database`, or register them with `meshnode table add` and write through the node"
             )
         await asyncio.to_thread(lifecycle.check_adoptable, path)
         async with self._changing:
@@ -242,6 +242,16 @@ class AdoptionService:
             await follower.host.run(follower.close_file)
             await follower.host.run(follower.copy.session.refresh)
         await follower.sign_writes()
+
+    async def while_closed(self, file: AdoptedFile | None, work: Callable[[], object]) -> None:
+        """Run blocking work while the node has no connection to a file. None stands for one that is not adopted."""
+        if file is None:
+            await self._host().run(work)
+            return
+        follower = self._follower(file)
+        async with self._changing, follower.lock:
+            await follower.host.run(follower.close_file)
+            await follower.host.run(work)
 
     def use_setup(self, path: Path, setup: Setup | None) -> None:
         """Have new connections to a file run this function, until the node closes."""

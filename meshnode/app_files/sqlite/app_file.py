@@ -16,10 +16,11 @@ from meshnode.app_files.sqlite import newer_sqlite
 from meshnode.app_files.sqlite.setup_calls import RecordingConnection, SetupCalls
 from meshnode.app_files.sqlite.tables import AppTable, Values
 from meshnode.errors import BusyError, NotFoundError, StoreError
-from meshnode.home import application_setup
+from meshnode.home import application_setup, file_keys
 from meshnode.model.problems import Problem
 from meshnode.store.sqlite.connection import allow_schema_edits, defer_checkpoints, flush_fully
 from meshnode.store.sqlite.database import UnreadableText, read_text
+from meshnode.store.sqlite.encrypted_connection import with_key
 from meshnode.store.tables.adopted_files import Position
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.table_writer import is_row_level
@@ -92,7 +93,8 @@ def connect(path: Path, busy_s: float = BUSY_S) -> sqlite3.Connection:
         raise NotFoundError(f"there is no database {path}")
     end_lease()  # or this thread would wait for its own file lease
     uri = sqlite_uri(path, "rw")
-    db = RecordingConnection(uri, uri=True, timeout=busy_s, isolation_level=None, check_same_thread=False)
+    connection_class = with_key(RecordingConnection, file_keys.of_file(path))
+    db = connection_class(uri, uri=True, timeout=busy_s, isolation_level=None, check_same_thread=False)
     try:
         db.text_factory = read_text
         db.execute("PRAGMA foreign_keys = OFF")

@@ -24,6 +24,7 @@ from meshnode.app_files.sqlite.app_file import Key, Note, NoteId
 from meshnode.app_files.sqlite.tables import AppTable, Values
 from meshnode.codec.encoders import msgpack_encoder
 from meshnode.limits import MIB
+from meshnode.store.sqlite.encrypted_connection import EncryptedConnection
 from meshnode.store.tables.adopted_files import FileOptions
 
 IMAGE_ROWS: Final = 256  # a commit with more writes, or larger rows, has no images
@@ -122,7 +123,8 @@ class Recorder:
         """Return the images of the written rows, or none if they are too large. Their keys are padded with nulls."""
         images: Images = {}
         connection, size = db.connection, 0
-        limit = connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, IMAGE_BYTES)
+        can_limit = not isinstance(connection, EncryptedConnection)  # the limit only saves reading a large value
+        limit = can_limit and connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, IMAGE_BYTES)
         try:
             for number, padded_key in written:
                 if table := self.tables.get(number):
@@ -133,7 +135,8 @@ class Recorder:
         except sqlite3.DataError, sqlite3.OperationalError:  # a value is too large or not UTF-8, or a column is gone
             return {}
         finally:
-            connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
+            if can_limit:
+                connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
         return images
 
 

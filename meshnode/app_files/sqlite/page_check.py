@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Final
 
 from meshnode.app_files.sqlite import missing_code, newer_sqlite
+from meshnode.home import file_keys
 from meshnode.model import sql_tokens
 from meshnode.store.sqlite.connection import allow_schema_edits
-from meshnode.store.sqlite.database import BUSY_MS
+from meshnode.store.sqlite.database import open_connection
 from meshnode.store.tables.table_writer import is_row_level
-from meshnode.util import own_connections
 from meshnode.util.sqlite_uri import sqlite_uri
 
 _REPORT_HEADING: Final = "***"
@@ -31,10 +31,7 @@ def faults(db: sqlite3.Connection, path: Path, limit: int = 100) -> list[str]:
     except sqlite3.DatabaseError as error:
         if not (is_row_level(error) or newer_sqlite.is_unknown_format(error)):
             raise
-    uri = sqlite_uri(path, "rw")
-    with closing(
-        own_connections.connect(uri, sqlite3, uri=True, timeout=BUSY_MS / 1000, isolation_level=None)
-    ) as plain:
+    with closing(open_connection(sqlite3, sqlite_uri(path, "rw"), file_keys.of_file(path), uri=True)) as plain:
         _load_plain_schema(plain)
         return _quick_check(plain, limit)
 

@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import Final
 
 from meshnode.api.views.common import Values
+from meshnode.home import file_keys
 from meshnode.model.tokens import is_internal
+from meshnode.store.sqlite.connection import connect
 from meshnode.store.tables.adopted_files import AdoptedFile
 from meshnode.store.tables.definition import quote
-from meshnode.util import own_connections
 from meshnode.util.sqlite_uri import sqlite_uri
 
 BACKUPS: Final = "before-adopt"  # the folder in the home
@@ -41,8 +42,9 @@ def _may_hold(copy: Path, table: str, key: Values) -> bool:
     # Unqualified, the name of a missing column would be read as text.
     where = " AND ".join(f"t.{quote(column)} = ?" for column in key)
     select = f"SELECT 1 FROM {quote(table)} AS t WHERE {where}"  # noqa: S608
+    uri = sqlite_uri(copy, "ro", immutable=True)
     try:
-        with closing(own_connections.connect(sqlite_uri(copy, "ro", immutable=True), sqlite3, uri=True)) as connection:
+        with closing(connect(sqlite3, uri, file_keys.of_file(copy), uri=True)) as connection:
             return connection.execute(select, list(key.values())).fetchone() is not None
     except sqlite3.Error as error:
         return "no such table" not in str(error)

@@ -14,7 +14,7 @@ from typing import Final
 
 from meshnode.errors import MeshError, reason_of
 from meshnode.home import attached_files
-from meshnode.home.database_file import DatabaseFile
+from meshnode.home.database_file import DatabaseFile, application_database
 from meshnode.model.blobs import ATTACHMENT_PREFIX, Blob, attachments_in
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite import migrations
@@ -63,7 +63,7 @@ def _application_files(home: Path, adopted: list[adopted_files.AdoptedFile]) -> 
     for each in adopted:
         path = home / each.path
         if path.exists() or not each.state.released:
-            files.append(DatabaseFile(path, collations=each.stand_ins))
+            files.append(application_database(path, each.stand_ins))
     return files
 
 

@@ -8,18 +8,23 @@ from the file but not from SQLite's count, and after a commit the node may clear
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final
 
 from meshnode.app_files.sqlite import app_file, commits
 from meshnode.app_files.sqlite.app_file import NoteId
+from meshnode.store.sqlite.encrypted_connection import base_class
 
-sqlite_total: Final = vars(sqlite3.Connection)["total_changes"].__get__
+
+def total_reader(db: sqlite3.Connection) -> Callable[[sqlite3.Connection], int]:
+    """Return a function that reads SQLite's own `total_changes` of such a connection."""
+    read: Callable[[sqlite3.Connection], int] = vars(base_class(db))["total_changes"].__get__
+    return read
 
 
 class ChangeCount:
     """The rows that the application has changed on one connection. `cursor` makes one for the node's statements."""
 
-    def __init__(self, cursor: Callable[[sqlite3.Connection], sqlite3.Cursor]) -> None:
+    def __init__(self, db: sqlite3.Connection, cursor: Callable[[sqlite3.Connection], sqlite3.Cursor]) -> None:
+        self.sqlite_total = total_reader(db)
         self.is_watched = False  # the application reads the count, so it is settled after each statement
         self.has_notes = False  # the transaction may have left some
         self.has_foreign_notes = False  # another program has committed just before the transaction got its lock
@@ -30,8 +35,7 @@ class ChangeCount:
         self._certain = 0  # the count without the rows that triggers have written since it was settled
 
     def total(self, db: sqlite3.Connection) -> int:
-        total: int = sqlite_total(db)
-        return total - self._hidden
+        return self.sqlite_total(db) - self._hidden
 
     def begin(self, db: sqlite3.Connection) -> None:
         """Start on a new transaction."""
@@ -80,7 +84,7 @@ class ChangeCount:
 
     def reset_to(self, db: sqlite3.Connection, total: int) -> None:
         """Leave out all that has changed since the count was `total`."""
-        self._hidden = sqlite_total(db) - total
+        self._hidden = self.sqlite_total(db) - total
         self._certain = min(self._certain, total)
 
     @contextmanager

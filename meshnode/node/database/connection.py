@@ -28,7 +28,7 @@ from meshnode.errors import MeshError
 from meshnode.home.application_setup import Setup, keep_file_shared
 from meshnode.model.collations import define_collations
 from meshnode.node.database import blobs
-from meshnode.node.database.change_count import ChangeCount, sqlite_total
+from meshnode.node.database.change_count import ChangeCount
 from meshnode.node.database.drops import run_alter, run_drop
 from meshnode.node.database.local_data import LocalWrites
 from meshnode.node.database.own_file import OwnFile
@@ -51,9 +51,9 @@ class Connection(sqlite3.Connection):
         self._running_writes = 0  # more than one if a function has started another
         self._is_in_own_transaction = False
         self._blobs, self._writable_blobs = blobs.OpenBlobs(), blobs.OpenBlobs()
-        self._statements = Statements()
-        self._changes = ChangeCount(self._statements.own_cursor)
-        self._local = LocalWrites(self._statements)
+        self._statements = Statements(self)
+        self._changes = ChangeCount(self, self._statements.own_cursor)
+        self._local = LocalWrites(self, self._statements)
         self._recorder: Recorder | None = None
         self._begun_by = ""  # the verb of the transaction's first statement; empty until there is one
         self._has_only_read = True
@@ -182,7 +182,7 @@ class Connection(sqlite3.Connection):
                     self._recorder = self.file.begin(plain, self._changes.last_note, watch=watch and not has_snapshot)
 
     def _reset_transaction(self, begun_by: str) -> None:
-        self._recorder, self._begun_by, self._earlier_changes = None, begun_by, sqlite_total(self)
+        self._recorder, self._begun_by, self._earlier_changes = None, begun_by, self._changes.sqlite_total(self)
         self._changes.begin(self)
         self._local.begin(self)
 
@@ -231,7 +231,7 @@ class Connection(sqlite3.Connection):
 
         One that has only read counts too if it would reach into or out of a migration block.
         """
-        if self.autocommit is not False or sqlite_total(self) != self._earlier_changes:
+        if self.autocommit is not False or self._changes.sqlite_total(self) != self._earlier_changes:
             return False
         return not self._begun_by or (self._has_only_read and self._block is not self.file.shared.block)
 
@@ -411,7 +411,7 @@ class _Cursor(sqlite3.Cursor):
         db = self.connection
         if not isinstance(sql, str) or "\0" in sql:
             return super().executescript(sql)  # raises
-        with db._lock, closing(_Cursor(db)) as cursor:
+        with db._lock, closing(db.cursor()) as cursor:
             if db.autocommit == LEGACY_TRANSACTION_CONTROL:  # a script commits first, and opens no implicit transaction
                 db.commit()
             db._prepare_for(Statement("BEGIN"))

@@ -17,6 +17,7 @@ from meshnode.node.database.own_file import OwnFile
 from meshnode.node.database.readers import checked_query
 from meshnode.node.local import LocalNode
 from meshnode.store.sqlite.database import BUSY_MS
+from meshnode.store.sqlite.encrypted_connection import with_key
 from meshnode.tables.typed.live_query import Params, live_rows
 from meshnode.tables.typed.row_types import DICT, RowT
 from meshnode.util.public_errors import mark_own, public
@@ -30,7 +31,7 @@ class Database:
         self._services = node._services
         self._file = file
         node._queried_paths.add(file.path)
-        self._connection_class = type("Connection", (Connection,), {"file": file})
+        self._connection_class = type("Connection", (with_key(Connection, file.key),), {"file": file})
         self._connect_class = type("Connection", (self._connection_class,), {"manages_foreign_keys": True})
 
     @property

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from meshnode.app_files.sqlite.tables import AppTable
 from meshnode.model.collations import fold_case
-from meshnode.node.database.change_count import sqlite_total
+from meshnode.node.database.change_count import total_reader
 from meshnode.node.database.statements import REMEMBERED, Statement, Statements, Write, without_values
 
 _REPLACE: Final = re.compile(r"\bREPLACE\b(?!\s*\()", re.IGNORECASE)  # the conflict clause, and not the function
@@ -78,7 +78,8 @@ class LocalData:
 class LocalWrites:
     """Follows the transactions of one connection. It does not keep the connection from being collected."""
 
-    def __init__(self, statements: Statements) -> None:
+    def __init__(self, db: sqlite3.Connection, statements: Statements) -> None:
+        self._sqlite_total = total_reader(db)
         self._statements = statements
         self._data: LocalData | None = None
         self._risks: dict[str, _Risk] = {}
@@ -89,7 +90,7 @@ class LocalWrites:
     def begin(self, db: sqlite3.Connection) -> None:
         """Start on a new transaction."""
         self._has_changed = self._inserts_values = False
-        self._total_before = sqlite_total(db)
+        self._total_before = self._sqlite_total(db)
 
     def add_statement(self, db: sqlite3.Connection, data: LocalData, statement: Statement, sql: str) -> None:
         """Note a statement other than a read that is about to run."""
@@ -99,7 +100,7 @@ class LocalWrites:
             self._risks.clear()
         self._has_changed, self._inserts_values = self.has_changed(db), self.inserts_values(db)
         self._risk = self._risk_of(db, data, sql) if statement.writes_rows else _Risk()
-        self._total_before = sqlite_total(db)
+        self._total_before = self._sqlite_total(db)
 
     def add_blob(self, data: LocalData, table: str, column: str) -> None:
         """Note that a cell has been opened for writing."""
@@ -108,11 +109,11 @@ class LocalWrites:
     def has_changed(self, db: sqlite3.Connection) -> bool:
         """Return whether the transaction may have changed local data so far."""
         harmless = self._risk.harmless_changes
-        return self._has_changed or (harmless is not None and sqlite_total(db) - self._total_before > harmless)
+        return self._has_changed or (harmless is not None and self._sqlite_total(db) - self._total_before > harmless)
 
     def inserts_values(self, db: sqlite3.Connection) -> bool:
         """Return whether the transaction may have filled a new row's local columns so far."""
-        return self._inserts_values or (self._risk.inserts_values and sqlite_total(db) > self._total_before)
+        return self._inserts_values or (self._risk.inserts_values and self._sqlite_total(db) > self._total_before)
 
     def _risk_of(self, db: sqlite3.Connection, data: LocalData, sql: str) -> _Risk:
         if data is not self._data or len(self._risks) >= REMEMBERED:

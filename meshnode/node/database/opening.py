@@ -4,6 +4,7 @@ import asyncio
 import os
 import sqlite3
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -12,14 +13,18 @@ from meshnode.app_files.adoption.embedding import arguments
 from meshnode.app_files.adoption.profiles import catalog
 from meshnode.app_files.sqlite import app_file
 from meshnode.errors import NotFoundError
+from meshnode.home import file_keys
 from meshnode.home.application_setup import Setup, keep_file_shared
 from meshnode.home.database_file import create_private
 from meshnode.model.declarations import Declarations
+from meshnode.model.profiles import Profile
 from meshnode.node.database.new_tables import table_names
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.services import Services
+from meshnode.recovery.identity.home_encryption import encrypt_own_file
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import BUSY_MS
+from meshnode.store.sqlite.encrypted_connection import with_key
 from meshnode.store.tables import adopted_files
 from meshnode.util.sqlite_uri import sqlite_uri
 
@@ -37,6 +42,7 @@ async def adopt(
     storage, home, adoption = runtime.storage, runtime.home.path, services.adoption
     source = profile if profile is None or isinstance(profile, str) else Path(profile)
     passed = None if source is None else (await asyncio.to_thread(catalog.load, source))[0]
+    file_keys.register(path, file_keys.at(home))
     known = await adoption.find_own(path, name)
     if name is None:
         name = known.options.schema if known else "main"
@@ -46,6 +52,10 @@ async def adopt(
     await asyncio.to_thread(create_private, path)
     if setup:
         await asyncio.to_thread(_try_setup, path, setup)
+    if key := file_keys.at(home):
+        profile_in_use = passed or (known.options.profile if known else Profile())
+        encrypt = partial(encrypt_own_file, home, path, key, setup, profile_in_use.collations)
+        await adoption.while_closed(known, encrypt)
 
     if known is None:
         adoption.use_setup(path, setup)
@@ -69,8 +79,9 @@ async def adopt(
 
 def _try_setup(path: Path, setup: Setup) -> None:
     """Run the function once before the node relies on it, so that the program gets the function's own error."""
+    connect = with_key(sqlite3.Connection, file_keys.of_file(path))
     with app_file.store_errors(path):
-        db = sqlite3.connect(sqlite_uri(path, "rw"), uri=True, timeout=BUSY_MS / 1000, isolation_level=None)
+        db = connect(sqlite_uri(path, "rw"), uri=True, timeout=BUSY_MS / 1000, isolation_level=None)
     with closing(db):
         db.set_authorizer(keep_file_shared)
         setup(db)

@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple, Self
 
 from meshnode.app_files.sqlite import app_file, sql_text
+from meshnode.store.sqlite.encrypted_connection import base_class, encrypted_cursor_class
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.util import own_connections
 
@@ -67,7 +68,9 @@ class Write(NamedTuple):
 class Statements:
     """One connection's knowledge of its statements. It does not keep the connection from being collected."""
 
-    def __init__(self) -> None:
+    def __init__(self, db: sqlite3.Connection) -> None:
+        self._base = base_class(db)
+        self._cursors = _CURSORS if self._base is sqlite3.Connection else tuple(map(encrypted_cursor_class, _CURSORS))
         self._known: dict[str, Statement] = {}
         self._has_other_schemas = False
         self._is_schema_uncommitted = False
@@ -141,7 +144,7 @@ class Statements:
                 found.append(Write(action, schema or "", name or "", column or "", source is not None))
             return sqlite3.SQLITE_OK
 
-        sqlite3.Connection.set_authorizer(db, collect)
+        self._base.set_authorizer(db, collect)
         try:
             db(sql)
         except sqlite3.Error:
@@ -180,14 +183,14 @@ class Statements:
                 return sqlite3.SQLITE_DENY
             return self._authorize(action, name, detail, schema, source)
 
-        sqlite3.Connection.set_authorizer(db, authorize)
+        self._base.set_authorizer(db, authorize)
         try:
             yield
         finally:
             self.set_authorizer(db, self._application)
 
     def set_authorizer(self, db: sqlite3.Connection, application: Authorizer | None) -> None:
-        sqlite3.Connection.set_authorizer(db, None if application is None else self._authorize)
+        self._base.set_authorizer(db, None if application is None else self._authorize)
         self._application = application
 
     def _authorize(
@@ -206,14 +209,15 @@ class Statements:
 
     def own_cursor(self, db: sqlite3.Connection) -> sqlite3.Cursor:
         """Return a cursor for the node's statements. It has no row factory or adapters, and needs no authorization."""
+        quickest, plain, own = self._cursors
         if self._application is not None:
-            return _OwnCursor(db, self)
-        return _PlainCursor(db) if _BINDER.adapted_types() else sqlite3.Cursor(db)  # which is quicker
+            return own(db, self)
+        return plain(db) if _BINDER.adapted_types() else quickest(db)
 
 
 class _PlainCursor(sqlite3.Cursor):
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        _BINDER.execute(sqlite3.Cursor.execute, self, sql, parameters)
+        _BINDER.execute(super().execute, sql, parameters)
         return self
 
 
@@ -228,6 +232,9 @@ class _OwnCursor(_PlainCursor):
             return super().execute(f"{sql} -- meshnode", parameters)
         finally:
             self._statements._is_own = False
+
+
+_CURSORS: Final[tuple[Callable[..., sqlite3.Cursor], ...]] = (sqlite3.Cursor, _PlainCursor, _OwnCursor)
 
 
 def without_values(sql: str) -> str:

@@ -73,6 +73,11 @@ def encode_archive(
     yield digest.value()
 
 
+def encrypt_backup(stream: BinaryIO, passphrase: bytes) -> Iterator[bytes]:
+    """Yield the encrypted form of an unencrypted backup, whose first line has been read."""
+    return seal(ENCRYPTED_BACKUP, _checksummed(stream), passphrase, salt=secrets.token_bytes(SALT_BYTES))
+
+
 def chunks_of(stream: BinaryIO) -> Iterator[bytes]:
     while chunk := stream.read(CHUNK_BYTES):
         yield chunk

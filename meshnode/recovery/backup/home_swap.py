@@ -15,7 +15,7 @@ from pathlib import Path
 from meshnode.errors import BusyError, ConfigError, ErrorText, MeshError, UsageError
 from meshnode.home.app_home import DATABASE
 from meshnode.home.config_file import change_settings
-from meshnode.home.database_file import DatabaseFile, adopted_paths
+from meshnode.home.database_file import adopted_paths, database_of
 from meshnode.home.directory import Home, state_files
 from meshnode.home.lock import busy_text, try_lock
 from meshnode.home.output_file import database_files
@@ -128,7 +128,7 @@ def _relink_kept_home(home: Home, moved: Mapping[Path, Path], kept: Mapping[Path
         old = Home(folder)
         # Likewise, edit the store only if it was moved aside.
         if old.database_path in moved.values() and adopted_paths(old):
-            with closing(DatabaseFile(old.database_path).writer()) as store, store.transaction() as tx:
+            with closing(database_of(old).writer()) as store, store.transaction() as tx:
                 for file in application_files.read_all(tx):
                     used = (home.path / file.path).resolve()
                     application_files.set_path(tx, file, str(moved.get(used, used)))

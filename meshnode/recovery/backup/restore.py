@@ -19,6 +19,7 @@ from meshnode.errors import (
     UsageError,
     reason_of,
 )
+from meshnode.home import file_keys
 from meshnode.home.app_home import DATABASE, default_home
 from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, database_of, open_input, read_application_files
@@ -186,6 +187,7 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
         if target in taken:
             raise UsageError(f"two databases cannot both be restored as {target}: name another file with --database")
         taken.add(target)
+        file_keys.register(target, file_keys.at(staged.path))
         if is_first:
             placement.database = target
         (placement.included if is_included else placement.left_out).append(str(target))

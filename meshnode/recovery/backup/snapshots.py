@@ -16,8 +16,10 @@ from meshnode.app_files.whole_files import snapshots as whole_snapshots
 from meshnode.app_files.whole_files import status as whole_status
 from meshnode.app_files.whole_files.state import Defect
 from meshnode.errors import BusyError, DamagedError, NotFoundError, StoreError
+from meshnode.home import file_keys
 from meshnode.home.database_file import (
     DatabaseFile,
+    application_database,
     create_private,
     read_adopted_files,
     read_application_files,
@@ -61,6 +63,7 @@ def take_snapshots(home: Path, store: DatabaseFile, folder: Path, progress: Prog
     is copied before the whole files, or one could be older than its base and would pass for a change.
     """
     copies, errors = {}, {}
+    file_keys.register(folder, file_keys.at(home))
 
     def copy_all(files: Iterable[ApplicationFile], copy_one: Callable[[Path, Path, Progress], None]) -> None:
         for file in filterfalse(is_archived_as_versions, files):
@@ -141,11 +144,12 @@ def _copy_whole(path: Path, copy: Path, progress: Progress) -> None:
 def _copy_adopted(path: Path, copy: Path, progress: Progress) -> None:
     """Copy an application's database consistently, and check the copy for damage."""
     if path.is_file() and DatabaseFile(path).is_immutable:  # its folder is read-only
-        take_snapshot(DatabaseFile(path), copy, progress)
+        take_snapshot(application_database(path), copy, progress)
     else:
         create_private(copy)
+        key = file_keys.of_file(path)
         with app_file.open_file(path, BUSY_MS / 1000) as db:
-            copy_pages(sqlite3, db, copy, None, lambda done, total: progress("copying", done, total))
+            copy_pages(sqlite3, db, copy, key, lambda done, total: progress("copying", done, total))
     size = copy.stat().st_size
     progress("checking", 0, size)
     if file_damage(copy):

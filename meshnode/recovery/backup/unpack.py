@@ -1,6 +1,5 @@
 """Turns a backup or an identity export into a home. `restore` and `identity import` both use this."""
 
-import os
 import shutil
 from collections.abc import Iterator
 from contextlib import closing
@@ -15,7 +14,7 @@ from meshnode.codec.ed25519 import private_from_cose
 from meshnode.errors import CodecError, StoreError, UsageError
 from meshnode.home.app_home import DATABASE as DEFAULT_DATABASE
 from meshnode.home.config_file import load_config
-from meshnode.home.database_file import DatabaseFile, create_private, database_of, encrypted_file, is_encrypted
+from meshnode.home.database_file import DatabaseFile, create_private, database_of, is_encrypted
 from meshnode.home.directory import IMPORT, Home, choose_port
 from meshnode.home.key_file import write_key
 from meshnode.home.move_marker import COPY
@@ -31,8 +30,8 @@ from meshnode.recovery.backup.archive import (
     ArchiveReader,
     adopted_part,
 )
+from meshnode.recovery.backup.encryption import DRAFTS, encrypt_in_place
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.connection import encrypt_into
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.migrations import migrate
 from meshnode.store.tables import adopted_files, application_files
@@ -137,7 +136,7 @@ def _prepare_database(home: Home, key: SiteKey, *, in_place: bool) -> None:
     """Encrypt and migrate the unpacked database, and check that it belongs to the key."""
     if home.encrypt and not is_encrypted(home.database_path):
         _check_nothing_adopted(DatabaseFile(home.database_path))
-        _encrypt(home, key)
+        encrypt_in_place(home.database_path, key.database_key())
     with closing(database_of(home, key).writer()) as database, database.transaction() as tx:
         migrate(tx)
         if meta.read_bytes(tx, meta.SITE) != key.site:
@@ -156,18 +155,6 @@ def _check_nothing_adopted(store: DatabaseFile) -> None:
                 "a device with an adopted database cannot be encrypted, because the application lacks the key: "
                 "omit --encrypt, or run `meshnode release` before exporting"
             )
-
-
-def _encrypt(home: Home, key: SiteKey) -> None:
-    """Replace the home's database with an encrypted copy, and delete the plain one."""
-    path, plain = home.database_path, home.path / f"{COPY}{os.getpid()}"
-    replace_file(path, plain)
-    file = encrypted_file(path, key)
-    assert file.key is not None
-    create_private(path)
-    encrypt_into(file.sqlite, plain, path, file.key)
-    for each in database_files(plain):
-        each.unlink(missing_ok=True)
 
 
 def _write_settings(home: Home, archive: ArchiveReader) -> str:
@@ -191,6 +178,6 @@ def _write_settings(home: Home, archive: ArchiveReader) -> str:
 
 def _remove_partial(home: Home) -> None:
     keys = (home.site_key_path, home.recovery_key_path)
-    for path in (*keys, *database_files(home.database_path), *home.path.glob(f"{COPY}*")):
+    for path in (*keys, *database_files(home.database_path), *home.path.glob(f"{COPY}*"), *home.path.glob(DRAFTS)):
         path.unlink(missing_ok=True)
     shutil.rmtree(home.path / _ADOPTED, ignore_errors=True)

@@ -83,6 +83,8 @@ def finish_renewal(home: Home) -> None:
         # An encrypted database's key derives from the site key, so it must change too.
         if file.key not in (None, key.database_key()):
             with closing(file.writer()) as database:
+                with database.transaction() as tx:  # an application's files keep theirs, since they may be open
+                    meta.write(tx, meta.FILE_KEY, meta.read(tx, meta.FILE_KEY) or file.key)
                 database.rekey(key.database_key())
         home.write_incarnation(_read_meta(home, meta.INCARNATION))
         clear_move_marker(home)  # if the old identity was exported, that must not block the new one

@@ -21,6 +21,7 @@ from typing import BinaryIO, Final
 
 from meshnode.app_files.sqlite import app_file
 from meshnode.errors import BusyError, DamagedError, MeshError, StoreError, reason_of
+from meshnode.home import file_keys
 from meshnode.home.app_home import DATABASE, OWN_DATABASE
 from meshnode.home.database_file import DatabaseFile, create_private, database_of, encrypted_file, read_adopted_files
 from meshnode.home.directory import INCARNATION_BYTES, Home
@@ -84,7 +85,7 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
             database.empty_wal()  # only the main file is moved into place
         return report
 
-    return replace_damaged(home, key, path, fill)
+    return replace_damaged(home, key.database_key(), path, fill)
 
 
 def _doubt_of_ownership(home: Home, key: SiteKey, manifest: Manifest, pages: Pages) -> str:
@@ -106,7 +107,7 @@ def _doubt_of_ownership(home: Home, key: SiteKey, manifest: Manifest, pages: Pag
     return "" if is_in_place else "nothing in it shows that it is this node's database"
 
 
-def replace_damaged(home: Home, key: SiteKey, path: Path, fill: Fill) -> SalvageReport:
+def replace_damaged(home: Home, key: bytes, path: Path, fill: Fill) -> SalvageReport:
     """Replace a database with the one that `fill` builds from its pages. Raises BusyError and StoreError."""
     if sys.platform == "win32" and is_locked(path):  # elsewhere, `_lock` detects other programs
         raise _busy(path)
@@ -230,11 +231,11 @@ def _open_or_empty(path: Path) -> BinaryIO:
     return path.open("rb") if path.exists() else io.BytesIO()
 
 
-def _build(path: Path, copy: Path, key: SiteKey, fill: Fill) -> SalvageReport:
+def _build(path: Path, copy: Path, key: bytes, fill: Fill) -> SalvageReport:
     """Write the new database beside `path` from the damaged `copy`, unless an interrupted run already has."""
     draft, ready = _sibling(path, ".rebuilding"), _sibling(path, ".rebuilt")
     with _open_or_empty(copy) as old, _open_or_empty(_sibling(copy, "-wal")) as wal:
-        pages = Pages.detect(old, wal, key.database_key())
+        pages = Pages.detect(old, wal, key)
         # A database that is still there may have newer writes than the result of the interrupted run.
         if ready.exists() and _is_blank(path, pages):
             return SalvageReport("finished an interrupted rebuild; `meshnode notices` shows its report")
@@ -303,12 +304,13 @@ def rebuild_file(home: Home, key: SiteKey, file: AdoptedFile) -> SalvageReport:
     """Rebuild an adopted file that no program has open. Raises BusyError or StoreError, and then changes nothing."""
     path = (home.path / file.path).resolve()
     with closing(database_of(home, key).reader()) as reader, reader.snapshot() as store:
-        return replace_damaged(home, key, path, partial(_build_file, store, file, path))
+        file_key = file_keys.at(path) or key.database_key()
+        return replace_damaged(home, file_key, path, partial(_build_file, store, file, path))
 
 
 def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: Path) -> SalvageReport:
     source = Salvage(pages, ())
-    is_unreadable = SCHEMA in source.damaged or pages.key  # an adopted file is never encrypted
+    is_unreadable = SCHEMA in source.damaged or (pages.key and not file_keys.at(path))
     if is_unreadable or ("table", app_file.POSITION) not in source.schema:
         why = "unreadable" if is_unreadable else "not those of an adopted file"
         raise StoreError(
@@ -317,7 +319,8 @@ def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: P
         )
     pragmas = pages.pragmas()
     pages.encoding = str(pragmas.get("encoding", pages.encoding))
-    create_empty(DatabaseFile(draft), pragmas)
+    file_keys.register(draft, file_keys.at(path))
+    create_empty(DatabaseFile(draft, key=file_keys.at(path)), pragmas)
     copier = TableCopier(source, (), sqlite3)
     report = SalvageReport(f"copied the readable rows of {path}")
     with app_file.open_file(draft) as db, app_file.transaction(db, write=True):

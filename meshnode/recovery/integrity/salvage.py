@@ -128,6 +128,8 @@ class Rebuilder:
         # `verified` includes rows from orphaned pages, which may be another table's. Only known names are used below.
         for row in self._source.rows(tx, "meshnode_meta", verified=True):
             stored.setdefault(row["name"], row.get("value"))
+        if file_key := self._manifest.file_key or stored.get(meta.FILE_KEY):
+            meta.write(tx, meta.FILE_KEY, file_key)
         for name, in_manifest in ((meta.MESH_ID, self._manifest.mesh_id), (meta.FOUNDER, self._manifest.founder)):
             value = in_manifest or stored.get(name)
             if type(value) is not bytes:

@@ -52,7 +52,7 @@ async def run_bounded(files: Sequence[DatabaseFile], sql: str, params: Params, l
     command = verifier_pool.command(_START)
     if command is None:  # a frozen program cannot start another Python
         return await _run_here(files, sql, params, limits)
-    if all(hasattr(file.sqlite.Connection, "setlimit") for file in files):  # SQLCipher's module has none
+    if all(file.key is None for file in files):  # SQLCipher's module has no `setlimit`
         small = limits._replace(value_bytes=_SMALL_VALUE_BYTES, denied_functions=_TRUNCATING)
         try:
             return await _run_here(files, sql, params, small)

@@ -13,7 +13,7 @@ from meshnode.api.views.common import Key, Value
 from meshnode.api.views.history import ActivityPage, QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.app_files.whole_files.history import save, with_reverts
 from meshnode.errors import UsageError
-from meshnode.home.database_file import DatabaseFile
+from meshnode.home.database_file import DatabaseFile, application_database
 from meshnode.limits import MIB
 from meshnode.review.history.bounded_query import find_pages, run_bounded
 from meshnode.review.history.listings import activity, row_history
@@ -92,7 +92,7 @@ class HistoryQueries:
         runtime.check_open()
         await runtime.files.flush()  # let the adopted files show the latest changes from peers
         paths = await runtime.storage.read(_query_paths)
-        files = [DatabaseFile(path) for each in paths if (path := runtime.home.path / each).exists()]
+        files = [application_database(path) for each in paths if (path := runtime.home.path / each).exists()]
         return await limited_query([*files, runtime.storage.file], sql, params, timeout_s)
 
     async def save_version(self, version: str, file: str | Path) -> list[str]:

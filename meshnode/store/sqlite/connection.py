@@ -1,27 +1,22 @@
-"""Open, configure, copy and encrypt database files, and explain the errors.
-
-Encrypted files use SQLCipher, which protects each database, WAL and journal page with AES-256 and a MAC. Their
-temporary data (sorts, savepoints) stays in memory.
+"""Open, configure and copy database files, and explain the errors.
 
 Errors are classified by result code (sqlite.org/rescode.html), or by message if the DB-API module has no codes.
 """
 
 import sqlite3
-import weakref
-from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
-from functools import lru_cache
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
 from meshnode.errors import REPAIR_ADVICE, DamagedError, NoRoomError, NotAllowedError, StoreError
 from meshnode.limits import MIB
+from meshnode.store.sqlite.encrypted_connection import EncryptedConnection, with_key
+from meshnode.store.sqlite.sqlcipher import holding_off, key_literal, open_encrypted
 from meshnode.util import own_connections
 from meshnode.util.sqlite_uri import sqlite_uri
 
-KEY_BYTES: Final = 32
 NO_DATABASE: Final = "SQLITE_NOTADB"
 UPGRADE_SQLITE: Final = "use a newer Python build, such as one from python.org, uv or conda-forge"
 WAL_RESET_ADVICE: Final = "use a Python with SQLite 3.51.3 or later, in the application too"
@@ -30,11 +25,6 @@ _SIZE_PRAGMAS: Final = ("page_count", "freelist_count", "page_size")
 _OLDEST_SQLITE: Final = (3, 37)  # for STRICT tables and `PRAGMA table_list`
 _DEFERRED_CHECKPOINT_PAGES: Final = 16_000
 _COPY_PAGES: Final = 1024  # pages copied between progress reports
-
-_Inode = tuple[int, int]
-
-_encrypted_here: Final[Counter[_Inode]] = Counter()
-"""Open connections per encrypted file. Global, because POSIX file locks belong to the whole process."""
 
 FULL_BYTES: Final = 128 * 1024  # with less free space than this (two WAL index chunks), an I/O error means a full disk
 
@@ -79,11 +69,12 @@ def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
         return False
     if not path.is_file():
         raise StoreError(f"cannot read the database {path}: it is not a regular file")
-    if _inode(path) in _encrypted_here:
-        return True
     try:
-        with closing(own_connections.connect(sqlite_uri(path, "ro", immutable=True), sqlite, uri=True)) as connection:
-            connection.execute("PRAGMA schema_version").fetchone()
+        with holding_off(path) as is_open_in_sqlcipher:
+            if is_open_in_sqlcipher:
+                return True
+            with closing(own_connections.connect(sqlite_uri(path, "ro", immutable=True), sqlite, uri=True)) as plain:
+                plain.execute("PRAGMA schema_version").fetchone()
     except sqlite.DatabaseError as error:
         name = getattr(error, "sqlite_errorname", "")
         if name.startswith("SQLITE_CANTOPEN"):
@@ -94,27 +85,16 @@ def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
 
 def connect(sqlite: ModuleType, target: str, key: bytes | None, *, adapts: bool = False, **options: Any) -> Any:
     """Open a connection with a DB-API module. `key` is None for an unencrypted file. Only one that `adapts` applies the
-    module's adapters, for an application's own SQL.
+    module's adapters, for an application's own SQL. `sqlite3` with a key gives an `EncryptedConnection`.
 
     Raises the module's DatabaseError if the file cannot be read, and StoreError if the module is too old.
     """
     if problem := version_problem(sqlite.sqlite_version_info):
         raise StoreError(f"{problem}: {UPGRADE_SQLITE}")
     factory: Any = sqlite.Connection if adapts else own_connections.connection_class(sqlite)
-    if key is None:
-        return flush_fully(own_connections.connect(target, sqlite, factory=factory, **options))
-    connection = own_connections.connect(target, sqlite, factory=_tracked_connection_class(factory), **options)
-    try:
-        connection.execute("PRAGMA cipher_log_level = NONE")  # SQLCipher logs to stderr by default
-        connection.execute(f"PRAGMA key = {_literal(key)}")
-        connection.execute("PRAGMA temp_store = MEMORY")
-        connection.execute("PRAGMA recursive_triggers = OFF")  # match sqlite3's default
-        connection.execute("SELECT count(*) FROM sqlite_master").fetchone()  # the first read checks the key
-        connection.register()
-    except BaseException:
-        connection.close()
-        raise
-    return flush_fully(connection)
+    if key is None or sqlite is sqlite3:
+        return flush_fully(own_connections.connect(target, sqlite, factory=with_key(factory, key), **options))
+    return flush_fully(open_encrypted(target, key, factory, **options))
 
 
 @contextmanager
@@ -153,7 +133,7 @@ def allow_schema_edits(connection: Any) -> None:
 
     The system library of macOS starts in that mode. SQLCipher's never does.
     """
-    if isinstance(connection, sqlite3.Connection):
+    if isinstance(connection, sqlite3.Connection) and not isinstance(connection, EncryptedConnection):
         connection.setconfig(sqlite3.SQLITE_DBCONFIG_DEFENSIVE, False)
 
 
@@ -173,43 +153,9 @@ def defer_checkpoints(connection: Any) -> None:
     connection.execute(f"PRAGMA wal_autocheckpoint = {_DEFERRED_CHECKPOINT_PAGES}")
 
 
-class _Tracked:
-    """A connection mixin that keeps its file registered in `_encrypted_here` while it is open."""
-
-    unregister: weakref.finalize[Any, Any]
-
-    def register(self) -> None:
-        inode = _inode(Path(self.execute("PRAGMA database_list").fetchone()[2]))  # type: ignore[attr-defined]
-        _encrypted_here[inode] += 1
-        self.unregister = weakref.finalize(self, _forget_encrypted, inode)
-
-    def close(self) -> None:
-        super().close()  # type: ignore[misc]
-        # A connection that failed to open, for example with a wrong key, was never registered.
-        if hasattr(self, "unregister"):
-            self.unregister()
-
-
-def _forget_encrypted(inode: _Inode) -> None:
-    """Count one connection fewer to an encrypted file. The entry goes with the last, since it means "open here"."""
-    _encrypted_here[inode] -= 1
-    if not _encrypted_here[inode]:
-        del _encrypted_here[inode]
-
-
-def _inode(path: Path) -> _Inode:
-    status = path.stat()
-    return status.st_dev, status.st_ino
-
-
-@lru_cache(maxsize=4)
-def _tracked_connection_class(base: type[Any]) -> type[Any]:
-    return type("Connection", (_Tracked, base), {})
-
-
 def rekey(connection: Any, key: bytes) -> None:
     """Re-encrypt every page with a new key, atomically."""
-    connection.execute(f"PRAGMA rekey = {_literal(key)}")
+    connection.execute(f"PRAGMA rekey = {key_literal(key)}")
 
 
 def copy_pages(
@@ -239,20 +185,6 @@ def copy_pages(
         source.rollback()
 
 
-def encrypt_into(sqlite: ModuleType, plain: Path, path: Path, key: bytes) -> None:
-    """Write an encrypted copy of the database `plain` into the existing empty file `path`. Raises StoreError."""
-    try:
-        with closing(connect(sqlite, str(path), key, isolation_level=None)) as connection:
-            connection.execute("ATTACH ? AS plain KEY ''", (str(plain),))
-            connection.execute("SELECT sqlcipher_export('main', 'plain')").fetchall()
-            for pragma in ("user_version", "application_id"):  # sqlcipher_export does not copy these
-                number = connection.execute(f"PRAGMA plain.{pragma}").fetchone()[0]
-                connection.execute(f"PRAGMA main.{pragma} = {int(number)}")
-            connection.execute("DETACH plain")
-    except sqlite.Error as error:
-        raise map_sqlite_error(path, f"cannot encrypt the database {plain} into {path}", error) from error
-
-
 def unreadable_error(path: Path, error: Exception, key: bytes | None) -> StoreError:
     """Build the error for a database that fails to open. SQLCipher cannot tell a wrong key from damage."""
     mapped = map_sqlite_error(path, f"cannot open the database {path}", error)
@@ -262,13 +194,6 @@ def unreadable_error(path: Path, error: Exception, key: bytes | None) -> StoreEr
         f"cannot open the database {path}: {error}; it is damaged, or was not encrypted with this home's "
         f"key: {REPAIR_ADVICE}, or `meshnode restore FILE`"
     )
-
-
-def _literal(key: bytes) -> str:
-    """Format a raw key literal, which bypasses SQLCipher's key derivation."""
-    if len(key) != KEY_BYTES:
-        raise StoreError(f"a database key must be {KEY_BYTES} bytes, got {len(key)}")
-    return f"\"x'{key.hex()}'\""
 
 
 def map_sqlite_error(path: Path, what: str, error: Exception) -> StoreError:

@@ -17,6 +17,7 @@ FOUNDER: Final = "founder"  # public key
 SITE: Final = "site"
 DEVICE_NAME: Final = "device_name"  # the name that this device last announced, if it was ever renamed
 HOME: Final = "home"  # the path of the home, in a database that is kept elsewhere
+FILE_KEY: Final = "file_key"  # of an application's encrypted files, once the store has got another key
 INCARNATION: Final = "incarnation"
 DUPLICATE_IDENTITY: Final = "twin"  # when this site was seen running twice (protocol §8.8)
 CLOCK: Final = "clock"

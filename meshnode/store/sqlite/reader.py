@@ -127,8 +127,8 @@ class Reader:
         return [line for line in found if line != "ok"], True
 
     def limit_values(self, size: int) -> None:
-        """Make a statement fail before it builds a text or blob of more than `size` bytes, if the module can."""
-        if hasattr(self._connection, "setlimit"):
+        """Make a statement fail before it builds a text or blob of more than `size` bytes, unless SQLCipher runs it."""
+        if self._key is None:
             self._connection.setlimit(_LIMIT_LENGTH, size)
 
     def abort_when(self, should_stop: Callable[[], bool]) -> None:

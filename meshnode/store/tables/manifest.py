@@ -48,6 +48,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
     records: list[bytes] = []
     clock_limit_ms: int = 0  # every HLC that this device issued is below it
     encrypted: bool = False
+    file_key: bytes | None = None
     pragmas: dict[str, int | str] = {}
     schema: list[SchemaObject] = []
     rows: dict[str, list[dict[str, Any]]] = {}  # by internal table
@@ -71,6 +72,7 @@ def read_manifest(tx: Tx) -> Manifest:
     return Manifest(
         mesh_id=meta.read_bytes(tx, meta.MESH_ID),
         founder=meta.read_bytes(tx, meta.FOUNDER),
+        file_key=meta.read(tx, meta.FILE_KEY),
         # A record's id is the hash of its bytes.
         records=[data for record_id, data in records.verified(tx) if blake3_256(data) == record_id],
         pragmas={name: tx.execute(f"PRAGMA {name}").fetchone()[0] for name in _PRAGMAS},

@@ -339,7 +339,7 @@ async def test_a_kill_during_export_cleanup_leaves_the_device_in_one_place(
     ("place", "count", "what"),
     [
         ("unpacking._prepare_database", 1, "import"),
-        ("unpacking.encrypt_into", 1, "encrypt"),
+        ("unpacking.encrypt_in_place", 1, "encrypt"),
         ("unpacking.write_key", 1, "import"),
         ("unpacking.write_key", 2, "import"),
         ("Home.finish", 1, "import"),

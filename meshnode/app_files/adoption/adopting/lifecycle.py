@@ -42,6 +42,7 @@ from meshnode.app_files.sqlite.setup import Catalog
 from meshnode.app_files.sqlite.tables import AppTable
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, RegistrationError, StoreError, UsageError
+from meshnode.home import file_keys
 from meshnode.home.config import Config
 from meshnode.home.database_file import is_encrypted
 from meshnode.home.directory import Home
@@ -124,20 +125,20 @@ class _FileFacts(msgspec.Struct, frozen=True):
 
 
 def check_openable(path: Path) -> None:
-    """Raise unless the path is a plain SQLite database that is writable."""
+    """Raise unless the path is a writable SQLite database that is plain or has the home's key."""
     if not path.is_file():
         raise NotFoundError(f"there is no database {path}")
-    if is_encrypted(path):
+    if is_encrypted(path) and not file_keys.at(path):
         raise UsageError(
-            f"{path} is encrypted or is not a database, and cannot be adopted; to replicate encrypted data, copy it "
-            "into tables in the node's own database (`meshnode table add`)"
+            f"{path} is encrypted or is not a database, and cannot be adopted; an application can keep encrypted data "
+            "with `node.database`, in an encrypted home"
         )
     if not (os.access(path, os.W_OK) and os.access(path.resolve().parent, os.W_OK)):
         raise StoreError(f"{path} cannot be adopted: it or its folder is read-only")
 
 
 def check_adoptable(path: Path) -> None:
-    """Raise unless the path is a plain SQLite database that is intact and writable."""
+    """Raise unless the path is a database that `check_openable` accepts, and is intact."""
     check_openable(path)
     with app_file.open_file(path, _BUSY_S) as db:
         if page_check.faults(db, path, limit=1):
