@@ -7,6 +7,7 @@ from contextlib import closing
 from itertools import groupby
 
 import pytest
+from support.encrypted_files import open_node
 from support.own_database import held_back
 
 pytestmark = pytest.mark.slow
@@ -160,9 +161,17 @@ def run_on_sqlite3(path, mode, program):
 
 @pytest.mark.parametrize("number", range(PROGRAMS))
 @pytest.mark.parametrize("mode", MODES, ids=str)
-def test_a_random_program(desk, tmp_path, mode, number):
+@pytest.mark.parametrize("encrypt", [False, pytest.param(True, marks=pytest.mark.needs("sqlcipher3"))])
+def test_a_random_program(tmp_path, encrypt, mode, number):
     rng = random.Random(f"{SEED} {mode} {number}")
     program = [(rng.randrange(3), random_step(rng)) for _ in range(STEPS)]
+    if encrypt:  # which has no `blobopen`
+        program = [(at, (text, step)) for at, (text, step) in program if not text.startswith("blob")]
+    with open_node(tmp_path / "home", encrypt=encrypt) as desk:
+        compare(desk, tmp_path, mode, program)
+
+
+def compare(desk, tmp_path, mode, program):
     program += [(0, ("ROLLBACK", lambda db, _cursor: db.execute("ROLLBACK").fetchall()))]
     expected, states = run_on_sqlite3(tmp_path / "plain.db", mode, program)
 
