@@ -216,6 +216,9 @@ class Database:
     """
 
     _wal_mib = 0  # the WAL size limit in effect
+    # The rows that finished transactions have written. Any thread may read it, unlike the connection's own count: that
+    # waits for the running statement while holding the GIL, which the statement's authorizer needs.
+    total_changes = 0
 
     def __init__(
         self,
@@ -245,11 +248,6 @@ class Database:
             self._limit_wal()
         except sqlite.DatabaseError as error:
             raise unreadable_error(path, error, key) from error
-
-    @property
-    def total_changes(self) -> int:
-        """How many rows this connection has written. Any thread may read it."""
-        return int(self._connection.total_changes)
 
     def _guard_files(self) -> FileGuard:
         """Lock the database's files, and record their identity so that a later replacement is noticed."""
@@ -283,6 +281,7 @@ class Database:
             raise
         finally:
             self._guard.unlock_writer()
+            self.total_changes = self._connection.total_changes
 
     def _begin(self, tx: Tx) -> None:
         """Begin a write transaction, and back SQLite's lock with one that closing the file elsewhere cannot drop.
