@@ -132,7 +132,7 @@ class AdoptionService:
             if not await asyncio.to_thread(os.path.isdir, folder):  # its application may delete rows without a file
                 raise UsageError(f"the root {quoted(name)} is not a folder: correct, create or mount {folder}")
         path = path_of(file, "file").absolute()
-        if self._runtime.storage.file.key is not None and declared is None and not await self._find(path):
+        if self._runtime.storage.file.key is not None and declared is None and not await self._is_adopted(path):
             raise UsageError(
                 "a node whose own database is encrypted cannot adopt tables, because other programs lack the key; "
                 "use `node.database`, or register them with `meshnode table add` and write through the node"
@@ -242,6 +242,10 @@ class AdoptionService:
             await follower.host.run(follower.close_file)
             await follower.host.run(follower.copy.session.refresh)
         await follower.sign_writes()
+
+    async def _is_adopted(self, path: Path) -> bool:
+        known = await self._find(path)
+        return known is not None and not known.state.released
 
     async def while_closed(self, file: AdoptedFile | None, work: Callable[[], object]) -> None:
         """Run blocking work while the node has no connection to a file. None stands for one that is not adopted."""

@@ -228,7 +228,6 @@ class EncryptedCursor(sqlite3.Cursor):
         self._is_dml = False
         self._returned = 0  # the rows of RETURNING, which `sqlcipher3` leaves out of `rowcount`
 
-    description = _forwarded_attribute("description")
     lastrowid = _forwarded_attribute("lastrowid")
 
     @property
@@ -260,6 +259,8 @@ class EncryptedCursor(sqlite3.Cursor):
 
     def _start(self, sql: str) -> None:
         self._rows_left, self._returned = self._inner, 0
+        if self.description:
+            sqlite3.Cursor.execute(self, "")  # clears it
         self._is_dml = _DML.match(sql) is not None
         if self._is_dml:
             self._connection._begin_implicitly(sql)
@@ -267,7 +268,7 @@ class EncryptedCursor(sqlite3.Cursor):
             sqlcipher().converters.update(sqlite3.converters)
 
     def _describe(self) -> None:
-        """Give the standard cursor the result's column names, because `sqlite3.Row` reads them from there."""
+        """Set `description` through the standard cursor, because `sqlite3.Row` reads the column names from there."""
         sqlite3.Cursor.execute(self, _empty_select(self._inner.description))
 
     def __next__(self) -> Any:

@@ -130,6 +130,16 @@ def test_used_devices_pair_while_a_connection_is_open(tmp_path):
         assert not files_with_mark(tmp_path)
 
 
+def test_a_moved_installation_finds_its_file(tmp_path):
+    (old := tmp_path / "old").mkdir()
+    with open_node(old / "home", encrypt=True) as node:
+        write_notes(node.database(old / "a.db"), "moved")
+    new = old.rename(tmp_path / "new")
+    with open_node(new / "home") as node:
+        assert [each.database for each in node.status().files] == [str(new / "a.db")]
+        assert notes(node.database(new / "a.db")) == [f"{MARK} moved"]
+
+
 def test_another_program_s_file_is_still_refused(tmp_path):
     with closing(sqlite3.connect(tmp_path / "other.db")) as other:
         other.execute(NOTES)

@@ -105,9 +105,9 @@ def test_the_schema_settings_and_rowids_are_kept(tmp_path):
             INSERT INTO search (search) VALUES ('rebuild');
         """)
     with open_node(home) as node:
-        before = content(node.database(file, local=["log"], setup=setup))
+        before = content(node.database(file, local=["log", "search"], setup=setup))
     with open_node(home, encrypt=True, passphrase=SECRET) as node:
-        db = node.database(file, local=["log"], setup=setup)
+        db = node.database(file, local=["log", "search"], setup=setup)
         assert content(db) == before
         assert sql(db, "PRAGMA integrity_check") == [("ok",)]
     assert is_encrypted(file)
@@ -138,7 +138,7 @@ def test_a_home_is_unchanged_if_some_data_would_stay_readable(tmp_path):
     with closing(sqlite3.connect(tmp_path / "other.db")) as other:
         other.execute("CREATE TABLE jars (name TEXT PRIMARY KEY)")
     with open_node(home) as node:
-        node.adopt_file(tmp_path / "other.db", tables=["jars"], schema="other")
+        node.adopt_file(tmp_path / "other.db", tables=["jars"], schema="other", whole=False)
     with pytest.raises(UsageError, match="another program"):
         open_node(home, encrypt=True, passphrase=SECRET)
     assert not is_protected(home / "site.key")

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from meshnode.home import file_keys
 from meshnode.app_files.sqlite import app_file
 from meshnode.errors import MeshError
 from meshnode.store.tables.adopted_files import AdoptedFile
@@ -16,6 +17,7 @@ def moved_with_home(files: Iterable[AdoptedFile], home: Path) -> Iterator[tuple[
         if file.state.home not in ("", str(home)) and os.path.isabs(file.path):
             with suppress(ValueError):  # on Windows, they were on different drives
                 path = Path(os.path.normpath(home / os.path.relpath(file.path, file.state.home)))
+                file_keys.register(path, file_keys.at(home))
                 ids = (file.state.position.file_id, None) if file.state.is_empty else (file.state.position.file_id,)
                 if path != Path(file.path) and path.exists() and _file_id(path) in ids:
                     yield file, path
