@@ -14,7 +14,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, BinaryIO, Literal
 
 from meshnode.errors import REPAIR_ADVICE, BusyError, DamagedError, MeshError, StoreError, UsageError, unreadable_file
-from meshnode.home import application_setup, file_keys
+from meshnode.home import application_setup, encrypted_sqlite3, file_keys
 from meshnode.home.app_home import default_home
 from meshnode.home.directory import Home
 from meshnode.model.collations import Collation, define_collations
@@ -165,7 +165,8 @@ def _listed_files(home: Home) -> list[ApplicationFile]:
 
 def application_database(path: Path, collations: dict[str, Collation] | None = None) -> DatabaseFile:
     """Return an application's file, or a copy of one, with its key."""
-    return DatabaseFile(path, key=file_keys.of_file(path), collations=collations or {})
+    key = file_keys.of_file(path)
+    return DatabaseFile(path, encrypted_sqlite3 if key else sqlite3, key, collations=collations or {})
 
 
 def adopted_database(home: Home, file: adopted_files.AdoptedFile) -> DatabaseFile:

@@ -17,10 +17,10 @@ from meshnode.app_files.sqlite.setup_calls import RecordingConnection, SetupCall
 from meshnode.app_files.sqlite.tables import AppTable, Values
 from meshnode.errors import BusyError, NotFoundError, StoreError
 from meshnode.home import application_setup, file_keys
+from meshnode.home.encrypted_sqlite3 import with_key
 from meshnode.model.problems import Problem
 from meshnode.store.sqlite.connection import allow_schema_edits, defer_checkpoints, flush_fully
 from meshnode.store.sqlite.database import UnreadableText, read_text
-from meshnode.store.sqlite.encrypted_connection import with_key
 from meshnode.store.tables.adopted_files import Position
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.table_writer import is_row_level

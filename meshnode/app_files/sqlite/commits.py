@@ -23,8 +23,8 @@ from meshnode.app_files.sqlite import app_file, ledgers, setup
 from meshnode.app_files.sqlite.app_file import Key, Note, NoteId
 from meshnode.app_files.sqlite.tables import AppTable, Values
 from meshnode.codec.encoders import msgpack_encoder
+from meshnode.home.encrypted_sqlite3 import EncryptedConnection
 from meshnode.limits import MIB
-from meshnode.store.sqlite.encrypted_connection import EncryptedConnection
 from meshnode.store.tables.adopted_files import FileOptions
 
 IMAGE_ROWS: Final = 256  # a commit with more writes, or larger rows, has no images

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from meshnode.app_files.sqlite import missing_code, newer_sqlite
-from meshnode.home import file_keys
+from meshnode.home import encrypted_sqlite3, file_keys
 from meshnode.model import sql_tokens
 from meshnode.store.sqlite.connection import allow_schema_edits
 from meshnode.store.sqlite.database import open_connection
@@ -31,7 +31,9 @@ def faults(db: sqlite3.Connection, path: Path, limit: int = 100) -> list[str]:
     except sqlite3.DatabaseError as error:
         if not (is_row_level(error) or newer_sqlite.is_unknown_format(error)):
             raise
-    with closing(open_connection(sqlite3, sqlite_uri(path, "rw"), file_keys.of_file(path), uri=True)) as plain:
+    with closing(
+        open_connection(encrypted_sqlite3, sqlite_uri(path, "rw"), file_keys.of_file(path), uri=True)
+    ) as plain:
         _load_plain_schema(plain)
         return _quick_check(plain, limit)
 

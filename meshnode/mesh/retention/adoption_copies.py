@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from meshnode.api.views.common import Values
-from meshnode.home import file_keys
+from meshnode.home import encrypted_sqlite3, file_keys
 from meshnode.model.tokens import is_internal
 from meshnode.store.sqlite.connection import connect
 from meshnode.store.tables.adopted_files import AdoptedFile
@@ -44,7 +44,7 @@ def _may_hold(copy: Path, table: str, key: Values) -> bool:
     select = f"SELECT 1 FROM {quote(table)} AS t WHERE {where}"  # noqa: S608
     uri = sqlite_uri(copy, "ro", immutable=True)
     try:
-        with closing(connect(sqlite3, uri, file_keys.of_file(copy), uri=True)) as connection:
+        with closing(connect(encrypted_sqlite3, uri, file_keys.of_file(copy), uri=True)) as connection:
             return connection.execute(select, list(key.values())).fetchone() is not None
     except sqlite3.Error as error:
         return "no such table" not in str(error)

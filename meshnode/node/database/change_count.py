@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 
 from meshnode.app_files.sqlite import app_file, commits
 from meshnode.app_files.sqlite.app_file import NoteId
-from meshnode.store.sqlite.encrypted_connection import base_class
+from meshnode.home.encrypted_sqlite3 import base_class
 
 
 def total_reader(db: sqlite3.Connection) -> Callable[[sqlite3.Connection], int]:

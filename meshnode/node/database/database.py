@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from meshnode.api.views.history import RevertReport
+from meshnode.home.encrypted_sqlite3 import with_key
 from meshnode.node.callbacks import ErrorCallback, Subscription, subscribe_on_loop
 from meshnode.node.database import editing, undo
 from meshnode.node.database.connection import Connection
@@ -17,7 +18,6 @@ from meshnode.node.database.own_file import OwnFile
 from meshnode.node.database.readers import checked_query
 from meshnode.node.local import LocalNode
 from meshnode.store.sqlite.database import BUSY_MS
-from meshnode.store.sqlite.encrypted_connection import with_key
 from meshnode.tables.typed.live_query import Params, live_rows
 from meshnode.tables.typed.row_types import DICT, RowT
 from meshnode.util.public_errors import mark_own, public

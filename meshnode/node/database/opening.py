@@ -16,6 +16,7 @@ from meshnode.errors import NotFoundError
 from meshnode.home import file_keys
 from meshnode.home.application_setup import Setup, keep_file_shared
 from meshnode.home.database_file import create_private
+from meshnode.home.encrypted_sqlite3 import with_key
 from meshnode.model.declarations import Declarations
 from meshnode.model.profiles import Profile
 from meshnode.node.database.new_tables import table_names
@@ -24,7 +25,6 @@ from meshnode.node.services import Services
 from meshnode.recovery.identity.home_encryption import encrypt_own_file
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import BUSY_MS
-from meshnode.store.sqlite.encrypted_connection import with_key
 from meshnode.store.tables import adopted_files
 from meshnode.util.sqlite_uri import sqlite_uri
 

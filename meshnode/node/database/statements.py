@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple, Self
 
 from meshnode.app_files.sqlite import app_file, sql_text
-from meshnode.store.sqlite.encrypted_connection import base_class, encrypted_cursor_class
+from meshnode.home.encrypted_sqlite3 import base_class, encrypted_cursor_class
 from meshnode.store.tables.adopted_files import is_capture_trigger
 from meshnode.util import own_connections
 

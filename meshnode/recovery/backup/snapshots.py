@@ -1,6 +1,5 @@
 """Consistent copies of the store and of the adopted files, for backups and identity exports."""
 
-import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import replace
@@ -16,7 +15,7 @@ from meshnode.app_files.whole_files import snapshots as whole_snapshots
 from meshnode.app_files.whole_files import status as whole_status
 from meshnode.app_files.whole_files.state import Defect
 from meshnode.errors import BusyError, DamagedError, NotFoundError, StoreError
-from meshnode.home import file_keys
+from meshnode.home import encrypted_sqlite3, file_keys
 from meshnode.home.database_file import (
     DatabaseFile,
     application_database,
@@ -149,7 +148,7 @@ def _copy_adopted(path: Path, copy: Path, progress: Progress) -> None:
         create_private(copy)
         key = file_keys.of_file(path)
         with app_file.open_file(path, BUSY_MS / 1000) as db:
-            copy_pages(sqlite3, db, copy, key, lambda done, total: progress("copying", done, total))
+            copy_pages(encrypted_sqlite3, db, copy, key, lambda done, total: progress("copying", done, total))
     size = copy.stat().st_size
     progress("checking", 0, size)
     if file_damage(copy):

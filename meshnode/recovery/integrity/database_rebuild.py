@@ -21,7 +21,7 @@ from typing import BinaryIO, Final
 
 from meshnode.app_files.sqlite import app_file
 from meshnode.errors import BusyError, DamagedError, MeshError, StoreError, reason_of
-from meshnode.home import file_keys
+from meshnode.home import encrypted_sqlite3, file_keys
 from meshnode.home.app_home import DATABASE, OWN_DATABASE
 from meshnode.home.database_file import DatabaseFile, create_private, database_of, encrypted_file, read_adopted_files
 from meshnode.home.directory import INCARNATION_BYTES, Home
@@ -320,7 +320,7 @@ def _build_file(store: Tx, file: AdoptedFile, path: Path, pages: Pages, draft: P
     pragmas = pages.pragmas()
     pages.encoding = str(pragmas.get("encoding", pages.encoding))
     file_keys.register(draft, file_keys.at(path))
-    create_empty(DatabaseFile(draft, key=file_keys.at(path)), pragmas)
+    create_empty(DatabaseFile(draft, encrypted_sqlite3, file_keys.at(path)), pragmas)
     copier = TableCopier(source, (), sqlite3)
     report = SalvageReport(f"copied the readable rows of {path}")
     with app_file.open_file(draft) as db, app_file.transaction(db, write=True):

@@ -3,17 +3,15 @@
 Errors are classified by result code (sqlite.org/rescode.html), or by message if the DB-API module has no codes.
 """
 
-import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
 from meshnode.errors import REPAIR_ADVICE, DamagedError, NoRoomError, NotAllowedError, StoreError
 from meshnode.limits import MIB
-from meshnode.store.sqlite.encrypted_connection import EncryptedConnection, with_key
-from meshnode.store.sqlite.sqlcipher import holding_off, key_literal, open_encrypted
+from meshnode.store.sqlite.sqlcipher import holding_off, key_literal, open_encrypted, sqlcipher
 from meshnode.util import own_connections
 from meshnode.util.sqlite_uri import sqlite_uri
 
@@ -24,6 +22,7 @@ MEMORY_COPY_BYTES: Final = 256 * MIB
 _SIZE_PRAGMAS: Final = ("page_count", "freelist_count", "page_size")
 _OLDEST_SQLITE: Final = (3, 37)  # for STRICT tables and `PRAGMA table_list`
 _DEFERRED_CHECKPOINT_PAGES: Final = 16_000
+_DBCONFIG_DEFENSIVE: Final = 1010
 _COPY_PAGES: Final = 1024  # pages copied between progress reports
 
 FULL_BYTES: Final = 128 * 1024  # with less free space than this (two WAL index chunks), an I/O error means a full disk
@@ -85,16 +84,18 @@ def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
 
 def connect(sqlite: ModuleType, target: str, key: bytes | None, *, adapts: bool = False, **options: Any) -> Any:
     """Open a connection with a DB-API module. `key` is None for an unencrypted file. Only one that `adapts` applies the
-    module's adapters, for an application's own SQL. `sqlite3` with a key gives an `EncryptedConnection`.
+    module's adapters, for an application's own SQL. A key needs SQLCipher's module or `encrypted_sqlite3`.
 
     Raises the module's DatabaseError if the file cannot be read, and StoreError if the module is too old.
     """
     if problem := version_problem(sqlite.sqlite_version_info):
         raise StoreError(f"{problem}: {UPGRADE_SQLITE}")
     factory: Any = sqlite.Connection if adapts else own_connections.connection_class(sqlite)
-    if key is None or sqlite is sqlite3:
-        return flush_fully(own_connections.connect(target, sqlite, factory=with_key(factory, key), **options))
-    return flush_fully(open_encrypted(target, key, factory, **options))
+    if key is None:
+        return flush_fully(own_connections.connect(target, sqlite, factory=factory, **options))
+    if sqlite.Connection is sqlcipher().Connection:
+        return flush_fully(open_encrypted(target, key, factory, **options))
+    return flush_fully(own_connections.connect(target, sqlite, factory=sqlite.with_key(factory, key), **options))
 
 
 @contextmanager
@@ -133,8 +134,9 @@ def allow_schema_edits(connection: Any) -> None:
 
     The system library of macOS starts in that mode. SQLCipher's never does.
     """
-    if isinstance(connection, sqlite3.Connection) and not isinstance(connection, EncryptedConnection):
-        connection.setconfig(sqlite3.SQLITE_DBCONFIG_DEFENSIVE, False)
+    if hasattr(connection, "setconfig"):
+        with suppress(connection.NotSupportedError):
+            connection.setconfig(_DBCONFIG_DEFENSIVE, False)
 
 
 def flush_fully(connection: Any) -> Any:

@@ -5,9 +5,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from meshnode.home import file_keys
 from meshnode.app_files.sqlite import app_file
 from meshnode.errors import MeshError
+from meshnode.home import file_keys
 from meshnode.store.tables.adopted_files import AdoptedFile
 
 

@@ -1,4 +1,4 @@
-"""`sqlite3`'s connection and cursor, for a file that SQLCipher encrypts.
+"""The `sqlite3` module, with a connection and a cursor for files that SQLCipher encrypts.
 
 `sqlcipher3` is a fork of an old `sqlite3`, with its own exceptions, rows, adapters and transaction rules. These classes
 derive from the standard ones and forward to it, so code for plain files, in the node or in an ORM, works unchanged.
@@ -25,6 +25,13 @@ _LIMITS: Final = (  # in the order of their numbers
     *("LENGTH", "SQL_LENGTH", "COLUMN", "EXPR_DEPTH", "COMPOUND_SELECT", "VDBE_OP", "FUNCTION_ARG", "ATTACHED"),
     *("LIKE_PATTERN_LENGTH", "VARIABLE_NUMBER", "TRIGGER_DEPTH", "WORKER_THREADS"),
 )
+
+
+def __getattr__(name: str) -> Any:
+    """Supply the rest of the DB-API module."""
+    if name == "__path__":  # or this would pass for a package
+        raise AttributeError(name)
+    return getattr(sqlite3, name)
 
 
 def _call(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
@@ -115,6 +122,17 @@ class EncryptedConnection(sqlite3.Connection):
     in_transaction = _forwarded_attribute("in_transaction")
     text_factory = _forwarded_attribute("text_factory")
     total_changes = _forwarded_attribute("total_changes")
+
+    DatabaseError = sqlite3.DatabaseError
+    DataError = sqlite3.DataError
+    Error = sqlite3.Error
+    IntegrityError = sqlite3.IntegrityError
+    InterfaceError = sqlite3.InterfaceError
+    InternalError = sqlite3.InternalError
+    NotSupportedError = sqlite3.NotSupportedError
+    OperationalError = sqlite3.OperationalError
+    ProgrammingError = sqlite3.ProgrammingError
+    Warning = sqlite3.Warning
 
     blobopen = _unsupported("blobopen")
     deserialize = _unsupported("deserialize")
