@@ -26,6 +26,7 @@ from meshnode.limits import KIB, MIB
 from meshnode.review.history.row_search import RowSource, Search, matching_pages
 from meshnode.runtime import verifier_pool
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.sqlite.sqlcipher import sqlcipher
 from meshnode.tables.typed.live_query import LiveQuery, run_once
 from meshnode.tables.typed.sql_query import Params, QueryLimits, short_sql
 from meshnode.util import own_connections
@@ -61,7 +62,11 @@ async def run_bounded(files: Sequence[DatabaseFile], sql: str, params: Params, l
             needs_child = "too big" in cause or "not authorized to use function" in cause
             if not needs_child:
                 raise
-    job = Job(sql, [file.sqlite for file in files], partial(_run_in_child, files, sql, params, limits))
+    job = Job(
+        sql,
+        [sqlcipher() if file.key else file.sqlite for file in files],
+        partial(_run_in_child, files, sql, params, limits),
+    )
     result: Result = await _ask_child(command, job)
     return result
 

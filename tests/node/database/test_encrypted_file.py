@@ -87,6 +87,7 @@ def test_commands_in_another_process_read_check_and_repair_the_file(tmp_path):
     home, file = tmp_path / "home", tmp_path / "a.db"
     with open_node(home, encrypt=True) as node:
         write_notes(node.database(file), *(f"{number} {'x' * 500}" for number in range(200)))
+        assert node.check().count == 0  # signs the writes
     assert "200" in command(home, "query", "SELECT count(*) FROM notes").stdout
     assert command(home, "check").returncode == 0
     assert "part of an adopted database" in command(home, "backup", file, "--force").stderr
