@@ -22,7 +22,6 @@ from meshnode.home.key_file import is_protected, keyring_entry_name, read_key, w
 from meshnode.home.lock import TOKEN_FILE
 from meshnode.home.passphrase import Passphrase
 from meshnode.limits import DEFAULT_PORT
-from meshnode.store.sqlite.sqlcipher import sqlcipher
 from meshnode.util.private_files import (
     make_folder_private,
     require_private_file,
@@ -188,6 +187,8 @@ class Home:
         """
         self.refuse_founded()
         if self.encrypt:
+            from meshnode.store.sqlite.sqlcipher import sqlcipher  # commands that talk to a node do not load the store
+
             sqlcipher()  # fail before creating anything if it is not installed
         unfinished = self.unfinished_path.read_bytes() if self.unfinished_path.exists() else b""
         if IMPORT in (making, unfinished):

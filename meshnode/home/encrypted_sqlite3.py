@@ -17,6 +17,7 @@ from sqlite3 import LEGACY_TRANSACTION_CONTROL
 from typing import Any, ClassVar, Final, Literal, NoReturn, Self
 
 from meshnode.store.sqlite.sqlcipher import open_encrypted, sqlcipher
+from meshnode.util import own_connections
 
 # The statements before which sqlite3 begins a transaction, and for which it counts rows.
 _DML: Final = re.compile(r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:INSERT|UPDATE|DELETE|REPLACE)", re.IGNORECASE | re.DOTALL)
@@ -100,7 +101,7 @@ class EncryptedConnection(sqlite3.Connection):
             cached_statements=cached_statements,
             uri=uri,
         )
-        self._column_names = sqlite3.connect(":memory:", check_same_thread=False)  # see `EncryptedCursor._describe`
+        self._column_names = own_connections.connect(":memory:", sqlite3, check_same_thread=False)  # see `_describe`
         self._converts = bool(detect_types)
         self._autocommit: int = LEGACY_TRANSACTION_CONTROL
         self.row_factory = None

@@ -12,8 +12,8 @@ ROOT = Path(__file__).parents[2]
 MODULES = sorted((ROOT / "meshnode").rglob("*.py"))
 PRIVATE_MODULE = ROOT / "meshnode" / "net" / "quic" / "aioquic_private.py"
 ALLOWED = re.compile("__|hiddenimports$")  # PyInstaller reads `hiddenimports` from a hook
-# An application's `setup` belongs to a file, not to a node, and no code may open that file without it.
-PROCESS_WIDE = ["application_setup.py:_by_path"]
+# An application's `setup` and key belong to a file, not to a node, and no code may open that file without them.
+PROCESS_WIDE = ["application_setup.py:_by_path", "file_keys.py:_by_path"]
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ""}
 LOCAL_PATH = re.compile(rf"(?<![\w./~-]){re.escape(ROOT.as_posix())}/")  # wherever this checkout is
 

@@ -52,6 +52,5 @@ def test_only_connections_for_the_application_are_opened_directly():
     direct = {name for name, text in sources.items() if "sqlite3.connect(" in text or "sqlite.connect(" in text}
     assert {name for name in direct if not name.startswith(("bench/", "cli/"))} == {
         "node/database/database.py",
-        "node/database/opening.py",
         "util/own_connections.py",
     }

@@ -22,7 +22,6 @@ from meshnode.model.profiles import Profile
 from meshnode.node.database.new_tables import table_names
 from meshnode.node.database.own_file import OwnFile
 from meshnode.node.services import Services
-from meshnode.recovery.identity.home_encryption import encrypt_own_file
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.sqlite.database import BUSY_MS
 from meshnode.store.tables import adopted_files
@@ -53,6 +52,8 @@ async def adopt(
     if setup:
         await asyncio.to_thread(_try_setup, path, setup)
     if key := file_keys.at(home):
+        from meshnode.recovery.identity.home_encryption import encrypt_own_file  # slow to load
+
         profile_in_use = passed or (known.options.profile if known else Profile())
         encrypt = partial(encrypt_own_file, home, path, key, setup, profile_in_use.collations)
         await adoption.while_closed(known, encrypt)
