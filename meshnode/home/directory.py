@@ -21,7 +21,6 @@ from meshnode.home.config_toml import config_text
 from meshnode.home.key_file import is_protected, keyring_entry_name, read_key, write_key
 from meshnode.home.lock import TOKEN_FILE
 from meshnode.home.passphrase import Passphrase
-from meshnode.home.sqlcipher import sqlcipher
 from meshnode.limits import DEFAULT_PORT
 from meshnode.util.private_files import (
     make_folder_private,
@@ -49,8 +48,9 @@ class Home:
     """The directory that holds a node's keys, settings and, by default, its database.
 
     Pass a `Home` instead of a path to use these options. `config` is used instead of reading `config.toml`.
-    `passphrase` unlocks protected keys, and protects the keys of a new node. `encrypt` encrypts a new node's database,
-    which needs the `meshnode[encrypted]` extra.
+    `passphrase` unlocks protected keys, and protects the keys of a new node. `encrypt` encrypts the node's database
+    and the files of `node.database`, which needs the `meshnode[encrypted]` extra. To encrypt an existing home, it needs
+    a passphrase too.
     """
 
     __slots__ = ("config", "encrypt", "passphrase", "path")
@@ -188,6 +188,8 @@ class Home:
         """
         self.refuse_founded()
         if self.encrypt:
+            from meshnode.store.sqlite.sqlcipher import sqlcipher  # commands that talk to a node do not load the store
+
             sqlcipher()  # fail before creating anything if it is not installed
         unfinished = self.unfinished_path.read_bytes() if self.unfinished_path.exists() else b""
         if IMPORT in (making, unfinished):

@@ -1,4 +1,4 @@
-"""Find a forgotten row in a plain SQLite file, and erase it from a copy or from indexes that no trigger maintains."""
+"""Find a forgotten row in a SQLite file, and erase it from a copy or from indexes that no trigger maintains."""
 
 import sqlite3
 from collections.abc import Collection, Iterator, Mapping
@@ -8,10 +8,11 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from meshnode.app_files.sqlite import app_file, index_documents, remnants
+from meshnode.home import encrypted_sqlite3, file_keys
 from meshnode.mesh.retention.forgotten_row import ForgottenRow
+from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables.definition import quote
-from meshnode.util import own_connections
 from meshnode.util.sqlite_uri import sqlite_uri
 
 
@@ -23,7 +24,8 @@ class CopyResult(NamedTuple):
 def has_key(path: Path, tables: Collection[str], row: ForgottenRow) -> bool:
     """Return whether a file has a row with the key. Raises StoreError if it cannot be searched."""
     uri = sqlite_uri(path, "ro", immutable=True)  # or SQLite might discard the WAL of a damaged copy
-    with app_file.store_errors(path), closing(own_connections.connect(uri, sqlite3, uri=True)) as db:
+    key = file_keys.of_file(path)
+    with app_file.store_errors(path), closing(connect(encrypted_sqlite3, uri, key, uri=True)) as db:
         tx = Tx(db, no_fault)
         return any(_select(tx, table, row.key) for table in _tables_with_key(tx, tables, row))
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from meshnode.api.views.history import RevertReport
+from meshnode.home.encrypted_sqlite3 import with_key
 from meshnode.node.callbacks import ErrorCallback, Subscription, subscribe_on_loop
 from meshnode.node.database import editing, undo
 from meshnode.node.database.connection import Connection
@@ -30,7 +31,7 @@ class Database:
         self._services = node._services
         self._file = file
         node._queried_paths.add(file.path)
-        self._connection_class = type("Connection", (Connection,), {"file": file})
+        self._connection_class = type("Connection", (with_key(Connection, file.key),), {"file": file})
         self._connect_class = type("Connection", (self._connection_class,), {"manages_foreign_keys": True})
 
     @property
