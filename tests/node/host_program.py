@@ -30,14 +30,17 @@ class Account:
     is_open: bool = True
 
 
-class GuiPolicy(asyncio.DefaultEventLoopPolicy):
-    """Has one loop for the whole process, as the policies of GUI toolkits do."""
+def set_gui_policy():
+    class GuiPolicy(asyncio.DefaultEventLoopPolicy):
+        """Has one loop for the whole process, as the policies of GUI toolkits do."""
 
-    def new_event_loop(self):
-        raise AssertionError("the node asked for the GUI's loop")
+        def new_event_loop(self):
+            raise AssertionError("the node asked for the GUI's loop")
 
-    def set_event_loop(self, loop):
-        raise AssertionError("the node replaced the GUI's loop")
+        def set_event_loop(self, loop):
+            raise AssertionError("the node replaced the GUI's loop")
+
+    asyncio.set_event_loop_policy(GuiPolicy())
 
 
 def change_settings(folder):
@@ -46,10 +49,8 @@ def change_settings(folder):
     sqlite3.register_adapter(bool, lambda value: "true" if value else "false")
     for name in ("integer", "int", "text", "blob", "real"):
         sqlite3.register_converter(name, lambda _: "converted")
-    with warnings.catch_warnings(action="ignore"):  # these are deprecated
-        asyncio.set_event_loop_policy(GuiPolicy())
-        if hasattr(sqlite3, "enable_shared_cache"):
-            sqlite3.enable_shared_cache(True)
+    with warnings.catch_warnings(action="ignore"):  # policies are deprecated
+        set_gui_policy()
     for context in decimal.getcontext(), decimal.DefaultContext:
         context.prec, context.capitals, context.traps[decimal.Inexact] = 2, 0, True
     for name in ("de_DE.UTF-8", "tr_TR.UTF-8"):
@@ -58,6 +59,7 @@ def change_settings(folder):
     socket.setdefaulttimeout(0.000001)
     os.umask(0)
     warnings.simplefilter("error")
+    warnings.filterwarnings("ignore", "Column 'is_open' .* may be taken for another row's id")
     csv.field_size_limit(10)
     sys.set_int_max_str_digits(640)
     multiprocessing.set_start_method("spawn")

@@ -88,12 +88,17 @@ def kind_of(task):
     return (task.get_name(), calls[1]) if calls[:1] == ["Supervisor._supervise"] and calls[1:] else tuple(calls[:1])
 
 
+def callbacks_of(future):
+    """Leave out the callback with which `gather` maintains asyncio's call graph."""
+    return [each for each, _ in future._callbacks or () if "_discard_awaited_by" not in repr(each)]
+
+
 def idle_waiters(kind):
     """Return what the tasks of a kind wait for, if that is a timer or a notification, and no work in progress."""
     found = []
     for task in asyncio.all_tasks():
         waiter = task._fut_waiter
-        is_plain = waiter is not None and not isinstance(waiter, asyncio.Task) and len(waiter._callbacks or ()) == 1
+        is_plain = waiter is not None and not isinstance(waiter, asyncio.Task) and len(callbacks_of(waiter)) == 1
         if is_plain and kind_of(task) == kind and not calls_of(task)[-1].startswith("Storage."):
             found.append(waiter)
     return found
