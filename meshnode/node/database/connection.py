@@ -46,8 +46,8 @@ class Connection(sqlite3.Connection):
     manages_foreign_keys: ClassVar[bool] = False  # if so, they are on except in a migration block
 
     def __init__(self, *args: Any, **options: Any) -> None:
-        super().__init__(*args, **options)
         self._lock = threading.RLock()  # keeps other threads' statements out of the steps that are added here
+        super().__init__(*args, **options)
         self._reading: WeakSet[_Cursor] = WeakSet()
         self._running_writes = 0  # more than one if a function has started another
         self._is_in_own_transaction = False
@@ -82,13 +82,21 @@ class Connection(sqlite3.Connection):
         if self._statements.authorizer is keep_file_shared:  # `setup` has not set one of its own
             self.set_authorizer(None)
 
+    # SQLite answers these two only after the running statement, and sqlite3 asks while holding the GIL. Without the
+    # lock, a thread that reads them would deadlock with a statement that calls Python.
+
+    @property
+    def in_transaction(self) -> bool:
+        with self._lock:
+            return super().in_transaction
+
     @property
     def total_changes(self) -> int:
-        if not self._changes.is_watched:
-            with self._lock:
+        with self._lock:
+            if not self._changes.is_watched:
                 self._changes.is_watched = True
                 self._changes.settle(self)
-        return self._changes.total(self)
+            return self._changes.total(self)
 
     def set_authorizer(self, authorizer_callback: Authorizer | None) -> None:
         with self._lock:
