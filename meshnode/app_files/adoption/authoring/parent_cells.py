@@ -136,14 +136,14 @@ def _parent_cells(
     """
     base = change.base
     cells: Values = {}
-    # A checkout has redirected the foreign key: to null, or from a hidden duplicate to the row shown instead.
+    # A checkout has redirected the foreign key: to null, to a parked id, or from a duplicate to its survivor.
     if not base.mapped.keys().isdisjoint(reference.columns):
-        is_nulled = None in reference.parent_values(base.file_row)
+        is_cut_off = any(each is None or references.is_parked(each) for each in reference.parent_values(base.file_row))
         # It may instead have followed its own parent, whose key is different in the file and in the mesh.
         in_mesh = change.workspace.translate(reference, parent)
         follows_own_parent = bool(in_mesh) and not differing(in_mesh, row, in_mesh)
         has_substitute = parent is not None and not follows_own_parent
-        if is_nulled or has_substitute:  # not the application's choice, so the original parent stays
+        if is_cut_off or has_substitute:  # not the application's choice, so the original parent stays
             must_repeat = known is None and reference.cell in base.values
             return {reference.cell: base.values[reference.cell]} if must_repeat else {}
         # If the substitute is gone, sign the dangling value that the file has.

@@ -28,7 +28,7 @@ from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden, Role, V
 from meshnode.app_files.adoption.state.shown_parents import referable
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.tables import Reference, differing
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_states, token_keys
 from meshnode.store.tables.pending_rows import RowId, by_table
 from meshnode.store.tables.queries import key_of
 
@@ -145,7 +145,7 @@ class _Region:
         """Return the input of `visibility.decide` for these rows, whose parents must have been loaded."""
         tables = {table.app.name: table for table in self._workspace.tables.values()}
         settled = {row: base for row, base in self._parents.items() if row not in self.rows and row not in rows}
-        return World(tables, self._group, rows, settled, set(self._never_had_parents(rows)))
+        return World(tables, self._group, rows, settled, set(self._never_had_parents(rows)), set(self._leftovers(rows)))
 
     def _add(self, rows: list[RowId]) -> None:
         """Add rows to the region, with their former rivals and those parents whose verdict may change too."""
@@ -253,6 +253,19 @@ class _Region:
                 if is_undeclared and references.decode(reference, base.mesh_row) is None:  # its author left no mark
                     key = parent_key(workspace, reference, base.mesh_row)
                     if key is None or row_states.get(self._tx, workspace.parent_table(reference).no, key) is None:
+                        yield row, reference.cell
+
+    def _leftovers(self, rows: Mapping[RowId, BaseRow]) -> Iterator[tuple[RowId, str]]:
+        """Yield the row and cell of each dangling reference to an id that several rows have had, and that one has now.
+
+        A device that inserts a row under such an id gives it the children in its own file, so these were unseen there.
+        """
+        for row, base in rows.items():
+            for reference in self._workspace.tables[row.table_no].app.references:
+                parents = self._workspace.parent_table(reference)
+                if parents.is_numbered and (row_id := references.dangling_id(reference, base.mesh_row)):
+                    holders = token_keys.rows_with_id(self._tx, parents.no, parents.key_names[0], row_id)
+                    if len(holders) > 1 and any(state.exists for _, state in holders):
                         yield row, reference.cell
 
     def _outside(self, rows: Iterable[RowId]) -> list[RowId]:

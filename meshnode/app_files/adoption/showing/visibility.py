@@ -38,7 +38,7 @@ from meshnode.app_files.sqlite.tables import Reference, Unique, Values, differin
 from meshnode.model.profiles import OnClash
 from meshnode.store.tables.pending_rows import RowId
 
-RULES: Final = 2
+RULES: Final = 3
 """Raise this when the same rows get other verdicts, or a base row stores more about them."""
 
 
@@ -56,6 +56,7 @@ class World(NamedTuple):
     rows: Mapping[RowId, BaseRow]  # an unfit or unsigned one stays as it is
     settled: Mapping[RowId, BaseRow]  # the other rows that they refer to, and the survivors of those
     optional: Collection[tuple[RowId, str]] = ()  # the references, by their cells, that need no parent
+    leftovers: Collection[tuple[RowId, str]] = ()  # the dangling ones whose id has passed to another row
 
 
 def decide(world: World) -> dict[RowId, Verdict]:
@@ -122,6 +123,7 @@ class _Link(NamedTuple):
     claim: _Claim
     named: list[_Row]  # several rows may have the value
     is_optional: bool  # the row is shown even without this parent
+    is_leftover: bool
 
 
 class _Row:
@@ -219,7 +221,8 @@ def _link(world: World, row: _Row, reference: Reference, by_claim: Mapping[_Clai
     if token is not None and table.token is not None and reference.target.is_key:
         parents = [each for each in parents if each.mesh_row[table.token] == token]
     is_optional = is_dangling or (row.id, reference.cell) in world.optional
-    row.links.append(_Link(reference, (table.no, claim), parents, is_optional))
+    is_leftover = (row.id, reference.cell) in world.leftovers
+    row.links.append(_Link(reference, (table.no, claim), parents, is_optional, is_leftover))
     for parent in parents:
         parent.children.append(row)
 
@@ -261,6 +264,7 @@ def _follow(row: _Row) -> _Followed:
     """Lead each reference to its parent, else to its survivor, else to null. Otherwise the row is an orphan.
 
     A link is optional if the application itself left it dangling, or if it is undeclared and its parent never existed.
+    A leftover is parked, so that it does not join the row that another device has inserted under its id.
     """
     mapped: Values = {}
     parent_claims = dict[Reference, bytes | None]()
@@ -274,6 +278,8 @@ def _follow(row: _Row) -> _Followed:
             values = [parent.file_row.get(name) for name in reference.parent_columns]
             mapped.update(zip(reference.columns, values, strict=True))
             parent_claims[reference] = reference.target.claim(values)
+        elif link.is_leftover:
+            mapped[reference.columns[0]] = references.parked(row.mesh_row[reference.columns[0]])
         elif not link.is_optional:
             unmet.append(reference)
             if reference.on_delete == "SET NULL" and all(name in row.table.app.columns for name in reference.columns):

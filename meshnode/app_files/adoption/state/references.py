@@ -19,11 +19,12 @@ from meshnode.errors import CodecError
 
 DANGLING: Final = "dangling"
 
+_NULL: Final = cbor.encode(None)
 _PARKED: Final = -(2**30)  # far from placeholders such as -1, and with room for small ids within 32 bits
 
 
 def parked(row_id: int) -> int:
-    """Return the value that a dangling reference takes at pairing, which SQLite never gives to a row."""
+    """Return the value for a dangling reference whose id may be another row's. SQLite never gives it to a row."""
     return max(_PARKED - row_id, -LAST_ID)
 
 
@@ -53,3 +54,12 @@ def decode(reference: Reference, row: Mapping[str, Any]) -> int | str | None:
                     return DANGLING
                 return token if type(token) is int else None
     return None
+
+
+def dangling_id(reference: Reference, row: Mapping[str, Any]) -> int | None:
+    """Return the positive id in a reference to a key, if the application has left it dangling."""
+    cell = row.get(reference.cell)
+    if type(cell) is not bytes or not cell.endswith(_NULL) or not reference.target.is_key:  # quicker than decoding
+        return None
+    row_id = row.get(reference.columns[0])
+    return row_id if type(row_id) is int and row_id > 0 and decode(reference, row) == DANGLING else None

@@ -1,0 +1,37 @@
+"""Histories of an application that does not enforce foreign keys, and so leaves children without their parents."""
+
+import pytest
+
+from sim.identity import actions
+from sim.identity.histories import apart
+from sim.identity.run import play
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_leftover_does_not_join_the_row_that_another_device_gave_its_id():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO lists (id, tag) VALUES (1, 101)")
+        await mesh.execute(a, "INSERT INTO items (id, tag, list) VALUES (1, 201, 1)", "DELETE FROM lists")
+        await mesh.execute(b, "DELETE FROM lists", "INSERT INTO lists (id, tag) VALUES (1, 102)")
+        await actions.sync(mesh, a)
+        assert mesh.rows(b)["items"][0]["list"] == -1073741825
+        await mesh.execute(b, "UPDATE items SET title = 'Milk'")
+        await mesh.execute(a, "UPDATE items SET list = 1")
+        await actions.sync(mesh, a)
+        assert [(row["title"], row["list"]) for row in mesh.rows(b)["items"]] == [("Milk", 1)]
+
+    assert play(history, "dangling").findings == []
+
+
+def test_a_leftover_joins_the_row_that_a_device_which_shows_it_inserts():
+    async def history(mesh):
+        rows = "INSERT INTO lists (id, tag) VALUES (1, 101)", "INSERT INTO items (id, tag, list) VALUES (1, 201, 1)"
+        a, b = await apart(mesh, *rows)
+        await mesh.execute(a, "DELETE FROM lists")
+        await actions.sync(mesh, a)
+        await mesh.execute(b, "INSERT INTO lists (id, tag) VALUES (1, 102)")
+        await actions.sync(mesh, a)
+        assert mesh.rows(a)["items"][0]["list"] == 1
+
+    assert play(history, "dangling").findings == []
