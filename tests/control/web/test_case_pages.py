@@ -94,7 +94,7 @@ def test_doctor_runs_once_for_all_pages_and_shows_progress(browser: Browser) -> 
         expect(page.locator(".check h3").nth(1)).to_have_text("mdns")
         expect(page.get_by_role("link", name="Open Overview")).to_be_visible()
         node.told["mdns"] = ("pass", "heard")
-        again = page.get_by_role("button", name="Run the check mdns again")
+        again = page.get_by_role("button", name="Run again: mdns")
         again.press("Enter")
         expect(page.locator(".summary")).to_have_text(f"{len(NAMES)} checks: 1 fail, 0 warn, {len(NAMES) - 1} pass.")
         expect(again).to_be_focused()

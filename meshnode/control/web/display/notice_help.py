@@ -139,6 +139,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "taken-back": NoticeHelp("Revoked writes were reverted", _NO_ACTION),
     "retired": NoticeHelp("A retired device was refused", "It can rejoin only as a new device.", _DEVICES),
     "not-a-member": NoticeHelp("An unknown device was refused", "If it should be in the mesh, invite it.", _DEVICES),
+    "other-app": NoticeHelp("A device of another application was refused", "Pair from the same application."),
     "not-authenticated": NoticeHelp("A device failed to authenticate", _UPDATE),
     "protocol-error": NoticeHelp("A device violated the protocol", _UPDATE),
     "version": NoticeHelp("A device uses a different protocol version", "Install the same version on both."),
