@@ -168,16 +168,15 @@ async def same_conflicts(state: State) -> Findings:
             # A `value` depends on what one file held earlier, which no event records.
             if each.kind == "value" or each.id in known:
                 continue
-            if not (other.is_reader and await _has_withheld_side(one, each)):
+            if not (other.is_reader and await _has_withheld_history(one, each)):
                 yield Finding(f"{other.name} does not list {one.name}'s {describe(each)}")
 
 
-async def _has_withheld_side(device: Device, conflict: ConflictView) -> bool:
-    """Return whether a delete from before the reader's admission outranks one of a conflict's writes."""
+async def _has_withheld_history(device: Device, conflict: ConflictView) -> bool:
+    """Return whether a conflict's row was deleted before the reader's admission, so that it lacks earlier writes."""
     admitted_ms = device.node.storage.engine.context.membership.last_reader_admission().physical
-    earlier_ms, _ = min(conflict.ours.hlc, conflict.theirs.hlc)
     history = await device.node.history(conflict.table, conflict.key, limit=1000)
-    return any(each.action == "delete" and earlier_ms <= each.time_ms <= admitted_ms for each in history.entries)
+    return any(each.action == "delete" and each.time_ms <= admitted_ms for each in history.entries)
 
 
 async def converted_once(state: State) -> Findings:
