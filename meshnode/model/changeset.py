@@ -53,6 +53,12 @@ def mark_of_rank(rank: Rank) -> Mark | None:
     return mark_of(site, Hlc(physical, logical))
 
 
+def start_of(rank: Rank) -> Hlc:
+    """Return a clock that is not above any event which this one's changeset has in the same millisecond."""
+    physical, logical, _ = split_clock(rank)
+    return Hlc(physical, logical >> _TAG_SHIFT << _TAG_SHIFT if mark_of_rank(rank) else logical)
+
+
 def state_mark(sender: bytes) -> Mark:
     """Return the mark for all current rows in a peer's catch-up, so that files show them together (protocol §25)."""
     return Mark(sender + _STATE, 0, last=False)

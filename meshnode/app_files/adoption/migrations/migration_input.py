@@ -12,9 +12,10 @@ from meshnode.app_files.adoption.state import base_rows, file_conflicts, store_r
 from meshnode.app_files.adoption.state.bindings import BoundTable, Scan
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.engine.apply.local_writes import is_writer
+from meshnode.model import changeset
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.event import Event
-from meshnode.model.hlc import CLOCK_BYTES, U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
+from meshnode.model.hlc import CLOCK_BYTES, U64_MAX, ZERO, Hlc, Rank
 from meshnode.model.schema_records import MAX_INPUTS
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.log import event_log, watermarks
@@ -39,7 +40,8 @@ def find(workspace: Workspace, state: FileState) -> tuple[tuple[bytes, Hlc], ...
         clocks[site] = min(clocks[site], group.applied)
     for rank in _unshown_writes(workspace, state):
         site = rank[SITE_OF_RANK]
-        clocks[site] = min(clocks.get(site, ZERO), _just_before(hlc_of_rank(rank)))
+        # The file lacked the rest of that transaction too, even in rows that have been deleted since.
+        clocks[site] = min(clocks.get(site, ZERO), _just_before(changeset.start_of(rank)))
     own = context.site, clocks.pop(context.site)
     return (own, *sorted(clocks.items()))[:MAX_INPUTS]
 
