@@ -272,7 +272,7 @@ class Answers:
         self.key: SiteKey | None = None
 
     async def __call__(
-        self, invite: Invite, key: SiteKey, _config: Config, name: str, *_: object
+        self, invite: Invite, key: SiteKey, _config: Config, name: str, *_: object, app: str
     ) -> tuple[Joined, tuple[str, ...]]:
         device, told = self._device, proof(invite, key)
         answer = device.run(
