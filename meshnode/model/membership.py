@@ -66,6 +66,11 @@ class Member(msgspec.Struct, frozen=True):
     def role(self) -> str:
         return self.roles[-1] if self.roles else MEMBER
 
+    @property
+    def is_invited_reader(self) -> bool:
+        """Whether it joined as a reader and still is one. A demoted member has had every event already."""
+        return self.initial_role == self.role == READER
+
     def spans(self) -> list[Span]:
         """Return the disjoint, ascending spans in which this site's events are accepted.
 
@@ -217,11 +222,11 @@ class Membership(msgspec.Struct, frozen=True):
         return max((each.admitted_at for each in self.by_site.values() if each.cutoff is None), default=ZERO)
 
     def last_reader_admission(self) -> Hlc:
-        """Return the latest admission of a site that is or was a reader, or ZERO.
+        """Return the latest admission of a site that joined as a reader, or ZERO.
 
         Values that were deleted by then may be missing on any device (protocol §8.14).
         """
-        return max((each.admitted_at for each in self.by_site.values() if READER in each.roles), default=ZERO)
+        return max((each.admitted_at for each in self.by_site.values() if each.initial_role == READER), default=ZERO)
 
 
 class _VouchEntry(NamedTuple):

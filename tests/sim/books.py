@@ -8,7 +8,6 @@ from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.model.record import READER
 from meshnode.store.log import event_log
 from meshnode.store.tables.affinity import acceptance
 from sim.tables import SHAPES
@@ -114,16 +113,7 @@ class Books:
         """Return whether the node's scope, tables or membership excuse it from holding the event."""
         if not node.scope.contains(event.schema, event.table) or (event.table in SHAPES and not names_a_row(event)):
             return True
-        return self.may_not_have(node, event) or self.is_withheld(node, event)
-
-    def is_withheld(self, node: Node, event: Event) -> bool:
-        """Return whether the node is or was a reader, and was admitted after a delete of the event's values."""
-        member = node.running.context.membership.by_site.get(node.site)
-        if member is None or READER not in member.roles or not event.columns:
-            return False
-        deletes = (each for each in self.events.values() if each.columns is None and each.hlc <= member.admitted_at)
-        row = (event.table, event.key_bytes)
-        return any((each.table, each.key_bytes) == row and each.rank > event.rank for each in deletes)
+        return self.may_not_have(node, event)
 
     def may_not_have(self, node: Node, event: Event) -> bool:
         """Return whether the node's membership requires it to drop the event."""

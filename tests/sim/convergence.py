@@ -18,7 +18,6 @@ class Convergence(Checker):
     """All live nodes end with the same events and records, and with the rows that protocol §5 derives from them.
 
     Only the redundant events of a table may be missing, if it was compacted, or was excluded and later requested.
-    A reader also lacks the values that were deleted before its admission.
     """
 
     def open_ends(self) -> list[str]:
@@ -45,8 +44,7 @@ class Convergence(Checker):
         expected = {event.data for event in counting if event.table not in thinned or event.data in needed}
         found = []
         for node in nodes:
-            absent = expected - books.held[node.number].events.keys()
-            missing = [data for data in absent if not books.is_withheld(node, books.events[data])]
+            missing = expected - books.held[node.number].events.keys()
             if missing:
                 first = min(map(books.events.__getitem__, missing), key=lambda event: event.rank)
                 found.append(f"node {node.number} lacks {len(missing)} events, first {name_of(first)}")

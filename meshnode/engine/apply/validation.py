@@ -17,7 +17,6 @@ from meshnode.model.event import Event, KeyValue
 from meshnode.model.hlc import ZERO, beyond_skew
 from meshnode.model.origin_keys import ORIGIN, may_sign, without_origin
 from meshnode.model.policy import NEVER
-from meshnode.model.record import READER
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import ValidationResult, Verdict
 from meshnode.store.log import event_log, held, watermarks
@@ -53,7 +52,7 @@ class EventValidator:
         self._local = local  # the policy limits replication, not local writes
         self._membership = context.membership
         own = context.membership.by_site.get(context.site)
-        self._reader_admitted_at = own.admitted_at if own is not None and own.role == READER else ZERO
+        self._reader_admitted_at = own.admitted_at if own is not None and own.is_invited_reader else ZERO
         self._earlier_deletes = EarlierDeletes(tx, self._reader_admitted_at)
         self._signers: dict[bytes, Signer] = {}
         self._targets: dict[tuple[str, str], Target] = {}

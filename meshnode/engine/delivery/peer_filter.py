@@ -10,7 +10,6 @@ from meshnode.engine.members.membership import stored_membership
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Member, Membership
 from meshnode.model.policy import DAY_MS, NEVER, Policy, TableClass
-from meshnode.model.record import READER
 from meshnode.model.scope import Scope
 from meshnode.store.blobs import references
 from meshnode.store.delivery import peers, policies
@@ -111,7 +110,7 @@ class TableFilter:
 
     @cached_property
     def _reader_admitted_at(self) -> Hlc:
-        return max((each.admitted_at for each in self._recipients if each.role == READER), default=ZERO)
+        return max((each.admitted_at for each in self._recipients if each.is_invited_reader), default=ZERO)
 
     def __call__(self, table_no: int, physical: int | bytes) -> bool:
         """Return whether scope and policy allow an event, given its table and its physical time as stored in SQLite.

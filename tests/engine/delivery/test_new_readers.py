@@ -8,7 +8,9 @@ from support.table_mesh import devices
 from support.whole_files import execute, query
 
 from meshnode.engine.apply import validation
+from meshnode.model.hlc import ZERO
 from meshnode.runtime.storage import wall_ms
+from meshnode.store.tables.earlier_deletes import EarlierDeletes
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +27,7 @@ async def mesh(tmp_path):
 @pytest.fixture
 def careless_reader(monkeypatch):
     """Let a reader keep all that it is sent, so that only the sender can protect the values."""
-    monkeypatch.setattr(validation, "READER", "no role")
+    monkeypatch.setattr(validation, "EarlierDeletes", lambda tx, _admitted_at: EarlierDeletes(tx, ZERO))
 
 
 async def write_rows(node):

@@ -8,7 +8,6 @@ from meshnode.mesh.progress import report_jobs
 from meshnode.mesh.progress.holdings import read_holdings
 from meshnode.mesh.progress.report_lag import ReportReader
 from meshnode.mesh.replication.peer_status import MeshSnapshot, peer_views
-from meshnode.model.record import READER
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of, names_a_row
 from sim.plan import HOSTILE
@@ -53,8 +52,7 @@ class ReportsTrue(Checker):
         books, mesh = self.world.watch.books, mesh_of(node)
         if outcome.signed:
             self._held_at_signing[outcome.reports[node.site].data] = set(books.held[node.number].events)
-        is_thinned = read_holdings(node).thinned or any(each.content.thinned for each in outcome.reports.values())
-        if is_thinned or any(READER in each.roles for each in mesh.membership.members()):
+        if read_holdings(node).thinned or any(each.content.thinned for each in outcome.reports.values()):
             return  # watermarks decide then, and `WatermarksTrue` checks those
         for site, report in outcome.reports.items():
             stored, held = mesh.report_of(site), self._held_at_signing.get(report.data)
