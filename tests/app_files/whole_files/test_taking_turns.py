@@ -177,7 +177,8 @@ async def test_old_versions_are_freed_everywhere_and_late_devices_catch_up(mesh,
     assert 3 <= len(await a.versions()) <= 6
 
     async def has_freed(device):
-        return 0 < (await device.node.status()).blobs.stored <= 6 and await device.versions() == await a.versions()
+        expected = (await a.versions())[: 1 if device is late else None]  # a new device gets no older version
+        return 0 < (await device.node.status()).blobs.stored <= 6 and await device.versions() == expected
 
     await mesh.heal()
     late = WholeFile(await mesh.add("late"), tmp_path / "late" / "app.db")

@@ -114,14 +114,14 @@ def test_a_connection_prepares_a_new_table_by_itself(mesh, tmp_path):
     assert undo_all(db) == ["a", ""]
 
 
-def test_a_rebuild_under_another_name_deletes_the_rows_that_it_leaves_out(desk, db):
+def test_a_rebuild_under_another_name_is_a_drop_and_an_add(desk, db):
     sql(db, insert("a"), *(insert(f"Invoice number {n}") for n in range(7)))
     desk.wait_synced()
     with held_back(desk, db):
         copy = "INSERT INTO memos SELECT * FROM entries WHERE memo <> 'a'"
         sql(db, ENTRIES.replace("entries", "memos"), copy, "DROP TABLE entries")
     desk.wait_synced()
-    assert [(each.table, each.rows) for each in desk.tables()] == [("entries", 7)]
+    assert [(each.table, each.rows) for each in desk.tables()] == [("entries", 8), ("memos", 7)]
 
 
 @pytest.mark.parametrize("mode", MODES, ids=str)
