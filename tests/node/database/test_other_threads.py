@@ -14,7 +14,7 @@ def pause():
     time.sleep(0.2)  # lets the other thread take the GIL
 
 with BlockingNode.open(sys.argv[1] + "/home", listen="127.0.0.1", mdns_enabled=False) as node:
-    connection = node.database(sys.argv[1] + "/a.db").connect(check_same_thread=False)
+    connection = node.database(sys.argv[1] + "/a.db").connect()
     connection.create_function("pause", 0, pause)
     for name in ("in_transaction", "total_changes", "total_changes"):  # the first read starts the counting
         is_running = threading.Event()
