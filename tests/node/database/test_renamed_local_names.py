@@ -79,6 +79,23 @@ def test_a_migration_while_the_node_is_stopped_shares_nothing(mesh, desk, second
     assert_only_the_name_arrives(mesh, here, start(mesh.add("lap"), *FIRST, *second, local=LOCAL))
 
 
+@pytest.mark.parametrize(
+    ("copy", "drop"),
+    [
+        ("SELECT * FROM settings", "DROP TABLE settings"),
+        ("SELECT id, token FROM accounts", "ALTER TABLE accounts DROP token"),
+    ],
+)
+def test_a_copy_stays_local_although_other_statements_come_before_the_drop(mesh, desk, copy, drop):
+    sql(start(desk, *FIRST, local=LOCAL), *ROWS)
+    mesh.wait_synced()
+    create = "CREATE TABLE prefs (id INTEGER PRIMARY KEY, value TEXT)"
+    start(desk, create, f"INSERT INTO prefs {copy}", "ALTER TABLE prefs ADD tag", drop, local=LOCAL)
+    mesh.wait_synced()
+    assert warned(desk) == [("renamed-local", "prefs")]
+    assert "SECRET" not in str(desk.events().events)
+
+
 def test_a_profile_that_has_only_the_new_names_shares_nothing_before_the_migration(mesh, desk, tmp_path):
     (old := tmp_path / "old.toml").write_text('tables.settings.local = true\ntables.accounts.local_columns = ["token"]')
     (new := tmp_path / "new.toml").write_text('tables.prefs.local = true\ntables.accounts.local_columns = ["access"]')

@@ -4,14 +4,14 @@ This is the opposite of `renames`, where a rename needs proof. A missed rename w
 each new name that may continue a local one stays local, until the user says otherwise:
 
 - After ALTER TABLE RENAME, that is the one new name.
-- If a local table or column has vanished in any other way, it is every table or column that has appeared meanwhile.
+- If a local table or column has vanished in any other way, it is each new table, and each new column of that table.
 
 The file's layout is compared with the one last seen. A connection of `node.database` adds the layouts in between, so a
 new installation that runs all its migrations at once is covered too.
 """
 
 import sqlite3
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -37,15 +37,29 @@ def note_layout(session: Session, db: sqlite3.Connection) -> None:
         session.layouts.append(layout)
 
 
-def follow(session: Session, db: sqlite3.Connection, between: Iterable[Layout], traces: Traces) -> Layout:
+def follow(session: Session, db: sqlite3.Connection, between: Sequence[Layout], traces: Traces) -> Layout:
     """Return the file's present layout with its origins, or an empty one if nothing is stated to be local."""
     options = session.options
     if not _may_have_local_data(options):
         return {}
-    layout = _restated(options, options.layout or _last_bound(session))
+    first = layout = _restated(options, options.layout or _last_bound(session))
+    present = _read_layout(db)
     for each in between:
         layout = _step(options, layout, each, {})
-    return _restated(options, _step(options, layout, _read_layout(db), traces))
+    layout = _step(options, layout, present, traces)
+    for name, origin in _early_copies(options, first, between, present, traces).items():
+        layout[name] = replace(layout[name], origin=layout[name].origin or origin)
+    return _restated(options, layout)
+
+
+def _early_copies(
+    options: FileOptions, first: Layout, between: Sequence[Layout], present: Layout, traces: Traces
+) -> dict[str, LocalName]:
+    """Return the origins of the new tables that existed beside local data which vanished several statements later."""
+    local = {(name, each) for name, x in first.items() for each in (x.columns if x.origin else x.column_origins)}
+    early = {name for each in between if local <= _names(each) for name in each} & present.keys()
+    followed = _step(options, first, present, traces)
+    return {name: table.origin for name, table in followed.items() if table.origin and name in early - first.keys()}
 
 
 def _may_have_local_data(options: FileOptions) -> bool:
@@ -87,13 +101,16 @@ def _step(options: FileOptions, before: Layout, found: Layout, traces: Traces) -
     new_tables = (table for name, table in present.items() if former_names[name] not in before)
     new_columns = {column for table in new_tables for column in table.columns}
 
+    kept = {name: before[former] for name, former in former_names.items() if former in before}
+    lost = [each for name in kept for each in _lost(kept[name], traces.get(fold_case(name), {}), present[name].columns)]
+
     after = {}
     for name, table in present.items():
-        if former := before.get(former_names[name]):
+        if former := kept.get(name):
             origins = _column_origins(former, table, traces.get(fold_case(name), {}), table.columns)
             table = replace(table, origin=former.origin, column_origins=origins)
         elif not (ledgers.is_tool_table(name, options) or peer_sql.matches(options.profile.create, name)):
-            table = _as_successor(table, gone.values(), new_columns)
+            table = _as_successor(replace(table, origin=next(iter(lost), None)), gone.values(), new_columns)
         after[name] = table if table == before.get(name) else _with_stated(options, name, table)
     # During a rebuild, a table that is gone may yet return under the scratch table's final name.
     return after if len(present) == len(found) else gone | after
@@ -124,7 +141,7 @@ def _column_origins(
 ) -> dict[str, LocalName]:
     """Return the origin of each column that may continue a local one. `remaining` are the names that still exist."""
     renamed = {new: old for new, old in trace.items() if old in former.columns}
-    lost = [origin for name, origin in former.column_origins.items() if name not in (*remaining, *renamed.values())]
+    lost = _lost(former, trace, remaining)
     origins = {}
     for column in table.columns:
         old = renamed.get(column, column)
@@ -133,6 +150,11 @@ def _column_origins(
         elif lost and old not in former.columns:
             origins[column] = lost[0]
     return origins
+
+
+def _lost(former: TableLayout, trace: Mapping[str, str], remaining: Collection[str]) -> list[LocalName]:
+    """Return the origins of a table's local columns that have vanished without a trace of their new names."""
+    return [origin for name, origin in former.column_origins.items() if name not in (*remaining, *trace.values())]
 
 
 def _restated(options: FileOptions, layout: Layout) -> Layout:
