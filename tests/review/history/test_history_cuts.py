@@ -80,6 +80,7 @@ async def test_a_late_joiner_with_the_whole_history_reverts(devices, clock):
 
 async def test_a_revert_is_exact_or_skips_whatever_the_members_dropped(devices, clock):
     writer, relay, reader = nodes = await start(devices, clock, "writer", "relay", "reader")
+    await devices.send(writer, relay)  # a bundle opens only on the devices that its writer knows
     rng, past = random.Random(2), {}
     for step in range(30):
         key = {"id": rng.choice("pqrs")}
