@@ -17,11 +17,8 @@ async def test_a_relays_watermark_applies_after_its_preceding_frames(tmp_path: P
             link.say({"t": "watermarks", "after": {"epoch": relay.epoch, "no": sent.no}, "entries": [mark]})
             await link.acked(sent)
             await link.answered(what="table", schema="none", table="none")
-            await link.wire.ping()
-            while link.wire.received.get(0):
-                await link.control("watermarks")
-            told = [mark for frame in link.log if frame["t"] == "watermarks" for mark in frame["entries"]]
-            assert mark in told
+            while not any(mark in frame["entries"] for frame in link.log if frame["t"] == "watermarks"):
+                await link.control("watermarks")  # times out unless the node passes the watermark on
 
 
 async def test_revoked_events_are_purged(tmp_path: Path) -> None:
