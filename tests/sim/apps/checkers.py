@@ -168,7 +168,7 @@ async def same_conflicts(state: State) -> Findings:
             # A `value` depends on what one file held earlier, which no event records.
             if each.kind == "value" or each.id in known:
                 continue
-            if not (other.is_reader and await _has_withheld_history(one, each)):
+            if not ((one.is_reader or other.is_reader) and await _has_withheld_history(one, each)):
                 yield Finding(f"{other.name} does not list {one.name}'s {describe(each)}")
 
 
