@@ -138,5 +138,5 @@ def test_a_column_that_could_pause_pairing_is_named_without_any_rows(desk, tmp_p
     profile.write_text('[tables.tasks]\nreferences.project = "projects"\n[tables.projects]\nreferences.owner = ""')
     with pytest.warns(SyncWarning, match="Column 'priority' of table 'tasks' .* pauses the file") as said:
         desk.database(path, profile=profile)
-    assert len(said) == 1
+    assert [each.category for each in said].count(SyncWarning) == 1  # garbage collection may warn too
     assert warned(desk) == []
