@@ -68,3 +68,16 @@ def test_a_write_under_an_old_id_is_listed(features, statement, intent):
         await actions.sync(mesh, mesh.devices[0])
 
     check(history, *features)
+
+
+def test_a_stale_reference_is_not_offered_the_row_that_took_its_parents_new_id():
+    async def history(mesh):
+        await pair_used_files(mesh, [LIST.format(1, 101, "Ada")], [LIST.format(1, 102, "Ben")])
+        a, b = mesh.devices
+        await mesh.execute(b, "DELETE FROM lists WHERE id = 2", LIST.format(2, 103, "Cy"))
+        await actions.sync(mesh, a)
+        await mesh.execute(b, ITEM.format(1, 201, "Piano", 1))
+        await actions.sync(mesh, a)
+        assert [(each.column, each.theirs.value) for each in await b.node.conflicts()] == [(None, None)]
+
+    check(history, "database", "dense_ids")

@@ -75,9 +75,10 @@ class _Write:
     def _examine_references(self, row: RowId, base: BaseRow, written: Sequence[str]) -> None:
         values = base.file_row
         for reference in (each for each in self._table.app.references if each.columns[0] in written):
-            name, parents = reference.columns[0], self._workspace.parent_table(reference)
+            name = reference.columns[0]
             for move in self._former_parents(reference, values, self._shown_token(reference, values)):
-                if name in self._table.app.columns and _shown(self._workspace, parents, (move.new_id,)):
+                is_there = self._shown_token(reference, {name: move.new_id}) == move.token  # its id may be reused
+                if name in self._table.app.columns and is_there:
                     self._list(row, name, values[name], move.new_id)
                 else:
                     self._list(row, None, without_internal(values), None)
