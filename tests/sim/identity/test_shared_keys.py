@@ -234,3 +234,18 @@ def test_devices_that_take_turns_can_give_a_key_to_children_of_several_parents()
             await actions.sync(mesh, device)
 
     assert play(history, "dangling", "turns").findings == []
+
+
+def test_deleting_a_child_that_was_only_listed_leaves_the_other_parents_child():
+    async def history(mesh):
+        a, b = await create_parents(mesh)
+        await add_line(mesh, a, "'Milk', 'oat'")
+        async with b.program.database.connection_class.file.follower.lock:  # so that no checkout comes between
+            await mesh.connect(mesh.devices)
+            await asyncio.sleep(2)
+            await add_line(mesh, b, "'Milk', NULL")
+            await write(mesh, b, "DELETE FROM lines")
+        await actions.sync(mesh, a)
+        assert lines(mesh) == {101: (201, "Milk", "oat")}
+
+    assert play(history, "database", "counted_ids").findings == []

@@ -8,7 +8,7 @@ from meshnode.app_files.adoption.authoring.parent_cells import Parents, in_mesh_
 from meshnode.app_files.adoption.authoring.payloads import changed_cells, inserted_sums, whole_row
 from meshnode.app_files.adoption.row_identity import rival_children
 from meshnode.app_files.adoption.row_identity.starter_lists import listed_keys
-from meshnode.app_files.adoption.state import base_rows, exemptions
+from meshnode.app_files.adoption.state import base_rows, exemptions, file_conflicts
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.file_conflicts import Version
@@ -20,6 +20,7 @@ from meshnode.app_files.sqlite.tables import Values, differing, same_value
 from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange
 from meshnode.engine.apply.local_writes import is_writer
 from meshnode.model.hlc import CLOCK_BYTES
+from meshnode.model.tokens import without_internal
 from meshnode.store.log import held
 from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
@@ -76,7 +77,7 @@ def _delete(change: CapturedChange) -> None:
     if stored is None:  # a join empties the store, but the twins of a starter row must still learn of its delete
         if not (is_writer(workspace.context) and change.row.key in listed_keys(workspace, change.table)):
             return
-    elif not (stored.state.exists and change.comparison.delete_wins()):
+    elif _try_listing_delete(change, stored) or not (stored.state.exists and change.comparison.delete_wins()):
         return
     change.decision.changes.append(change.table.change(change.base.values, None))
     for key, base in _duplicates(change):
@@ -84,6 +85,18 @@ def _delete(change: CapturedChange) -> None:
         row, delete = RowId(change.table.no, key), change.table.change(base.values, None)
         merged = merged_rows.find(workspace, row, base)
         change.decision.changes += merged.delete() if merged else user_views.as_user(workspace, row, [delete])
+
+
+def _try_listing_delete(change: CapturedChange, stored: StoreRow) -> bool:
+    """List the file's delete instead of signing it, if the store has another parent's child under its key."""
+    workspace, table = change.workspace, change.table
+    can_share = stored.whole and rival_children.can_share_keys(table)
+    if not (can_share and rival_children.have_other_parents(workspace, table, change.base.values, stored.values)):
+        return False
+    ours = Version.local(workspace.context.site, change.at_ms, None)
+    theirs = Version(stored.newest(stored.values), without_internal(stored.values))
+    file_conflicts.keep_value(workspace.tx, change.row, None, ours, theirs, workspace.now_ms)
+    return True
 
 
 def _write(change: CapturedChange, unsigned: Unsigned, parents: Parents) -> None:
