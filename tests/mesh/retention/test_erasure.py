@@ -101,6 +101,7 @@ def test_an_interrupted_erasure_finishes_after_restart(bench: Bench, point: str)
 
 
 @pytest.mark.parametrize("point", POINTS)
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # the child waits for no other thread
 def test_erasure_finishes_after_the_process_is_killed(bench: Bench, point: str) -> None:
     def fault(statement: str) -> None:
         if statement == point:

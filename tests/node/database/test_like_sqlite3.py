@@ -161,7 +161,9 @@ def run_on_sqlite3(path, mode, program):
 
 @pytest.mark.parametrize("number", range(PROGRAMS))
 @pytest.mark.parametrize("mode", MODES, ids=str)
-@pytest.mark.parametrize("encrypt", [False, pytest.param(True, marks=pytest.mark.needs("sqlcipher3"))])
+@pytest.mark.parametrize(
+    "encrypt", [False, pytest.param(True, marks=pytest.mark.needs("sqlcipher3"))], ids=["plain", "encrypted"]
+)
 def test_a_random_program(tmp_path, encrypt, mode, number):
     rng = random.Random(f"{SEED} {mode} {number}")
     program = [(rng.randrange(3), random_step(rng)) for _ in range(STEPS)]
