@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import shutil
 import signal
 import sqlite3
 import subprocess
@@ -13,6 +14,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from platformdirs import user_cache_path
 from support.command import ended
 from support.forks import DEVNULL, fork
 from support.ports import free_port
@@ -47,6 +49,8 @@ RELEASE_0_3_0 = FORMATS[14]  # syncs each whole file alone
 RELEASE_0_4_0 = "2ce48808"  # has related files and `db.migration`, but can alter a whole file's header
 RELEASE_0_5_0 = FORMATS[16]
 LAST_RELEASE = next(reversed(RELEASES))  # the only one that the tests run
+LAST_RELEASE_PACKAGES = user_cache_path("meshnode-last-release") / f"{LAST_RELEASE}-{sys.implementation.cache_tag}"
+NEEDS_INSTALL = "needs the last release's aioquic: run `python -m compat.install` in tests"
 WORKING_COPY_FORMAT = 8  # before it, the store was inside the adopted file
 BLOB_FORMAT = 10
 SYNC_FOLDER_FORMAT = 13
@@ -77,6 +81,13 @@ def checkout(commit, folder):
         "the installed package shadows the old one"
     )
     return folder
+
+
+def checkout_last_release(folder):
+    """Extract the last release into `folder` with its own aioquic, whose private names it uses."""
+    assert LAST_RELEASE_PACKAGES.exists(), NEEDS_INSTALL
+    shutil.copytree(LAST_RELEASE_PACKAGES, folder, dirs_exist_ok=True)
+    return checkout(LAST_RELEASE, folder)
 
 
 def python(build, *arguments):

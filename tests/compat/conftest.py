@@ -3,7 +3,7 @@ import tarfile
 
 import pytest
 
-from compat.builds import DATA, LAST_RELEASE, checkout, has_commit
+from compat.builds import DATA, LAST_RELEASE, LAST_RELEASE_PACKAGES, NEEDS_INSTALL, checkout_last_release, has_commit
 
 
 @pytest.fixture
@@ -21,7 +21,9 @@ def unpack(tmp_path):
 
 @pytest.fixture(scope="session")
 def last_release(tmp_path_factory):
-    """Return the build of the last release, or skip the test where the git history is missing."""
+    """Return the build of the last release, or skip the test where the git history or its aioquic is missing."""
     if not has_commit(LAST_RELEASE):
         pytest.skip(f"needs commit {LAST_RELEASE} in the git history")
-    return checkout(LAST_RELEASE, tmp_path_factory.mktemp("build"))
+    if not LAST_RELEASE_PACKAGES.exists():
+        pytest.skip(NEEDS_INSTALL)
+    return checkout_last_release(tmp_path_factory.mktemp("build"))

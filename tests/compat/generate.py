@@ -5,7 +5,7 @@ Joining may use mDNS, so run this in a network namespace:
     cd tests && unshare -n sh -c 'ip link set lo up && python -m compat.generate'
 
 Each archive holds homes, and in `expected.json` what the build that wrote them reported. The keys are test keys.
-To write an archive again with a build before 0.3.0, first install aioquic 1.7, which those builds import.
+To write an archive with an earlier build, first install the aioquic that its pyproject.toml requires.
 """
 
 import json

@@ -93,15 +93,6 @@ class Ended(Exception):
     """The connection closed during a wait."""
 
 
-class _Mutual(QuicConnection):
-    """Asks for the client's certificate, which aioquic has no public way to do."""
-
-    def _initialize(self, peer_cid: bytes) -> None:
-        super()._initialize(peer_cid)
-        if not self.configuration.is_client:
-            self.tls._request_client_certificate = True
-
-
 class Wire:
     """A connection and its stream data. Waits are event-driven and never sleep."""
 
@@ -109,7 +100,7 @@ class Wire:
         self.quic = quic
         self.received: dict[int, bytearray] = {}
         self.fins: set[int] = set()
-        self.ended: quic_events.ConnectionTerminated | None = None
+        self.ended: quic_events.ConnectionClosing | None = None
         self.connected = False
         self.alpn: str | None = None
         self.pongs: set[int] = set()
@@ -130,9 +121,6 @@ class Wire:
         loop = asyncio.get_running_loop()
         while (event := self.quic.next_event()) is not None:
             self._take(event)
-        if self.ended is None and self.quic._close_event is not None:
-            self.ended = self.quic._close_event  # aioquic reports this only after the draining period
-            self._news.set()
         if not self.deaf:
             for data, address in self.quic.datagrams_to_send(now=loop.time()):
                 self._send(data, address)
@@ -153,7 +141,7 @@ class Wire:
                 self.fins.add(event.stream_id)
         elif isinstance(event, quic_events.HandshakeCompleted):
             self.connected, self.alpn = True, event.alpn_protocol
-        elif isinstance(event, quic_events.ConnectionTerminated):
+        elif isinstance(event, quic_events.ConnectionClosing):
             self.ended = event
         elif isinstance(event, quic_events.PingAcknowledged):
             self.pongs.add(event.uid)
@@ -201,9 +189,7 @@ class Wire:
     @property
     def peer_certificate(self) -> x509.Certificate:
         """The peer's certificate, which must have no chain."""
-        assert not self.quic.tls._peer_certificate_chain
-        certificate = self.quic.tls._peer_certificate
-        assert certificate is not None
+        (certificate,) = self.quic.tls.peer_certificates
         return certificate
 
     def frame(self, stream: int) -> bytes | None:
@@ -257,7 +243,7 @@ class _Socket(asyncio.DatagramProtocol):
             if self.server is None:
                 return
             length = data[5]  # destination connection id length in a long header (RFC 9000 §17.2)
-            quic = _Mutual(configuration=self.server, original_destination_connection_id=data[6 : 6 + length])
+            quic = QuicConnection(configuration=self.server, original_destination_connection_id=data[6 : 6 + length])
             wire = self.wires[address[:2]] = Wire(quic, self.transport.sendto)
             assert self.accept is not None
             self.accept(quic, wire)
@@ -268,7 +254,12 @@ def _configuration(
     certificates: Iterable[Certificate], alpn: str, *, is_client: bool, changes: dict[str, Any]
 ) -> QuicConfiguration:
     configuration = QuicConfiguration(
-        is_client=is_client, alpn_protocols=alpn.split(), verify_mode=ssl.CERT_NONE, idle_timeout=60.0, **changes
+        is_client=is_client,
+        alpn_protocols=alpn.split(),
+        verify_mode=ssl.CERT_REQUIRED,
+        certificate_verifier=lambda certificates, server_name: None,  # `bound_site` checks it after the handshake
+        idle_timeout=60.0,
+        **changes,
     )
     shown = list(certificates)
     if shown:
@@ -285,7 +276,7 @@ async def connection(
     loop = asyncio.get_running_loop()
     configuration = _configuration(certificates, alpn, is_client=True, changes=changes)
     transport, socket = await loop.create_datagram_endpoint(lambda: _Socket(None, None), local_addr=("127.0.0.1", 0))
-    quic = _Mutual(configuration=configuration)
+    quic = QuicConnection(configuration=configuration)
     wire = socket.wires["127.0.0.1", port] = Wire(quic, transport.sendto)
     quic.connect(("127.0.0.1", port), now=loop.time())
     wire.pump()

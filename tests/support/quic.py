@@ -284,14 +284,6 @@ async def bare_client(
         transport.close()
 
 
-class _AskingServer(QuicConnection):
-    """A server that asks for a client certificate, made without the code under test."""
-
-    def _initialize(self, peer_cid: bytes) -> None:
-        super()._initialize(peer_cid)
-        self.tls._request_client_certificate = True
-
-
 @asynccontextmanager
 async def bare_server(
     fixture: str, *, alpn: str = ALPN_SYNC, gives_tickets: bool = False
@@ -299,9 +291,11 @@ async def bare_server(
     """Listen on loopback with a fixture's certificate; yields the port and the accepted peers."""
     accepted: list[Bare] = []
     configuration = bare_configuration(fixture, alpn=alpn, is_client=False)
+    if not gives_tickets:  # aioquic gives none if it asks for the client's certificate
+        configuration.verify_mode = ssl.CERT_REQUIRED
+        configuration.certificate_verifier = lambda certificates, server_name: None
 
     def accept(quic: QuicConnection, stream_handler: object = None) -> Bare:
-        quic.__class__ = _AskingServer
         accepted.append(Bare(quic))
         return accepted[-1]
 

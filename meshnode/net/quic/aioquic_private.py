@@ -2,13 +2,11 @@
 
 aioquic has no public API for the following:
 
-- Mutual TLS. A server requests a client certificate only if a flag is set on its TLS context, which is created when the
-  first datagram arrives.
 - Choosing the server's certificate by ALPN.
 - Back-pressure. aioquic grows its flow-control windows as bytes arrive in order, whether or not they are read. Here the
   windows of the connection and of side streams advance as bytes are consumed.
-- The round trip and the bytes in flight, from which the windows of side streams are sized.
-- Prompt close detection. `ConnectionTerminated` is emitted three probe timeouts after the close.
+- The bytes in flight, from which the windows of side streams are sized.
+- Which side closed a connection, and whether its handshake is confirmed and its path validated.
 - An idle timeout that holds when the process wakes from a long sleep.
 - Restarting path MTU discovery after a local network change.
 - Delayed acks and pacing. aioquic sends an ack in its own datagram after 1 ms, even if a reply could soon carry it. Its
@@ -22,12 +20,12 @@ from collections.abc import Iterable
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.congestion.cubic import K_CUBIC_LOSS_REDUCTION_FACTOR, CubicCongestionControl
 from aioquic.quic.connection import Limit, NetworkAddress, QuicConnection, QuicConnectionState
-from aioquic.quic.events import ConnectionTerminated
 from aioquic.quic.packet import QuicFrameType, QuicProtocolVersion
 from aioquic.quic.packet_builder import QuicSentPacket
 from aioquic.quic.recovery import QuicPacketPacer
 from aioquic.quic.stream import QuicStream
 from aioquic.tls import Epoch
+from cryptography import x509
 
 from meshnode.limits import DATAGRAM_BYTES, LARGEST_DATAGRAM_BYTES, PEER_STREAMS, SIDE_STREAM_WINDOW_BYTES
 from meshnode.net.quic.certificates import EndpointIdentity
@@ -49,7 +47,7 @@ def is_side_stream(stream_id: int) -> bool:
 def configuration(
     identity: EndpointIdentity, *, is_client: bool, alpns: list[str], idle_s: float, window: int, probe_mtu: bool
 ) -> QuicConfiguration:
-    """Return a QUIC v1 configuration without CA verification. The transport binding authenticates the peer."""
+    """Return a QUIC v1 configuration with mutual TLS and no CA verification."""
     # aioquic logs every malformed packet, which would let any host flood the log. The endpoint posts notices instead.
     logging.getLogger("quic").setLevel(logging.CRITICAL)
     return QuicConfiguration(
@@ -62,8 +60,13 @@ def configuration(
         certificate=identity.certificate,
         private_key=identity.tls_key,
         supported_versions=[QuicProtocolVersion.VERSION_1],
-        verify_mode=ssl.CERT_NONE,
+        verify_mode=ssl.CERT_OPTIONAL,  # a missing certificate is also refused after the handshake
+        certificate_verifier=_defer_authentication,
     )
+
+
+def _defer_authentication(certificates: list[x509.Certificate], server_name: str | None) -> None:
+    """Let TLS finish. `authenticate_untrusted` runs then, because a TLS alert cannot carry a close code (§7.2)."""
 
 
 class ReceiveWindow(Limit):
@@ -176,12 +179,6 @@ class MutualConnection(QuicConnection):
         self._largest_acked = 0
         self._packets_to_ack = 0  # received packets not yet acknowledged
 
-    def _initialize(self, peer_cid: bytes) -> None:
-        """Make a server ask for the client's certificate, now that its TLS context exists."""
-        super()._initialize(peer_cid)
-        if not self._is_client:
-            self.tls._request_client_certificate = True
-
     def _alpn_handler(self, alpn_protocol: str) -> None:
         """Select the protocol's certificate, which TLS has yet to send."""
         super()._alpn_handler(alpn_protocol)
@@ -199,15 +196,10 @@ class MutualConnection(QuicConnection):
         return self._handshake_confirmed
 
     @property
-    def ending(self) -> ConnectionTerminated | None:
-        """The close event, available as soon as closing starts."""
-        return self._close_event
-
-    @property
     def closing_locally(self) -> bool:
         """Whether this side closed the connection, explicitly or by idle timeout."""
         # aioquic enters DRAINING only when the peer closes.
-        return self._close_event is not None and self._state != QuicConnectionState.DRAINING
+        return self.closing_event is not None and self._state != QuicConnectionState.DRAINING
 
     def has_stream(self, stream_id: int) -> bool:
         return stream_id in self._streams
@@ -235,7 +227,7 @@ class MutualConnection(QuicConnection):
         return min(len(stream.sender._buffer), unsent + self._loss.bytes_in_flight)
 
     def measure_path(self, now: float) -> None:
-        rtt = self._loss._rtt_smoothed or self.configuration.initial_rtt
+        rtt = self.get_statistics().smoothed_rtt or self.configuration.initial_rtt
         self.path_windows.update(now, rtt, self._sent_bytes - self._loss.bytes_in_flight, self.datagram_bytes)
 
     @property

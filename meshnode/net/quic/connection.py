@@ -92,8 +92,9 @@ class Connection:
     def process(self) -> None:
         self.quic.measure_path(self._loop.time())
         self._process_events_untrusted()
-        if self.ending is None and self.quic.ending is not None:
-            self._end_from_event(self.quic.ending)  # without waiting for aioquic's closing period
+        if self.ending is None and self.quic.closing_event is not None:
+            # Not on `ConnectionClosing`, because the data that preceded it must be delivered first.
+            self._end_from_event(self.quic.closing_event)
         if self.ending is None and self._control_backlog and self.quic.has_stream(_CONTROL):
             # The dialer has now opened the control stream, so the bytes that waited for it can go.
             backlog, self._control_backlog = bytes(self._control_backlog), bytearray()
@@ -166,7 +167,7 @@ class Connection:
 
         If the connection is already closing, the first code and reason stand.
         """
-        if self.ending is not None or self._deferred_close is not None or self.quic.ending is not None:
+        if self.ending is not None or self._deferred_close is not None or self.quic.closing_event is not None:
             return
         reason = reason.encode()[:LABEL_BYTES].decode(errors="ignore")
         if self.opened_by_us and not self.quic.confirmed:
@@ -280,7 +281,7 @@ class Connection:
 
     def _write(self, stream_id: int, data: bytes) -> None:
         """Queue bytes on a stream for the next transmission. Does nothing once the connection is closing."""
-        if self.ending is not None or self.quic.ending is not None:
+        if self.ending is not None or self.quic.closing_event is not None:
             return
         try:
             self.quic.send_stream_data(stream_id, data)
@@ -293,12 +294,12 @@ class Connection:
     # --- Shutdown.
 
     def _send_deferred_close(self) -> None:
-        if self._deferred_close is not None and self.quic.ending is None:
+        if self._deferred_close is not None and self.quic.closing_event is None:
             code, reason = self._deferred_close
             self.quic.close(error_code=int(code), reason_phrase=reason)
             self._wake()
 
-    def _end_from_event(self, event: events.ConnectionTerminated) -> None:
+    def _end_from_event(self, event: events.ConnectionClosing | events.ConnectionTerminated) -> None:
         code, reason, local = None, event.reason_phrase, self.quic.closing_locally
         is_quic_error = event.frame_type is not None  # only a transport-level close names a frame type
         if not is_quic_error:

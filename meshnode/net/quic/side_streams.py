@@ -1,7 +1,8 @@
 """Side streams as bidirectional QUIC streams (protocol §7.3).
 
 Each has its own receive window, which advances as it is read. Its bytes return their share of the connection's window
-on arrival, so an unread side stream never blocks the control and event streams.
+on arrival, so an unread side stream never blocks the control and event streams. aioquic discards a closed stream's
+bytes without an event, so they return their share when the peer resets or ends it.
 """
 
 from collections.abc import Callable

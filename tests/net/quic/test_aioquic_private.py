@@ -7,6 +7,7 @@ from pathlib import Path
 import aioquic
 from aioquic import tls
 from aioquic.quic.connection import Limit, QuicConnection, QuicConnectionState
+from aioquic.quic.events import HandshakeCompleted
 from aioquic.quic.recovery import QuicPacketSpace
 from aioquic.quic.stream import QuicStream
 from support.quic import ALICE, bare_configuration, identity
@@ -32,16 +33,16 @@ def connection(*, is_client: bool) -> MutualConnection:
 
 
 def test_the_installed_minor_release_is_the_reviewed_one() -> None:
-    assert aioquic.__version__.split(".")[:2] == ["1", "11"], (
+    assert aioquic.__version__.split(".")[:2] == ["1", "12"], (
         "read quic/connection.py and tls.py again, then change this"
     )
 
 
-def test_a_server_asks_for_a_certificate_and_a_client_does_not() -> None:
-    assert connection(is_client=False).tls._request_client_certificate is True
-    assert connection(is_client=True).tls._request_client_certificate is False
-    assert "_request_client_certificate" in inspect.getsource(tls.Context._server_handle_hello)
-    assert connection(is_client=True).tls._verify_mode == 0
+def test_each_side_receives_the_certificate_of_the_other() -> None:
+    wire = Wire()
+    for side, other in ((wire.client, wire.server), (wire.server, wire.client)):
+        (completed,) = (event for event in side.events if isinstance(event, HandshakeCompleted))
+        assert completed.peer_certificates == [other.quic.configuration.certificate]
 
 
 def test_the_key_exchange_is_post_quantum(monkeypatch) -> None:
@@ -59,20 +60,19 @@ def test_the_key_exchange_is_post_quantum(monkeypatch) -> None:
 
 def test_the_private_attributes_exist() -> None:
     made = connection(is_client=False)
-    for name in ("_state", "_handshake_confirmed", "_close_event", "_spaces", "_streams", "_is_client"):
+    for name in ("_state", "_handshake_confirmed", "_spaces", "_streams"):
         assert hasattr(made, name), name
     for name in ("_network_paths", "_streams_queue", "_queue_stream", "_promote_network_path", "_max_datagram_size"):
         assert hasattr(made, name), name
     assert made._close_at is None
     assert hasattr(QuicStream().sender, "_buffer")
     assert hasattr(QuicStream().sender, "_buffer_stop")
-    assert made._loss._rtt_smoothed == 0
     assert "self._cc.on_packet_acked" in inspect.getsource(type(made._loss))
     assert hasattr(QuicPacketSpace(), "ack_eliciting_in_flight")
     assert {"FIRSTFLIGHT", "DRAINING"} <= set(QuicConnectionState.__members__)
     assert not made.confirmed
     assert not made.decrypted_something
-    assert made.ending is None
+    assert not made.closing_locally
     assert made.unacknowledged(0) == 0
     assert not made.has_stream(0)
 
@@ -93,8 +93,8 @@ def test_ack_timing_is_controlled_by_one_attribute() -> None:
 def test_a_close_is_visible_immediately() -> None:
     made = connection(is_client=False)
     made.close(error_code=2, reason_phrase="no")
-    assert made.ending is not None
-    assert (made.ending.error_code, made.ending.frame_type) == (2, None)
+    assert made.closing_event is not None
+    assert (made.closing_event.error_code, made.closing_event.frame_type) == (2, None)
     assert made.closing_locally
 
 

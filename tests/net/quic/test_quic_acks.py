@@ -120,5 +120,5 @@ def test_an_ack_does_not_revive_a_connection_that_timed_out_during_a_pause(pause
     if pings_first:
         wire.ping(wire.client)
     wire.run(1.0)
-    assert (wire.client.quic.ending is not None) == has_ended
+    assert (wire.client.quic.closing_event is not None) == has_ended
     assert wire.client.quic._loss.get_probe_timeout() < 30

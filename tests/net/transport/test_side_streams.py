@@ -77,6 +77,17 @@ async def test_closing_delivers_written_bytes_and_fails_the_peers_writes(ends):
     assert await ends[0].link.ping(PATIENCE_S)
 
 
+async def test_bytes_that_arrive_after_a_close_do_not_use_up_the_connections_window(ends):
+    for _ in range(60):
+        ours, theirs = await asyncio.wait_for(connected(ends), PATIENCE_S)
+        theirs.close()
+        with pytest.raises(TransportError, match="stopped reading"):
+            await asyncio.wait_for(ours.write(bytes(LARGEST_SIDE_STREAM_WINDOW_BYTES + MIB)), PATIENCE_S)
+        ours.close()
+    ends[0].link.send_events(bytes(3 * MIB))
+    await eventually(lambda: len(ends[1].events) == 3 * MIB)
+
+
 async def test_an_aborted_stream_is_not_mistaken_for_a_complete_one(ends):
     ours, theirs = await connected(ends)
     await ours.write(bytes(100_000))

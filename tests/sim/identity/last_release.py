@@ -59,11 +59,11 @@ async def begin_under_last_release(mesh: Mesh) -> None:
 
 
 def _run_last_release(mesh: Mesh) -> None:
-    from compat.builds import LAST_RELEASE, checkout, python  # the other process lacks these
+    from compat.builds import LAST_RELEASE, checkout_last_release, python  # the other process lacks these
 
     (mesh.folder / "state").write_bytes(pickle.dumps(mesh.plan))
     with tempfile.TemporaryDirectory() as folder:
-        build = checkout(LAST_RELEASE, Path(folder))
+        build = checkout_last_release(Path(folder))
         archive = subprocess.check_output(["git", "archive", LAST_RELEASE, "sim", "support"], cwd=TESTS)
         subprocess.run(["tar", "-x", "-C", build], input=archive, check=True)
         shutil.copytree(TESTS / "sim/identity", build / "sim/identity", dirs_exist_ok=True)

@@ -8,7 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from compat.builds import LAST_RELEASE, has_commit
+from compat.builds import LAST_RELEASE, LAST_RELEASE_PACKAGES, NEEDS_INSTALL, has_commit
 
 from sim.apps.harness import Outcome
 from sim.apps.plan import ACCIDENTS
@@ -49,6 +49,7 @@ def test_a_run_with_accidents_passes():
 
 
 @pytest.mark.skipif(not has_commit(LAST_RELEASE), reason="needs the git history")
+@pytest.mark.skipif(not LAST_RELEASE_PACKAGES.exists(), reason=NEEDS_INSTALL)
 def test_a_run_from_the_homes_of_the_last_release_passes():
     outcome = run(plan_of(5, ("database", "counted_ids", "migrations", "last_release"), range(5)))
     assert_passes(outcome, needless=2)
