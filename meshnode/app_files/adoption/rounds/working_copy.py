@@ -92,6 +92,7 @@ from meshnode.mesh.retention import erasure
 from meshnode.model.collations import define_collations
 from meshnode.model.hlc import Rank
 from meshnode.model.problems import Problem, Remedy, as_problem
+from meshnode.model.profiles import Access
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Existing, FileState, Queue, Wait
 from meshnode.store.tables.pending_rows import RowId
@@ -581,7 +582,8 @@ class WorkingCopy:
                 return signed, plan, {}
             if state.former_mesh and (len(workspace.context.membership.by_site) > 1 or self._must_clear_notes()):
                 state.former_mesh = b""  # the notes no longer cover all that has changed since
-            moved_ids.record(workspace, plan.id_moves, sees_restarts=session.options.own)
+            if session.options.profile.access is not Access.WHEN_CLOSED:  # a closed application holds no ids
+                moved_ids.record(workspace, plan.id_moves, sees_restarts=session.options.own)
             state.planned = session.next_position(workspace, state.position)
             return signed, plan, session.largest_ids(workspace)
 
