@@ -75,7 +75,7 @@ async def test_links_are_reported_after_the_hello_and_on_change(tmp_path: Path) 
         peer, other = await here.member(), await here.member("other")
         async with peer.greeted(here.port, links=False) as link:
             assert (await link.control("links"))["sites"] == []
-            assert [frame["t"] for frame in link.log[:2]] == ["hello", "links"]
+            assert [frame["t"] for frame in link.log if frame["t"] != "progress"][:2] == ["hello", "links"]
             async with other.greeted(here.port):
                 assert (await link.control("links"))["sites"] == [other.site.site]
             assert (await link.control("links"))["sites"] == []
