@@ -8,7 +8,9 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from meshnode.app_files.sqlite import app_file, index_documents, remnants
-from meshnode.home import encrypted_sqlite3, file_keys
+from meshnode.app_files.sqlite.index_documents import IndexedRow, words_in
+from meshnode.home import application_setup, encrypted_sqlite3, file_keys
+from meshnode.home.application_setup import Setup
 from meshnode.mesh.retention.forgotten_row import ForgottenRow
 from meshnode.store.sqlite.connection import connect
 from meshnode.store.sqlite.database import Tx, no_fault
@@ -30,9 +32,14 @@ def has_key(path: Path, tables: Collection[str], row: ForgottenRow) -> bool:
         return any(_select(tx, table, row.key) for table in _tables_with_key(tx, tables, row))
 
 
-def erase_from_copy(path: Path, tables: Collection[str], row: ForgottenRow) -> CopyResult:
-    """Delete a row from a copy, with its words and its free pages. Raises StoreError if the copy cannot be changed."""
+def erase_from_copy(path: Path, tables: Collection[str], row: ForgottenRow, setup: Setup | None) -> CopyResult:
+    """Delete a row from a copy, with its words and its free pages. Raises StoreError if the copy cannot be changed.
+
+    `setup` is that of the original file.
+    """
     with app_file.open_file(path) as db:
+        if setup:
+            application_setup.apply(db, setup)
         tx = Tx(db, no_fault)
         if not (tables := _tables_with_key(tx, tables, row)):
             return CopyResult()
@@ -67,19 +74,33 @@ def remove_from_indexes_in(path: Path, tables: Collection[str], row: ForgottenRo
 
 
 def _remove_documents(tx: Tx, sqlite: ModuleType, table: str, row: ForgottenRow, found: list[dict[str, Any]]) -> None:
-    """Remove the documents that have nothing but the row's values, including a text that no other row has."""
     indexes = remnants.unmaintained_indexes(tx, table)
     if not indexes:
         return
-    versions = [*found, *({**row.key, **each} for each in row.versions)]
-    own_texts = {text for each in versions for text in _texts(each)}
-    for other in _rows(tx, table, {}):
-        if other not in found:
-            own_texts -= _texts(other)
+    indexed = _describe(tx, sqlite, table, row, found)
     for index in indexes:
         # An index that needs the application's tokenizer stays as it is, and `remnants.erase` names it.
         with suppress(sqlite.OperationalError), tx.savepoint():
-            index_documents.remove(tx, index, versions, own_texts)
+            index_documents.remove(tx, index, indexed)
+
+
+def _describe(tx: Tx, sqlite: ModuleType, table: str, row: ForgottenRow, found: list[dict[str, Any]]) -> IndexedRow:
+    """Return what tells the row's documents from those of the table's other rows."""
+    versions = [*found, *({**row.key, **each} for each in row.versions)]
+    own_texts = {text for each in versions for text in _texts(each)}
+    own_words = words_in(text for text in own_texts if isinstance(text, str))
+    for other in _rows(tx, table, {}):
+        if other not in found:
+            own_texts -= _texts(other)
+            own_words -= words_in(text for text in other.values() if isinstance(text, str))
+    ids = set[object]()
+    for key in [{name: each[name] for name in row.key} for each in found] or [row.key]:
+        if len(key) == 1:
+            ids.update(key.values())
+        sql = f"SELECT rowid FROM main.{quote(table)} WHERE {_condition(key)}"  # noqa: S608
+        with suppress(sqlite.OperationalError):  # the table may be WITHOUT ROWID
+            ids.update(rowid for (rowid,) in tx.execute(sql, tuple(key.values())))
+    return IndexedRow(versions, ids, own_texts, own_words)
 
 
 def _find(tx: Tx, table: str, row: ForgottenRow) -> list[dict[str, Any]]:

@@ -35,23 +35,49 @@ class VirtualTable(NamedTuple):
         """Whether it indexes the rows of another table."""
         return self.module != "fts3" and bool(self.options.get("content"))
 
+    @property
+    def is_contentless(self) -> bool:
+        return self.module != "fts3" and self.options.get("content") == ""
+
     def columns(self, tx: Tx) -> list[str]:
         return [name for (name,) in tx.execute("SELECT name FROM pragma_table_info(?, 'main')", (self.name,))]
 
     def insert(self, tx: Tx, rowid: int, values: Sequence[object]) -> None:
-        self._write(tx, {"rowid": rowid}, values)
+        self._write(tx, self.name, {"rowid": rowid}, values)
 
     def delete(self, tx: Tx, rowid: int, values: Sequence[object]) -> None:
-        """Remove a document from an FTS5 index. One that does not store the values has to be given them."""
-        if "content" in self.options and self.options.get("contentless_delete") != "1":
-            self._write(tx, {self.name: "delete", "rowid": rowid}, values)
+        """Remove a document. An index that does not store the values has to be given them."""
+        if not self._needs_values:
+            self._delete_row(tx, rowid)
+        elif self.module == "fts5":
+            self._write(tx, self.name, {self.name: "delete", "rowid": rowid}, values)
         else:
-            tx.execute(f"DELETE FROM main.{quote(self.name)} WHERE rowid = ?", (rowid,))  # noqa: S608
+            # FTS4 has no such command. It reads the values from the table that `content` names, even if that is "".
+            tx.execute(f'CREATE TABLE main."" ({", ".join(map(quote, self.columns(tx)))})')
+            self._write(tx, "", {"rowid": rowid}, values)
+            self._delete_row(tx, rowid)
+            tx.execute('DROP TABLE main.""')
 
-    def _write(self, tx: Tx, hidden: Mapping[str, object], values: Sequence[object]) -> None:
+    def delete_words(self, tx: Tx, rowid: int, text: str) -> None:
+        """Remove a document whose values are unknown, given a text that has all its words."""
+        values = [text] * len(self.columns(tx))
+        if self._needs_values:
+            self.insert(tx, rowid, values)  # or the index would subtract more words from its totals than it has added
+        self.delete(tx, rowid, values)
+
+    @property
+    def _needs_values(self) -> bool:
+        if self.module != "fts5":
+            return self.is_contentless
+        return "content" in self.options and self.options.get("contentless_delete") != "1"
+
+    def _delete_row(self, tx: Tx, rowid: int) -> None:
+        tx.execute(f"DELETE FROM main.{quote(self.name)} WHERE rowid = ?", (rowid,))  # noqa: S608
+
+    def _write(self, tx: Tx, table: str, hidden: Mapping[str, object], values: Sequence[object]) -> None:
         names = [*hidden, *self.columns(tx)]
         listed, marks = ", ".join(map(quote, names)), ", ".join("?" * len(names))
-        sql = f"INSERT INTO main.{quote(self.name)} ({listed}) VALUES ({marks})"  # noqa: S608
+        sql = f"INSERT INTO main.{quote(table)} ({listed}) VALUES ({marks})"  # noqa: S608
         tx.execute(sql, (*hidden.values(), *values))
 
     def command(self, tx: Tx, command: str, rank: int | None = None) -> None:

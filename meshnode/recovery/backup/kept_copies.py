@@ -14,6 +14,7 @@ from meshnode.app_files.sqlite import forgotten_rows, remnants
 from meshnode.codec import cbor
 from meshnode.engine.core.context import Context
 from meshnode.errors import MeshError, NotFoundError
+from meshnode.home import application_setup
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.mesh.retention import adoption_copies, erasure
@@ -61,11 +62,13 @@ def _erase_from_file_copies(
 ) -> Leftovers:
     """Erase the row from the copies of its database. Any other copy may be of another application, and is only read."""
     left = Leftovers([], {})
-    own = adoption_copies.copies_of(home, (home / each.path for each in files))
-    for copy in sorted(own.union(adoption_copies.all_in_home(home))):
+    paths = [home / each.path for each in files]
+    originals = {copy: path for path in paths for copy in adoption_copies.copies_of(home, [path])}
+    for copy in sorted({*originals, *adoption_copies.all_in_home(home)}):
         try:
-            if copy in own:
-                may_hold, suspects = forgotten_rows.erase_from_copy(copy, tables, row)
+            if copy in originals:
+                setup = application_setup.of_file(originals[copy])
+                may_hold, suspects = forgotten_rows.erase_from_copy(copy, tables, row, setup)
             else:
                 may_hold, suspects = forgotten_rows.has_key(copy, tables, row), ()
         except MeshError:

@@ -1,5 +1,6 @@
 """`forget` erases a row's words from an application's full-text indexes, and names what may still hold them."""
 
+import re
 import sqlite3
 from contextlib import closing
 
@@ -75,6 +76,8 @@ BY_HAND = [
     "fts3(body)",
     "fts4(id, body)",
     "fts4(body, content=notes)",
+    "fts4(body, content='')",
+    "fts4(id, body, content='', order=desc, prefix='2,12', tokenize=porter)",
     "fts5(id UNINDEXED, body, tokenize=trigram)",
     "fts5(body, content=notes)",
     "fts5(body, content='', tokenize=porter)",
@@ -96,6 +99,54 @@ async def test_an_index_without_triggers_is_cleaned(app, tmp_path, module):
     assert [each.name for each in tmp_path.rglob("app*.db") if has_secret(each)] == []
     assert app.execute("SELECT rowid FROM found WHERE found MATCH 'milk'").fetchall() == [(2,)]
     assert app.execute("SELECT rowid FROM found WHERE found MATCH 'login'").fetchall() == []
+
+
+@pytest.mark.parametrize("module", [each for each in BY_HAND if "trigram" not in each])
+async def test_transformed_text_is_erased(app, tmp_path, module):
+    others = [(f"other{each}", f"<p>Filler number{each} about the account</p>") for each in range(400)]
+    app.execute("INSERT INTO notes VALUES ('secret', '<p>Login to the <b>account</b> with Zebra7lantern</p>')")
+    app.executemany("INSERT INTO notes VALUES (?, ?)", others)
+    app.execute(f"CREATE VIRTUAL TABLE found USING {module}")
+    for rowid, body in app.execute("SELECT rowid, body FROM notes").fetchall():
+        app.execute("INSERT INTO found (rowid, body) VALUES (?, ?)", (rowid, re.sub("<.*?>", "", body)))
+    await forget(tmp_path)
+    assert [each.name for each in tmp_path.rglob("app*.db") if has_secret(each)] == []
+    found = app.execute("SELECT rowid FROM found WHERE found MATCH 'account' ORDER BY 1").fetchall()
+    assert found == [(each,) for each in range(2, 402)]
+    assert app.execute("SELECT name FROM sqlite_master WHERE name = ''").fetchall() == []
+
+
+@pytest.mark.parametrize("module", ["fts4(body, content='')", "fts5(body, content='')", "fts5(body)"])
+@pytest.mark.parametrize(
+    ("rowid", "text"),
+    [(1, "bank"), (1, "Buy fresh milk"), (1, "Buy fresh milk near the bank today"), (7, "Buy milk near the bank")],
+    ids=["a tag", "another row", "another word", "another rowid"],
+)
+async def test_a_similar_document_stays(app, tmp_path, module, rowid, text):
+    app.execute("INSERT INTO notes VALUES ('secret', 'Buy fresh milk near the bank zebra7lantern')")
+    app.execute("INSERT INTO notes VALUES ('kept', 'Buy fresh milk')")
+    app.execute(f"CREATE VIRTUAL TABLE found USING {module}")
+    app.execute("INSERT INTO found (rowid, body) VALUES (?, ?)", (rowid, text))
+    report = await forget(tmp_path)
+    assert app.execute("SELECT rowid FROM found WHERE found MATCH ?", (text,)).fetchall() == [(rowid,)]
+    assert report.remnants[str(tmp_path / "app.db")] == ["found"]
+
+
+async def test_setup_supplies_the_code_for_a_file_and_its_copy(tmp_path):
+    def setup(connection):
+        connection.create_function("backwards", 1, lambda text: text[::-1], deterministic=True)
+
+    path = tmp_path / "app.db"
+    schema = index("found", *INDEXES["contentless"]).replace("new.body", "backwards(new.body)")
+    with closing(sqlite3.connect(path)) as db:
+        setup(db)
+        db.executescript(f"{NOTES}; {schema.replace('old.body', 'backwards(old.body)')} {ROWS}")
+    async with Node(tmp_path / "home", config=loopback()) as node:
+        await node.database(path, setup=setup)
+        report = await node.forget("notes", {"id": "secret"})
+    files = list(tmp_path.rglob("app*.db"))
+    assert (len(files), report.copies, report.remnants) == (2, [], {})
+    assert [each.name for each in files if has_secret(each) or b"7arbez" in each.read_bytes()] == []
 
 
 async def test_a_document_with_other_data_stays(app, tmp_path):
