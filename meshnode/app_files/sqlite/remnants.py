@@ -6,7 +6,8 @@ the application has left out, and FTS5's 'secure-delete' raises the format beyon
 """
 
 import sqlite3
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from types import ModuleType
 from typing import Final, NamedTuple
 
@@ -21,6 +22,8 @@ from meshnode.store.tables.definition import quote
 _FULL_TEXT: Final = ("fts3", "fts4", "fts5")
 _WITHOUT_DATA: Final = ("fts5vocab", "fts4aux", "fts3tokenize", "dbstat")
 SPARE_ROWID: Final = -(2**61) - 1
+_STAND_IN: Final = "meshnode_index"
+_ABOUT_TEXT: Final = ("tokenize", "content", "content_rowid", "contentless_unindexed", "compress", "uncompress")
 _STRUCTURE_ID: Final = 10  # of the record that lists an FTS5 index's segments
 _STRUCTURE_V2: Final = b"\xff\x00\x00\x01"
 
@@ -186,20 +189,55 @@ def _can_delete(tx: Tx, sqlite: ModuleType, table: str) -> bool:
 
 
 def _clean(tx: Tx, sqlite: ModuleType, index: VirtualTable) -> bool:
-    """Merge an index. Return False if that fails, as without its tokenizer, or if it differs from external content."""
+    """Merge an index. Return False if that fails or lacks its tokenizer, or if it differs from external content."""
+    if not _succeeds(tx, sqlite, partial(_merge, tx, index)):
+        _succeeds(tx, sqlite, partial(_merge_without_tokenizer, tx, index))
+        return False
+    rank = 1 if index.module == "fts5" else None
+    return not index.is_external or _succeeds(tx, sqlite, partial(index.command, tx, "integrity-check", rank))
+
+
+def _succeeds(tx: Tx, sqlite: ModuleType, step: Callable[[], None]) -> bool:
+    """Run a step, and undo it if SQLite refuses."""
     try:
         with tx.savepoint():
-            index.command(tx, "optimize")
-            if index.module == "fts5":
-                _merge_again(tx, index)
-                index.command(tx, "integrity-check")  # which undoes the edit of its structure unless FTS5 accepts it
-        if index.is_external:
-            index.command(tx, "integrity-check", 1 if index.module == "fts5" else None)
+            step()
     except sqlite.DatabaseError:
         if not tx.active:  # the database failed, as on a full disk
             raise
         return False
     return True
+
+
+def _merge(tx: Tx, index: VirtualTable) -> None:
+    index.command(tx, "optimize")
+    if index.module == "fts5":
+        _merge_again(tx, index)
+        index.command(tx, "integrity-check")  # which undoes the edit of its structure unless FTS5 accepts it
+
+
+def _merge_without_tokenizer(tx: Tx, index: VirtualTable) -> None:
+    """Merge the segments in a stand-in that has a built-in tokenizer. Merging reads no text, so any will do."""
+    ((sql,),) = tx.execute("SELECT sql FROM main.sqlite_master WHERE type = 'table' AND name = ?", (index.name,))
+    arguments = [text for name, text in sql_text.virtual_arguments(sql) if name not in _ABOUT_TEXT]
+    module = "fts5" if index.module == "fts5" else "fts4"
+    create = f"CREATE VIRTUAL TABLE main.{_STAND_IN} USING {module}({', '.join([*arguments, "content=''"])})"
+    tx.execute(create)
+    _copy_segments(tx, module, index.name, _STAND_IN)
+    _merge(tx, VirtualTable(_STAND_IN, *sql_text.virtual_module(create)))
+    _copy_segments(tx, module, _STAND_IN, index.name)
+    tx.execute(f"DROP TABLE main.{_STAND_IN}")
+
+
+def _copy_segments(tx: Tx, module: str, source: str, target: str) -> None:
+    tx.execute("SAVEPOINT meshnode_copy")  # makes the source write its pending changes
+    if module == "fts5":  # it caches the list of its segments until a rollback
+        tx.execute("ROLLBACK TO meshnode_copy")
+    for suffix in ("data", "idx") if module == "fts5" else ("segments", "segdir"):
+        table = quote(f"{target}_{suffix}")
+        tx.execute(f"DELETE FROM main.{table}")  # noqa: S608
+        tx.execute(f"INSERT INTO main.{table} SELECT * FROM main.{quote(f'{source}_{suffix}')}")  # noqa: S608
+    tx.execute("RELEASE meshnode_copy")
 
 
 def _merge_again(tx: Tx, index: VirtualTable) -> None:

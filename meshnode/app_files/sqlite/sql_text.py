@@ -90,6 +90,13 @@ def virtual_module(create_table: str) -> tuple[str, dict[str, str]]:
     return tokens[using + 1].name, {each[0].name: "".join(token.name for token in each[2:]) for each in options}
 
 
+def virtual_arguments(create_table: str) -> Iterator[tuple[str, str]]:
+    """Yield the folded name and the SQL of each argument of a virtual table. A column's name is left empty."""
+    for each in _definitions(tokenize(create_table)):
+        is_option = len(each) > 1 and (each[1].word == "=" or each[0].word == "TOKENIZE")  # FTS3 needs no `=`
+        yield each[0].name if is_option else "", text_of(create_table, each)
+
+
 @lru_cache(maxsize=_CACHED)
 def index_parts(create_index: str) -> tuple[tuple[str, ...], str | None]:
     """Return an index's expressions without their sort orders, and its WHERE condition."""

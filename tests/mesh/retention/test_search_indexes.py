@@ -214,6 +214,35 @@ def test_what_may_still_hold_the_row_is_named(app, tmp_path):
     assert (refused.code, "not yet erased" in refused.err, "no such tokenizer: own" in refused.err) == (1, True, True)
 
 
+@pytest.mark.parametrize(
+    ("module", "remove"),
+    [
+        ("fts3(body, tokenize porter)", DELETE),
+        ("fts4(body, content=notes, tokenize=porter, prefix='2,12', order=desc)", DELETE),
+        ("fts5(body, tokenize=porter, prefix=2, prefix=12)", DELETE),
+        ("fts5(body, content=notes, content_rowid=rowid, tokenize=porter, detail=none)", SUBTRACT),
+        ("fts5(body, content='', contentless_delete=1, tokenize=porter)", DELETE),
+    ],
+)
+async def test_deleted_words_are_erased_without_the_application_s_tokenizer(app, tmp_path, module, remove):
+    def rename_tokenizer(old, new):
+        app.execute("PRAGMA writable_schema = ON")
+        app.execute("UPDATE sqlite_master SET sql = replace(sql, ?, ?) WHERE rootpage = 0", (old, new))
+        app.execute("PRAGMA writable_schema = RESET")
+
+    app.executescript(index("found", module, remove) + index("other", "fts4(body, tokenize=porter)", DELETE) + ROWS)
+    app.executemany("INSERT INTO notes VALUES (?, ?)", [(each, f"Running number{each}") for each in range(400)])
+    app.execute("DELETE FROM notes WHERE id = 'secret'")
+    rename_tokenizer("porter", "unknown")
+    report = await forget(tmp_path)
+    assert not has_secret(tmp_path / "app.db")
+    assert report.remnants[str(tmp_path / "app.db")] == ["found", "other"]
+    rename_tokenizer("unknown", "porter")
+    app.execute("INSERT INTO found (found) VALUES ('integrity-check')")
+    assert app.execute("SELECT count(*) FROM found WHERE found MATCH 'runs'").fetchall() == [(400,)]
+    assert app.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+
+
 async def test_an_application_s_indexes_in_the_store_are_cleaned(tmp_path):
     async with Node(tmp_path, config=loopback()) as node:
         path = node.home.database_path
