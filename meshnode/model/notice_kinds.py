@@ -7,6 +7,7 @@ from meshnode.model import verdict
 
 RENAMED: Final = "renamed"  # an adopted file has taken another name in the mesh
 LEFT_BEHIND: Final = "left-behind"  # a device has yet to follow this one into its new mesh
+MEMBER_MOVED: Final = "member-moved"  # a member answers for another mesh
 
 _EVENTS: Final = {
     verdict.SKEW,
@@ -64,6 +65,7 @@ _LINKS: Final = {
     "frontier-full",
     "handshake-failed",
     "handshakes",
+    MEMBER_MOVED,
     "port-taken",
     "request-limit",
     "retired-claim",

@@ -19,7 +19,6 @@ from meshnode.model.authorization import (
 )
 from meshnode.model.hlc import Hlc, future_limit
 from meshnode.model.membership import Member, Membership, evaluate_membership
-from meshnode.model.notice_kinds import LEFT_BEHIND
 from meshnode.model.record import (
     AUTHORITY,
     READER,
@@ -60,7 +59,6 @@ def issue_vouch(
     if len(name.encode()) > LABEL_BYTES:
         raise UsageError(f"a device name must be at most {LABEL_BYTES} bytes")
     site = site_id_of(public_key)
-    notices.end(tx, LEFT_BEHIND, site)
     return _issue(context, tx, signer, site, lambda issued: Vouch(site, public_key, name, issued), reader=reader)
 
 

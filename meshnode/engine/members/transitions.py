@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from meshnode.codec.ed25519 import public_to_cose
 from meshnode.engine.core.missed_events import request_accepted_sites
-from meshnode.engine.members import purge
+from meshnode.engine.members import followers, purge
 from meshnode.engine.members.reissue import reissue_voided
 from meshnode.model.authorization import RETIRED_HERE
 from meshnode.model.hlc import beyond_skew
@@ -30,6 +30,8 @@ def apply_membership_change(context: Context, tx: Tx, before: Membership, after:
         if _has_more_voids(after, before, site):
             # A watermark at a cancelled future date would cover events that have yet to be written.
             watermarks.retract(tx, context.sites.number(tx, site), partial(after.is_void, site))
+    for site in after.by_site.keys() - before.by_site.keys():
+        followers.end_notice(tx, after.by_site[site])
     reissue_voided(context, tx, before)
     revoked = _newly_accepted(after, before)  # swapped: accepted before, but not now
     if revoked:

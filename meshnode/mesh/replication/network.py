@@ -48,6 +48,7 @@ from meshnode.mesh.replication.retirement_notification import RetirementNotifier
 from meshnode.mesh.replication.session_driver import DriverHooks, SessionDriver, SessionEnd, updated_peer_state
 from meshnode.model.iroh_address import IrohAddress
 from meshnode.model.membership import Membership
+from meshnode.model.notice_kinds import MEMBER_MOVED
 from meshnode.model.site import short_text
 from meshnode.model.transports import TRANSPORT_HYPERSWARM
 from meshnode.net.host.addresses import Address, parse_address
@@ -622,7 +623,17 @@ class Network:
     def _notice(self, kind: str, site: bytes | None, text: str) -> None:
         if kind == "twin" and site == self.settings.key.site and self.publishing:
             self._stop_publishing(site)  # this node dialed a copy of itself
-        self._spawn(self.record_notice(kind, site, text))
+        if kind == MEMBER_MOVED and site:
+            self._spawn(self._record_move(site, text))
+        else:
+            self._spawn(self.record_notice(kind, site, text))
+
+    async def _record_move(self, peer: bytes, text: str) -> None:
+        def store(context: Context, tx: Tx) -> None:
+            if peers.read(tx, peer):  # one that has never synced is still on its way into this mesh
+                context.record_notice(tx, MEMBER_MOVED, peer, text)
+
+        await self._storage.transact(store, peer)
 
     async def _end_notice(self, kind: str) -> None:
         def end(_context: Context, tx: Tx) -> None:

@@ -30,6 +30,7 @@ from functools import partial
 import msgspec
 
 from meshnode.errors import CloseCode, TransportError
+from meshnode.model.notice_kinds import MEMBER_MOVED
 from meshnode.model.site import short_text
 from meshnode.net.transport.config import PAIRING_ALPNS, Admission, Admit, EndpointConfig, OnNotice
 from meshnode.net.transport.counters import EndpointCounts, outcome_of
@@ -42,6 +43,12 @@ from meshnode.util.log_events import LogEvent, log_event
 logger = logging.getLogger("meshnode.net")
 
 _RETIRED = "the site is retired"
+# Nothing proves the move, because only the new mesh can verify that device's signature.
+_MOVED = "the device answers for another mesh"
+_FOLLOW = (
+    f"{_MOVED}. If you have moved it there, follow it: run `meshnode invite` on it, and "
+    "`meshnode join INVITE --merge --leave-members` here"
+)
 
 
 class _Dial(msgspec.Struct, frozen=True):
@@ -143,7 +150,14 @@ class Authenticator:
         return opened
 
     def on_authentication_failed(self, connection: Connection, error: TransportError) -> None:
-        self._refuse(connection, None, error.code or CloseCode.NOT_AUTHENTICATED, str(error))
+        code = error.code or CloseCode.NOT_AUTHENTICATED
+        dial = self._dials.get(connection)
+        if error.site and dial is not None and dial.expect_site == error.site:
+            connection.close(code, str(error))
+            self._notices.post(MEMBER_MOVED, error.site, f"{short_text(error.site)} at {connection.host}: {_FOLLOW}")
+            self._fail_dial(connection, code, _MOVED)
+        else:
+            self._refuse(connection, None, code, str(error))
 
     def on_authenticated(self, connection: Connection, peer: AuthenticatedPeer, alpn: str, own_spki: bytes) -> None:
         """Decide on a peer. Accept an incoming connection now, and an outgoing one when the peer confirms it."""

@@ -15,6 +15,7 @@ from meshnode.engine.core.ancestry_periods import announce_from_the_start
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.delivery.incarnation import switch_site
+from meshnode.engine.members import followers
 from meshnode.engine.schema.publishing import publish
 from meshnode.errors import MembershipError
 from meshnode.home import merge_files
@@ -28,7 +29,7 @@ from meshnode.model.record import READER
 from meshnode.model.site import SiteKey
 from meshnode.recovery.backup.backup import backup
 from meshnode.recovery.identity.renewal import finish_renewal
-from meshnode.recovery.joining import deleted_rows, left_behind, new_mesh, resign
+from meshnode.recovery.joining import deleted_rows, left_behind, resign
 from meshnode.recovery.joining.related_meshes import are_related
 from meshnode.runtime.bootstrap import JoinedMesh, store_admission
 from meshnode.runtime.engine import Engine
@@ -62,6 +63,7 @@ _MESH_KEYS: Final = (
     "one_run_*",
     "flag_columns_*",
     "folder:*",
+    followers.SITE_OF.format("*"),
     meta.REWOUND_AT,
 )
 
@@ -229,7 +231,8 @@ def merge_home(
         def switch(tx: Tx) -> None:
             switch_mesh(context, tx, admitted, mesh, rematched, progress)
             if founding:
-                new_mesh.record_left_behind(context, tx, founding.followers)
+                for each in founding.followers:
+                    followers.record_notice(context, tx, each.site, each.name)
 
         merge_files.begin_merge(home, context.mesh_id)
         try:

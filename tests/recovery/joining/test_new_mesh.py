@@ -11,8 +11,9 @@ from support.folder import paired, settle
 from support.nodes import TABLE, until
 from support.separate import invite, separate, synced, titles, write
 from support.table_mesh import devices
-from support.waiting import moment
+from support.waiting import eventually, moment
 
+from meshnode import join
 from meshnode.errors import MembershipError, UsageError
 
 pytestmark = pytest.mark.slow
@@ -298,3 +299,39 @@ async def test_the_sync_folder_serves_the_new_mesh_and_not_the_lost_device(tmp_p
 
     assert await lap.visit() == await phone.visit() == {"last": "lost", "secret1": "lap", "secret2": "phone"}
     assert await lost.visit() == {"last": "lost", "stolen": "thief"}
+
+
+async def test_a_device_that_is_left_behind_learns_how_to_follow(mesh):
+    lap, phone = await lose_desk(mesh)
+    await lap.move_to_new_mesh("desk")
+    await phone.set_online(True)
+
+    (notice,) = await eventually(lambda: phone.notices(kind="member-moved"))
+    assert notice.site == (await lap.status()).site
+    assert "meshnode join INVITE --merge --leave-members" in notice.sample
+    await follow(phone, lap)
+    assert await phone.notices(kind="member-moved") == await lap.notices(kind="member-moved") == []
+
+
+async def test_the_notice_ends_if_another_authority_admits_the_device(mesh):
+    tablet = await mesh.start("tablet")
+    lap, phone = await lose_desk(mesh)
+    await lap.move_to_new_mesh("desk")
+    await follow(tablet, lap)
+    await lap.set_role("tablet", "authority")
+    await synced(lap, tablet)
+    assert len(await lap.notices(kind="left-behind")) == 1
+
+    await follow(phone, tablet)
+    await synced(tablet, lap)
+    assert await lap.notices(kind="left-behind") == []
+
+
+async def test_the_notice_ends_if_the_device_is_paired_with_a_new_key(mesh):
+    lap, _ = await lose_desk(mesh)
+    await lap.move_to_new_mesh("desk")
+    await join(mesh.folder / "another", await invite(lap), name="another")
+    assert len(await lap.notices(kind="left-behind")) == 1
+
+    await join(mesh.folder / "reinstalled", await invite(lap), name="phone")
+    assert await lap.notices(kind="left-behind") == []

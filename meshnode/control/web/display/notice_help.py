@@ -50,6 +50,11 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected.", _DEVICES),
     "late-below-cutoff": NoticeHelp("Changes arrived from before a device's retirement", _NO_ACTION),
     "left-behind": NoticeHelp("A device is still in the old mesh", "Invite it to this one.", _DEVICES),
+    "member-moved": NoticeHelp(
+        "A device has moved to another mesh",
+        "If you moved it, create an invite on it, and join its mesh from this device.",
+        _DEVICES,
+    ),
     "retired-claim": NoticeHelp("A device claims to be retired", "If that is correct, retire it here too.", _DEVICES),
     "own-retirement": NoticeHelp("This device is retired", "Its rows are kept. To sync again, join as a new device."),
     "role": NoticeHelp("A read-only device wrote data", "To allow writes, give it the member role.", _DEVICES),
