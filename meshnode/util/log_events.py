@@ -42,6 +42,7 @@ class LogEvent(StrEnum):
     COLUMN_TYPE = "column-type"  # WARNING: a table was given a type that SQLite treats as numeric: table, reason
     ROW_SKIPPED = "row-skipped"  # WARNING: a live query or change feed met a row without a required value: reason
     UPGRADING = "upgrading"  # WARNING: a long database migration is running: work, percent
+    ENCRYPTING = "encrypting"  # WARNING: an existing file is being encrypted, which can take long: database, bytes
     WORK_WAITS = "work-waits"  # WARNING: a background task could not continue: work, database, reason
     DATAGRAM_UNREADABLE = "datagram-unreadable"  # DEBUG: an invalid datagram from any source
     TRANSPORT_FAULT = "transport-fault"  # WARNING: a local QUIC failure closed a connection: work

@@ -1,5 +1,6 @@
 """Replace a plain database with an encrypted one. A kill leaves one or the other, whole."""
 
+import logging
 import sqlite3
 from collections.abc import Callable, Iterable
 from contextlib import closing
@@ -14,10 +15,13 @@ from meshnode.store.sqlite.connection import connect, map_sqlite_error
 from meshnode.store.sqlite.database import Tx, no_fault, open_connection
 from meshnode.store.sqlite.sqlcipher import key_literal, sqlcipher
 from meshnode.util.disk_sync import replace_file
+from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.private_files import sync_folder
 from meshnode.util.sqlite_uri import sqlite_uri
 
 DRAFTS: Final = ".*.encrypting*"  # the temporary files, which the next attempt removes
+
+logger = logging.getLogger("meshnode.store")
 
 type Definition = Callable[[sqlite3.Connection], object]
 
@@ -32,6 +36,7 @@ def encrypt_in_place(path: Path, key: bytes, definitions: Iterable[Definition] =
     try:
         _remove(draft)
         _leave_wal_mode(path)
+        log_event(logger, logging.WARNING, LogEvent.ENCRYPTING, database=str(path), bytes=path.stat().st_size)
         create_private(draft)
         _export(path, draft, key, definitions)
         with closing(open_connection(sqlcipher(), str(draft), key)) as encrypted:

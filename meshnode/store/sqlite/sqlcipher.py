@@ -42,6 +42,7 @@ def open_encrypted(target: str, key: bytes, factory: Any, **options: Any) -> Any
     try:
         connection.execute("PRAGMA cipher_log_level = NONE")  # SQLCipher logs to stderr by default
         connection.execute(f"PRAGMA key = {key_literal(key)}")
+        connection.execute("PRAGMA cipher_store_pass = 1")  # or ATTACH would reuse this file's salt too
         connection.register()  # before it takes a lock
         connection.execute("PRAGMA temp_store = MEMORY")
         connection.execute("PRAGMA recursive_triggers = OFF")  # match sqlite3's default

@@ -163,3 +163,24 @@ with BlockingNode.open(encrypted_home(sys.argv[1]), listen="127.0.0.1", mdns_ena
         assert done.stdout == "2\n", done.stderr
     assert not files_with_mark(ours)
     assert is_protected(ours / "home" / "site.key")
+
+
+def test_a_copy_from_before_adoption_can_be_attached(tmp_path):
+    home, file = tmp_path / "home", tmp_path / "a.db"
+    install(home, file)
+    with open_node(home, encrypt=True, passphrase=SECRET) as node, closing(node.database(file).connect()) as db:
+        (copy,) = home.glob("before-adopt/*.db")
+        assert is_encrypted(copy)
+        db.execute("ATTACH ? AS copy", (str(copy),))
+        assert db.execute("SELECT text FROM copy.notes").fetchall() == [(f"{MARK} old",)]
+
+
+def test_each_file_is_logged_as_it_is_encrypted(tmp_path, caplog):
+    home, file = tmp_path / "home", tmp_path / "a.db"
+    install(home, file)
+    with open_node(home, encrypt=True, passphrase=SECRET) as node:
+        node.database(file)
+        expected = [node.home.database_path, *home.glob("before-adopt/*.db"), file]
+    logged = [each.args[0].values for each in caplog.records if each.getMessage().startswith("encrypting ")]
+    assert [each["database"] for each in logged] == list(map(str, expected))
+    assert all(each["bytes"] > 0 for each in logged)
