@@ -111,10 +111,20 @@ def _register_file_key(home: Home, store: DatabaseFile) -> None:
             file_keys.register(home.path, None)
         return
     with suppress(MeshError):  # opening the store reports its problems
-        with closing(store.reader(immutable=store.is_immutable)) as reader, reader.snapshot() as tx:
-            key = meta.read(tx, meta.FILE_KEY) or store.key
+        key = file_key(store)
         for path in (home.path, *(home.path / file.path for file in read_adopted_files(store))):
             file_keys.register(path, key)
+
+
+def file_key(store: DatabaseFile) -> bytes | None:
+    """Return the key of the applications' files in an encrypted home. It stays when the store gets a new one."""
+    with closing(store.reader(immutable=store.is_immutable)) as reader, reader.snapshot() as tx:
+        return meta.read(tx, meta.FILE_KEY) or store.key
+
+
+def attached_database(path: Path, key: bytes | None) -> DatabaseFile:
+    """Return an attached application's file. `key` is None unless it is encrypted."""
+    return DatabaseFile(path, sqlcipher() if key else sqlite3, key)
 
 
 def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:

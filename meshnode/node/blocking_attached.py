@@ -1,6 +1,7 @@
 """`BlockingAttached`: an attached app on a thread of its own, for Tk, Qt, wx and plain scripts."""
 
 import os
+import sqlite3
 from typing import Self
 
 from meshnode.api.views.common import PeerView, TableView
@@ -38,6 +39,10 @@ class BlockingAttached(BlockingTables[Attached]):
             loop.close()
             raise
         return cls(app, loop, deliver)
+
+    def connect(self) -> sqlite3.Connection:
+        """Open a `sqlite3` connection to the app's file, with the key if the home is encrypted."""
+        return self._node.connect()
 
     def tables(self) -> list[TableView]:
         """Return the schema's tables, sorted by name."""

@@ -61,6 +61,7 @@ class Projection:
 
     def __init__(self, file: DatabaseFile, schema_name: str, wall_ms: Callable[[], int]) -> None:
         """Open the copy. Raises ConfigError if the file serves another purpose, StoreError if it is unusable."""
+        self._file = file
         self._database = file.writer()
         try:
             self._database.disable_fsync()
@@ -79,8 +80,14 @@ class Projection:
     def apply(self, *pages: ProjectionPage) -> bool:
         """Apply consecutive pages atomically. Return False if the caller must resubscribe from `at`.
 
-        Raises ConfigError for a page from another mesh, unless the same device has moved there.
+        Raises ConfigError for a page from another mesh, unless the same device has moved there, and for one that
+        would leave an encrypted node's rows in a plain file.
         """
+        if self._file.key is None and any(page.encrypted for page in pages):
+            raise ConfigError(
+                f"the node is encrypted, and {self._file.path} is not: attach again, from a program that can read the "
+                "node's home"
+            )
         if any(self.at.mesh not in ("", page.mesh) and self.at.site != page.site for page in pages):
             raise ConfigError("this database is a copy of another mesh; attach a different file to this node")
         if all(map(self._is_idle, pages)):

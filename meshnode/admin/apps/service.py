@@ -53,10 +53,11 @@ class AppService:
         if self._runtime.closed:
             return
         given = _epoch(epoch)
+        next_page = partial(_next_page, schema=named, is_encrypted=self._runtime.storage.file.key is not None)
         position = await self._runtime.storage.read(lambda tx: _Position(_begin(tx, given, since)))
         while not self._runtime.closed:
             changed, before = self._runtime.storage.changed.listen(), position
-            page, position = await self._runtime.storage.read(partial(_next_page, schema=named, position=position))
+            page, position = await self._runtime.storage.read(partial(next_page, position=position))
             if page is not None:
                 yield page
             if position.cursor == before.cursor:
@@ -134,7 +135,9 @@ def _epoch(text: str) -> bytes:
         raise UsageError(f"invalid epoch {text[:40]!r}: expected hex digits") from error
 
 
-def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[ProjectionPage | None, _Position]:
+def _next_page(
+    tx: Tx, schema: _Schema, position: _Position, *, is_encrypted: bool
+) -> tuple[ProjectionPage | None, _Position]:
     """Return the next page, or None if nothing changed, and the new position."""
     cursor = position.cursor
     # `cursor.rows` is set in the middle of a snapshot. One also begins if the feed no longer has the app's position.
@@ -157,6 +160,7 @@ def _next_page(tx: Tx, schema: _Schema, position: _Position) -> tuple[Projection
         tables=None if shapes == position.shapes else shapes,
         changes=[_projected(schema, change, row) for change, row in zip(page_changes, rows, strict=True)],
         erasures=reached.erasures,
+        encrypted=is_encrypted,
     )
     return page, reached
 

@@ -46,6 +46,7 @@ class ProjectionPage(View, frozen=True, kw_only=True):
     tables: list[TableShape] | None = None  # all tables, sent when they change
     changes: list[ProjectedChange] = msgspec.field(default_factory=list)
     erasures: int = 0  # how often `forget` has erased a row of the schema; when it changes, erase the copy too
+    encrypted: bool = False  # the node's database is encrypted, so the copy must be too
 
 
 class RowWrite(View, frozen=True, kw_only=True):

@@ -6,6 +6,7 @@ Acknowledgements to peers depend only on the node's log, so a slow or crashed ap
 
 import asyncio
 import os
+import sqlite3
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +23,7 @@ from meshnode.api.views.blobs import AttachmentProgress
 from meshnode.api.views.common import Key, PeerView, Receipt, TableView, Value, Values, table_text
 from meshnode.api.views.history import QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.api.views.table_files import ImportOptions, TableExport, TableImport
+from meshnode.control.attached.encryption import prepare_file
 from meshnode.control.attached.follower import ProjectionFollower, is_permanent_error, not_running_message
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, ClosedError, ConfigError, MeshError, TransportError, UsageError
@@ -29,12 +31,13 @@ from meshnode.home import attached_files
 from meshnode.home.app_home import default_home
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.directory import Home
+from meshnode.home.encrypted_sqlite3 import with_key
 from meshnode.home.lock import HomeLock, acquire_lock, holder_of
 from meshnode.model.blobs import Attachment
 from meshnode.review.history.queries import limited_query
 from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import BUSY_MS, Tx
 from meshnode.store.tables import queries
 from meshnode.tables.typed.change_feed import ChangeFeed
 from meshnode.tables.typed.indexes import Indexes
@@ -46,6 +49,7 @@ from meshnode.tables.typed.table_access import TableAccess
 from meshnode.tables.typed.transaction_scope import TransactionScope
 from meshnode.tables.typed.where import named_key, stored_key
 from meshnode.util.public_errors import public_methods
+from meshnode.util.sqlite_uri import sqlite_uri
 from meshnode.util.supervisor import BackgroundTasks
 from meshnode.util.tasks import ChangeNotifier
 
@@ -109,6 +113,7 @@ class Attached(TableAccess):
     async def _open(self) -> None:
         await asyncio.to_thread(self._file.path.parent.mkdir, parents=True, exist_ok=True)
         self._lock = await self._lock_database()
+        self._file = await asyncio.to_thread(prepare_file, self._file.path, self._home)
         projection = await asyncio.to_thread(Projection, self._file, self.schema, wall_ms)
         self._storage = Storage(self._file, None)
         self._follower = ProjectionFollower(self._home, projection, self._storage.changed)
@@ -161,6 +166,12 @@ class Attached(TableAccess):
         if self._storage is None or self._detached:
             raise ClosedError("this app is not attached; use `async with attach(…) as app:`")
         return self._storage
+
+    def connect(self) -> sqlite3.Connection:
+        """Open a `sqlite3` connection to the app's file, with the key if the home is encrypted."""
+        file = self.storage.file
+        factory = with_key(sqlite3.Connection, file.key)
+        return sqlite3.connect(sqlite_uri(file.path, "rw"), uri=True, timeout=BUSY_MS / 1000, factory=factory)
 
     async def tables(self) -> list[TableView]:
         """Return the schema's tables, sorted by name."""
@@ -450,6 +461,7 @@ def attach(
     `database` is the app's SQLite file. The tables of `schema` are kept there next to the app's own tables, and are
     rebuilt from the node if they fall behind or are lost. `home` is the node's home (default: `MESHNODE_HOME`, else the
     platform's data folder). Writes return once the node has them on disk and, with `shown`, the copy does too.
+    If the home is encrypted, so is the file, and `home` must supply any passphrase that is not in the keyring.
 
     Entering waits until the copy is up to date. It raises TransportError if no node runs for `patience_s` seconds,
     BusyError if the node stays older than this program for that long or another process has attached the file,

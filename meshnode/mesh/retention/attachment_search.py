@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from meshnode.errors import MeshError, reason_of
-from meshnode.home import attached_files
-from meshnode.home.database_file import DatabaseFile, application_database
+from meshnode.home import attached_files, file_keys
+from meshnode.home.database_file import DatabaseFile, application_database, attached_database, is_encrypted
 from meshnode.model.blobs import ATTACHMENT_PREFIX, Blob, attachments_in
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite import migrations
@@ -43,6 +43,8 @@ async def search(storage: Storage, home: Path, *, without: Collection[str] = ())
             databases = storage.file, *_application_files(home, files)
         except OSError as error:
             return Found(problem=f"{error.filename}: {reason_of(error)}")
+        except MeshError as error:
+            return Found(problem=str(error))
         found = Found()
         for database in databases:
             try:
@@ -59,7 +61,8 @@ async def search(storage: Storage, home: Path, *, without: Collection[str] = ())
 
 def _application_files(home: Path, adopted: list[adopted_files.AdoptedFile]) -> list[DatabaseFile]:
     """List the files to search. A file that syncs is listed even if it is missing, since its drive may return."""
-    files = [DatabaseFile(path) for path in attached_files.read_all(home) if path.exists()]
+    attached, key = filter(Path.exists, attached_files.read_all(home)), file_keys.at(home)
+    files = [attached_database(path, key if is_encrypted(path) else None) for path in attached]
     for each in adopted:
         path = home / each.path
         if path.exists() or not each.state.released:
