@@ -94,7 +94,7 @@ def _describe(tx: Tx, sqlite: ModuleType, table: str, row: ForgottenRow, found: 
             own_texts -= _texts(other)
             own_words -= words_in(text for text in other.values() if isinstance(text, str))
     ids = set[object]()
-    for key in [{name: each[name] for name in row.key} for each in found] or [row.key]:
+    for key in [{name: each[name] for name in row.key} for each in found] or [dict(row.key)]:
         if len(key) == 1:
             ids.update(key.values())
         sql = f"SELECT rowid FROM main.{quote(table)} WHERE {_condition(key)}"  # noqa: S608
