@@ -3,6 +3,7 @@
 import time
 from contextlib import closing, contextmanager
 
+from meshnode.api.views.events import EventQuery
 from support.nodes import PATIENCE_S
 
 ENTRIES = "CREATE TABLE IF NOT EXISTS entries (id INTEGER PRIMARY KEY, memo TEXT CHECK (memo <> ''))"
@@ -61,6 +62,11 @@ def held_back(node, db):
         yield
     finally:
         node.run(release)
+
+
+def has_logged(node, text):
+    """Return whether a text occurs in any of the node's events."""
+    return any(text.encode() in bytes.fromhex(each.bytes) for each in node.events(EventQuery(bytes=True)).events)
 
 
 def signed(db):

@@ -2,9 +2,10 @@
 
 from meshnode.app_files.adoption.adopting.moved_files import moved_to
 from meshnode.app_files.adoption.adopting.store_move import move_store_out
-from meshnode.app_files.adoption.declarations import arguments, findings
+from meshnode.app_files.adoption.declarations import arguments, findings, local_names
 from meshnode.app_files.adoption.declarations.sections import with_sections
-from meshnode.app_files.adoption.migrations import blocks, local_renames
+from meshnode.app_files.adoption.migrations import blocks, local_copies, local_renames
+from meshnode.app_files.adoption.migrations.local_copies import Flow
 from meshnode.app_files.adoption.rounds.follower import Follower
 from meshnode.app_files.adoption.rounds.undo_stack import Barrier, UndoStep
 from meshnode.app_files.adoption.state import empty_file
@@ -13,6 +14,7 @@ from meshnode.app_files.adoption.state.session import Session
 
 __all__ = [
     "Barrier",
+    "Flow",
     "Follower",
     "Session",
     "UndoStep",
@@ -21,6 +23,8 @@ __all__ = [
     "empty_file",
     "findings",
     "has_events",
+    "local_copies",
+    "local_names",
     "local_renames",
     "mesh_name",
     "move_store_out",

@@ -27,7 +27,7 @@ from meshnode.app_files.sqlite.commits import Recorder, restore_changes
 from meshnode.errors import MeshError
 from meshnode.home.application_setup import Setup, keep_file_shared
 from meshnode.model.collations import define_collations
-from meshnode.node.database import blobs
+from meshnode.node.database import blobs, data_flow
 from meshnode.node.database.change_count import ChangeCount
 from meshnode.node.database.drops import run_alter, run_drop
 from meshnode.node.database.local_data import LocalWrites
@@ -256,6 +256,11 @@ class Connection(sqlite3.Connection):
             plain.execute(f"PRAGMA foreign_keys = {block is None and self._had_foreign_keys:d}")
         self._block = block
 
+    def _note_copies(self, sql: str) -> None:
+        """Let the node see a migration's statement before it runs, because it may copy local data."""
+        with self._keeping_deferral(), self._reading_text(), self._changes.paused(self):
+            self.file.note_copies(self._plain(), partial(self._statements.reads, self), sql)
+
     def _note_layout(self) -> None:
         """Let the node see the tables after a schema change, which may have renamed local data."""
         with self._keeping_deferral(), self._reading_text():
@@ -456,6 +461,8 @@ class _Cursor(sqlite3.Cursor):
         if statement is not READ:
             db._may_defer |= statement.pragma == "defer_foreign_keys"
             db.file.notice_statement(statement, sql)
+            if db.file.begun and data_flow.may_fill(statement.verb, sql):
+                db._note_copies(sql)
             db._local.add_statement(db, db.file.local_data, statement, sql)
         return statement
 

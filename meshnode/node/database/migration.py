@@ -10,7 +10,6 @@ from typing import Final
 from meshnode.api.views.table_warnings import SyncWarning, TableWarning
 from meshnode.app_files.adoption.embedding import Follower, blocks, empty_file, findings
 from meshnode.app_files.sqlite import app_file
-from meshnode.app_files.sqlite.migration_record import MigrationRecord
 from meshnode.errors import MeshError, UsageError
 from meshnode.model.collations import define_collations
 from meshnode.model.schema_records import MAX_REVISION
@@ -37,7 +36,6 @@ class MigrationBlock:
             raise UsageError("a migration cannot start while a transaction is open: commit it or roll it back first")
         self._file = file
         self._version, self._accepts = version, accepts
-        self._begun: MigrationRecord | None = None
         self._completed = False
         self._dangling: list[blocks.Dangling] = []
         self._misspelled: list[TableWarning] = []
@@ -54,7 +52,7 @@ class MigrationBlock:
             raise UsageError(f"{file.path} is being migrated already: migrations cannot be nested")
         file.shared.block = self
         if follower := file.follower:
-            self._begun = await _in_file(follower, partial(blocks.begin, version=self._version))
+            file.begun = await _in_file(follower, partial(blocks.begin, version=self._version))
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -93,11 +91,12 @@ class MigrationBlock:
         file = self._file
         try:
             file.refuse_ended()
-            if (follower := file.follower) is None or self._begun is None:
+            if (follower := file.follower) is None or file.begun is None:
                 return
-            end = partial(blocks.end, completed=self._completed, begun=self._begun, accepts=self._accepts)
+            end = partial(blocks.end, completed=self._completed, begun=file.begun, accepts=self._accepts)
             self._dangling = await _in_file(follower, end)
         finally:
+            file.begun = None
             file.shared.block = None
         await follower.sign_writes()
         self._misspelled = findings.table_warnings(file.path, await _in_file(follower, findings.misspellings))

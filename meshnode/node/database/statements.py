@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from meshnode.app_files.sqlite import app_file, sql_text
 from meshnode.home.encrypted_sqlite3 import base_class, encrypted_cursor_class
-from meshnode.store.tables.adopted_files import is_capture_trigger
+from meshnode.store.tables.adopted_files import LocalName, is_capture_trigger
 from meshnode.util import own_connections
 
 type Authorizer = Callable[[int, str | None, str | None, str | None, str | None], int]
@@ -144,14 +144,28 @@ class Statements:
                 found.append(Write(action, schema or "", name or "", column or "", source is not None))
             return sqlite3.SQLITE_OK
 
-        self._base.set_authorizer(db, collect)
+        return found if self._compiles(db, sql, collect) else []
+
+    def reads(self, db: sqlite3.Connection, sql: str) -> list[LocalName] | None:
+        """Return the columns that a statement reads, in order, or None if it does not compile."""
+        found = []
+
+        def collect(action: int, name: str | None, column: str | None, _schema: str | None, _source: str | None) -> int:
+            if action == sqlite3.SQLITE_READ and name and column:
+                found.append(LocalName(name, column))
+            return sqlite3.SQLITE_OK
+
+        return found if self._compiles(db, sql, collect) else None
+
+    def _compiles(self, db: sqlite3.Connection, sql: str, authorizer: Authorizer) -> bool:
+        self._base.set_authorizer(db, authorizer)
         try:
             db(sql)
         except sqlite3.Error:
-            return []
+            return False
         finally:
             self.set_authorizer(db, self._application)
-        return found
+        return True
 
     def _remember(self, sql: str, statement: Statement) -> Statement:
         if len(self._known) >= REMEMBERED:

@@ -4,7 +4,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from support.own_database import sql, warned
+from support.own_database import has_logged, sql, warned
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::meshnode.SyncWarning")]
 
@@ -93,7 +93,7 @@ def test_a_copy_stays_local_although_other_statements_come_before_the_drop(mesh,
     start(desk, create, f"INSERT INTO prefs {copy}", "ALTER TABLE prefs ADD tag", drop, local=LOCAL)
     mesh.wait_synced()
     assert warned(desk) == [("renamed-local", "prefs")]
-    assert "SECRET" not in str(desk.events().events)
+    assert not has_logged(desk, "SECRET")
 
 
 def test_a_profile_that_has_only_the_new_names_shares_nothing_before_the_migration(mesh, desk, tmp_path):

@@ -13,6 +13,13 @@ def profiles(options: FileOptions) -> list[Profile]:
     return [options.chosen.profile, passed or Profile()]
 
 
+def is_any_stated(options: FileOptions) -> bool:
+    """Return whether the file may have local data that a migration could move."""
+    sections = (each for profile in (options.flags, *profiles(options)) for each in profile.tables.values())
+    is_declared = bool(options.declared and options.declared.once_local)
+    return is_declared or any(each.local or each.local_columns for each in sections)
+
+
 def is_stated(options: FileOptions, name: LocalName) -> bool:
     """Return whether a flag, a declaration or a profile keeps a table or column local."""
     declared = options.declared

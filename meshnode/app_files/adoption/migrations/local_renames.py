@@ -7,7 +7,8 @@ each new name that may continue a local one stays local, until the user says oth
 - If a local table or column has vanished in any other way, it is each new table, and each new column of that table.
 
 The file's layout is compared with the one last seen. A connection of `node.database` adds the layouts in between, so a
-new installation that runs all its migrations at once is covered too.
+new installation that runs all its migrations at once is covered too. It also adds the copies that a block's statements
+have made (`local_copies`). The comparison is still needed there, for values that pass through the application's code.
 """
 
 import sqlite3
@@ -16,6 +17,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.declarations import local_names
+from meshnode.app_files.adoption.migrations import local_copies
 from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.sqlite import ledgers, peer_sql, schema, setup
 from meshnode.app_files.sqlite.setup import Traces
@@ -28,7 +30,7 @@ type Layout = dict[str, TableLayout]
 
 def note_layout(session: Session, db: sqlite3.Connection) -> None:
     """Record the layout after a connection's schema change. A drop counts together with the change before it."""
-    if not _may_have_local_data(session.options):
+    if not local_names.is_any_stated(session.options):
         return
     layout = _read_layout(db)
     if any(_names(layout) <= _names(last) for last in session.layouts[-1:]):
@@ -40,7 +42,7 @@ def note_layout(session: Session, db: sqlite3.Connection) -> None:
 def follow(session: Session, db: sqlite3.Connection, between: Sequence[Layout], traces: Traces) -> Layout:
     """Return the file's present layout with its origins, or an empty one if nothing is stated to be local."""
     options = session.options
-    if not _may_have_local_data(options):
+    if not local_names.is_any_stated(options):
         return {}
     first = layout = _restated(options, options.layout or _last_bound(session))
     present = _read_layout(db)
@@ -49,6 +51,8 @@ def follow(session: Session, db: sqlite3.Connection, between: Sequence[Layout], 
     layout = _step(options, layout, present, traces)
     for name, origin in _early_copies(options, first, between, present, traces).items():
         layout[name] = replace(layout[name], origin=layout[name].origin or origin)
+    if record := session.record:
+        layout = {name: local_copies.with_origins(name, table, record.copies) for name, table in layout.items()}
     return _restated(options, layout)
 
 
@@ -60,12 +64,6 @@ def _early_copies(
     early = {name for each in between if local <= _names(each) for name in each} & present.keys()
     followed = _step(options, first, present, traces)
     return {name: table.origin for name, table in followed.items() if table.origin and name in early - first.keys()}
-
-
-def _may_have_local_data(options: FileOptions) -> bool:
-    sections = (each for profile in (options.flags, *local_names.profiles(options)) for each in profile.tables.values())
-    is_declared = bool(options.declared and options.declared.once_local)
-    return is_declared or any(each.local or each.local_columns for each in sections)
 
 
 def _read_layout(db: sqlite3.Connection) -> Layout:

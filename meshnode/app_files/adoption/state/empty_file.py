@@ -45,11 +45,15 @@ def add_own_tables(session: Session, db: sqlite3.Connection) -> None:
     if not state.is_empty or app_file.is_empty(db):
         return
     with app_file.transaction(db, write=True):
-        if setup.has_traces(app_file.read_catalog(db)) or app_file.has_table(db, migration_record.TABLE):
+        if setup.has_traces(app_file.read_catalog(db)):
+            return
+        record = migration_record.read(db)  # an open block writes it early to list a copy of local data
+        if record and not record.open:
             return
         if state.inode == inode(session.path) and not setup.has_any_mark(app_file.schema_version(db)):
             _create_tables(session, db)
-        elif state.empty_record:  # another file has taken its place, and must be matched, but not in mid-migration
+        elif state.empty_record and not record:
+            # Another file has taken its place, and must be matched, but not in mid-migration.
             migration_record.write_text(db, state.empty_record)
 
 
@@ -65,7 +69,7 @@ def _create_tables(session: Session, db: sqlite3.Connection) -> None:
     setup.create_own_tables(db, key_columns=1)
     db.execute(commits.CREATE)
     app_file.write_stamp(db, Stamp(session.stamped_mesh, state.position, state.released_ms))
-    if state.empty_record:
+    if state.empty_record and not migration_record.read_text(db):
         migration_record.write_text(db, state.empty_record)
 
 
