@@ -83,6 +83,30 @@ def test_a_file_of_an_earlier_release_is_covered_from_its_first_start(tmp_path, 
     assert not has_sent_secret(a)
 
 
+@pytest.mark.parametrize("stopped", [False, True])
+@pytest.mark.parametrize(
+    ("copy", "warning"),
+    [
+        ("ALTER TABLE accounts ADD x; UPDATE accounts SET x = token", ("accounts", "x", "accounts.token")),
+        (";".join(rebuild("settings", "prefs", "prefs", "value")[:2]), ("prefs", "", "settings")),
+    ],
+    ids=["column", "table"],
+)
+def test_a_copy_beside_the_original_is_recognized_by_its_values(tmp_path, copy, warning, stopped):
+    rows = f"{ROWS}; UPDATE accounts SET token = 'SECRET token'; UPDATE settings SET value = 'SECRET value'"
+    (a,) = with_profile(tmp_path, SCHEMA, PROFILE, rows, count=1)
+    migrate(a, copy, stopped=stopped)
+    assert not has_sent_secret(a)
+    assert warnings(a) == [("renamed-local", *warning)]
+
+
+def test_new_columns_sync_although_local_data_has_their_default_or_repeats_synced_values(tmp_path):
+    rows = "INSERT INTO accounts VALUES ('a', 'a long name', '{}'); INSERT INTO settings VALUES ('s', 'a long name')"
+    (a,) = with_profile(tmp_path, SCHEMA, PROFILE, rows, count=1)
+    migrate(a, "ALTER TABLE accounts ADD x DEFAULT '{}'; ALTER TABLE accounts ADD y; UPDATE accounts SET y = name")
+    assert warnings(a) == []
+
+
 def test_other_new_names_sync_beside_a_proven_rename(tmp_path):
     a, b = with_profile(tmp_path, SCHEMA, PROFILE, ROWS)
     additions = "ALTER TABLE accounts ADD title; CREATE TABLE tags (id TEXT PRIMARY KEY)"

@@ -154,6 +154,15 @@ def test_the_application_does_not_notice_the_record(desk):
         assert connection.execute("SELECT last_insert_rowid(), total_changes()").fetchall() == [(7, 1)]
 
 
+def test_a_copy_that_passes_through_the_application_is_recognized_by_its_values(desk):
+    db = start(desk, *FIRST, "INSERT INTO t (tok) VALUES ('SECRET token')")
+    with db.migration(), closing(db.connect()) as connection, connection:
+        connection.execute(ADD)
+        connection.executemany("UPDATE t SET c = ? WHERE id = ?", sql(db, "SELECT tok, id FROM t"))
+    assert held_back(db) == ["t.c"]
+    assert not has_logged(desk, "SECRET")
+
+
 def test_a_copy_outside_a_migration_syncs(desk):
     db = start(desk, *FIRST, *ROWS)
     sql(db, "UPDATE t SET b = tok")

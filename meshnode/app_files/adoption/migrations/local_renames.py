@@ -7,8 +7,10 @@ each new name that may continue a local one stays local, until the user says oth
 - If a local table or column has vanished in any other way, it is each new table, and each new column of that table.
 
 The file's layout is compared with the one last seen. A connection of `node.database` adds the layouts in between, so a
-new installation that runs all its migrations at once is covered too. It also adds the copies that a block's statements
-have made (`local_copies`). The comparison is still needed there, for values that pass through the application's code.
+new installation that runs all its migrations at once is covered too.
+
+Names do not show a copy beside the original, or under a synced name. A block's statements do (`local_copies`), and
+otherwise the values may (`local_values`).
 """
 
 import sqlite3
@@ -17,7 +19,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.declarations import local_names
-from meshnode.app_files.adoption.migrations import local_copies
+from meshnode.app_files.adoption.migrations import local_copies, local_values
 from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.sqlite import ledgers, peer_sql, schema, setup
 from meshnode.app_files.sqlite.setup import Traces
@@ -53,7 +55,41 @@ def follow(session: Session, db: sqlite3.Connection, between: Sequence[Layout], 
         layout[name] = replace(layout[name], origin=layout[name].origin or origin)
     if record := session.record:
         layout = {name: local_copies.with_origins(name, table, record.copies) for name, table in layout.items()}
-    return _restated(options, layout)
+    layout = _restated(options, layout)
+    if not options.layout:  # a file that is seen for the first time has no new names
+        return layout
+    return _restated(options, _with_copied_values(options, db, first, layout, traces))
+
+
+def _with_copied_values(
+    options: FileOptions, db: sqlite3.Connection, first: Layout, present: Layout, traces: Traces
+) -> Layout:
+    """Return the layout with an origin for each table or column since `first` that has a local column's values."""
+    former_names = _former_names(first, present)
+    local: dict[LocalName, LocalName] = {}
+    synced: list[LocalName] = []
+    new: list[LocalName] = []
+    for name, table in present.items():
+        former, trace = first.get(former_names[name], TableLayout()), traces.get(fold_case(name), {})
+        for column in table.columns:
+            if origin := table.origin or table.column_origins.get(column):
+                local[LocalName(name, column)] = origin
+            elif trace.get(column, column) in former.columns:
+                synced.append(LocalName(name, column))
+            elif not _is_tool_or_runtime_table(options, name):
+                new.append(LocalName(name, column))
+    after = dict(present)
+    for (name, column), origin in local_values.find_copies(db, local, synced, new).items():
+        if former_names[name] in first:
+            after[name] = replace(after[name], column_origins=after[name].column_origins | {column: origin})
+        else:
+            after[name] = replace(after[name], origin=origin)
+    return after
+
+
+def _is_tool_or_runtime_table(options: FileOptions, table: str) -> bool:
+    """Return whether a table is a tool's, or is created at run time."""
+    return ledgers.is_tool_table(table, options) or peer_sql.matches(options.profile.create, table)
 
 
 def _early_copies(
@@ -107,7 +143,7 @@ def _step(options: FileOptions, before: Layout, found: Layout, traces: Traces) -
         if former := kept.get(name):
             origins = _column_origins(former, table, traces.get(fold_case(name), {}), table.columns)
             table = replace(table, origin=former.origin, column_origins=origins)
-        elif not (ledgers.is_tool_table(name, options) or peer_sql.matches(options.profile.create, name)):
+        elif not _is_tool_or_runtime_table(options, name):
             table = _as_successor(replace(table, origin=next(iter(lost), None)), gone.values(), new_columns)
         after[name] = table if table == before.get(name) else _with_stated(options, name, table)
     # During a rebuild, a table that is gone may yet return under the scratch table's final name.
