@@ -50,9 +50,10 @@ def test_rows_that_differ_only_in_a_digest_of_users_data_both_stay(mesh, files, 
 def test_rows_that_differ_only_in_an_id_of_a_users_row_both_stay(mesh, files, table):
     owners = sorted(str(uuid.UUID(int=each << 90, version=4)) for each in (10, 11))
     mesh.partition()
-    for db, owner in zip(files, owners, strict=True):
+    for node, db, owner in zip(mesh, files, owners, strict=True):
         migrate(db, 1, *(f"CREATE TABLE {name} (id TEXT PRIMARY KEY NOT NULL)" for name in ("users", "drafts")))
         sql(db, f"INSERT INTO {table} VALUES ('{owner}')")
+        node.database(db.path, local=["drafts"], synced=["quotas"])  # a copy of local data would stay local
         create = "CREATE TABLE quotas (id INTEGER PRIMARY KEY, owner TEXT, pages INTEGER)"
         migrate(db, 2, create, f"INSERT INTO quotas (owner, pages) SELECT id, 100 FROM {table}")
     assert reconnect(mesh, files, "SELECT owner FROM quotas") == [(each,) for each in owners]
