@@ -78,4 +78,5 @@ async def test_each_device_finds_every_album_in_its_own_folder(devices, used):
         assert await device.listed("-f", "$title $mood $year") == songs
         assert await device.listed("-ap") == [str(device.folder / "Music" / "Band" / name) for name in albums]
         assert "deleted" not in await device.beet("update", "--pretend")  # how it reports a missing file
-    await assert_settled(a, b)
+    # Pairing gave "First" the ids that "Own" had on b, so b's edit was made under stale ids.
+    await assert_settled(a, b, only_on_b=[("value", "albums", "year"), ("value", "items", "year")] * used)

@@ -109,11 +109,11 @@ async def agreed(a, b, *statements):
     return first
 
 
-async def assert_settled(a, b, conflicts=()):
+async def assert_settled(a, b, conflicts=(), only_on_b=()):
     """Assert that each device lists exactly these conflicts, and passes `meshnode check`."""
     await sync(a, b)
-    for device in a, b:
-        assert (listed := await device.conflicts()) == list(conflicts), listed
+    for device, expected in (a, conflicts), (b, (*conflicts, *only_on_b)):
+        assert (listed := await device.conflicts()) == list(expected), listed
         assert (report := await device.node.check()).count == 0, report
 
 
