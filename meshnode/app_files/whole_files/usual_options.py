@@ -46,8 +46,9 @@ def of_application(ours: FoundDatabase, schema: str, status: Status) -> UsualOpt
         )
     if same:
         theirs = same[0]
-        # A further companion would pause the other devices.
-        companions = [each for each in ours.companions if PurePath(each).name in theirs.companions]
+        companions = ours.companions
+        if theirs.file_name or not theirs.whole:  # a further companion would pause the other devices
+            companions = [each for each in companions if PurePath(each).name in theirs.companions]
         return UsualOptions(whole=theirs.whole, mesh_name=theirs.schema, companions=companions, risk=application.risk)
     return UsualOptions(
         whole=application.whole or not catalog.is_name(application.name),
@@ -58,6 +59,8 @@ def of_application(ours: FoundDatabase, schema: str, status: Status) -> UsualOpt
 
 
 def is_same_application(theirs: AvailableDatabaseView, ours: FoundDatabase) -> bool:
+    if theirs.whole and not theirs.file_name:  # its first version has yet to arrive
+        return theirs.schema.partition("-")[0] == ours.application.name
     application = application_of(theirs.file_name, theirs.schema, theirs.profile)
     return application == ours.application if application else theirs.file_name == PurePath(ours.path).name
 

@@ -10,6 +10,7 @@ from support.desktop import user_environment
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView
 from meshnode.app_files.adoption.profiles import catalog
 from meshnode.app_files.adoption.profiles.applications import find_databases, known, title_of
+from meshnode.app_files.whole_files import usual_options
 from meshnode.control.web import path_completion
 from meshnode.control.web.display.texts import typed_path
 from meshnode.control.web.path_completion import completions
@@ -145,3 +146,11 @@ def test_a_file_url_is_a_path(tmp_path):
     for wrong in ("file://nas/share/a.db", "file://a.db", f"{path.as_uri()}%00", f"{path.as_uri()}%ff"):
         with pytest.raises(UsageError, match="enter a full path"):
             typed_path(wrong)
+
+
+async def test_an_application_joins_its_database_before_the_first_version_has_arrived(tmp_path):
+    create(tmp_path / ".local/share/liferea/liferea.db")
+    feeds = create(tmp_path / ".config/liferea/feedlist.opml")
+    (found,) = find_databases()
+    usual = usual_options.of_application(found, "", await status_with(available=[theirs("liferea", file_name="")]))
+    assert (usual.mesh_name, usual.companions) == ("liferea", [str(feeds)])
