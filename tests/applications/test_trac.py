@@ -4,7 +4,17 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from support.applications import APPS_PYTHON, Device, adopt, agreed, apart, assert_settled, new_and_used, two_devices
+from support.applications import (
+    APPS_PYTHON,
+    Device,
+    adopt,
+    agreed,
+    apart,
+    assert_settled,
+    new_and_used,
+    sync,
+    two_devices,
+)
 
 
 class Trac(Device):
@@ -54,7 +64,10 @@ async def test_tickets_and_wiki_pages_merge(devices, used):
     }
     assert view["pages"] == {"Plan": ["draft", "by a", "by b", "by b again"], **({"Notes": ["kept"]} if used else {})}
     assert view["milestones"] == ["beta", "milestone2", "milestone3", "milestone4"]
-    await assert_settled(a, b)
+    # Pairing gave "Crash" the id that "Slow" had on b, so b's edit was made under a stale id.
+    stale = [("ticket", "changetime"), ("ticket", "description"), ("ticket", "status"), *[("ticket_change", "")] * 3]
+    listed = [("value", *each) for each in (("cache", "generation"), *stale)]  # the first is an equal sum
+    await assert_settled(a, b, only_on_b=listed * used)
 
 
 async def test_new_environment_does_not_bring_back_default_permissions(devices):
@@ -68,5 +81,8 @@ async def test_new_environment_does_not_bring_back_default_permissions(devices):
 async def test_environment_with_only_a_wiki_page_is_not_new(devices):
     a, b = devices
     await b.do("write('Notes', 'kept')")
-    await adopt(a, b)
+    with pytest.raises(AssertionError, match="`--existing merge` if it was used separately"):
+        await adopt(a, b)
+    await b.node.adopt_file(b.file, existing="merge")
+    await sync(a, b)
     assert (await agreed(a, b))["pages"] == {"Notes": ["kept"]}
