@@ -51,6 +51,7 @@ def test_only_connections_for_the_application_are_opened_directly():
     sources = {each.relative_to(package).as_posix(): each.read_text("utf-8") for each in package.rglob("*.py")}
     direct = {name for name, text in sources.items() if "sqlite3.connect(" in text or "sqlite.connect(" in text}
     assert {name for name in direct if not name.startswith(("bench/", "cli/"))} == {
+        "control/attached/app.py",
         "node/database/database.py",
         "util/own_connections.py",
     }
