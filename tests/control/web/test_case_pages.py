@@ -84,7 +84,7 @@ def test_doctor_runs_once_for_all_pages_and_shows_progress(browser: Browser) -> 
         for _each in range(5):
             page.goto(served.origin + "/doctor")
         expect(page.locator(".progress")).to_contain_text(f"0 of {len(NAMES)}, checking home")
-        page.get_by_role("button", name="Run all checks again").click()
+        page.get_by_role("button", name="Run all again").click()
         expect(page.locator("#said")).to_contain_text("already running")
         assert node.looked_at == [["home"]]
         served.do(release(node))
