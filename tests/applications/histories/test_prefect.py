@@ -19,6 +19,7 @@ SCHEDULES = "c63a0a6dc787"  # they move schedules and concurrency limits into ta
 class Prefect(Application):
     releases = (BLOCK_TYPES, ARTIFACTS, SCHEDULES, "head")
     generated = ("*.id", "*.created", "*.updated")
+    maybe_copied = ("deployment_schedule",)
 
     def migrate(self, file, release):
         # Importing Prefect reads its settings from the environment.

@@ -24,6 +24,7 @@ class Wagtail(DjangoProject):
         "wagtailcore_pagelogentry.timestamp",
         "wagtailsearch_indexentry.title_norm",  # follows from the titles that have arrived
     )
+    maybe_copied = ("wagtailcore_revision",)
     profile = Path(__file__).with_name("wagtail.toml")
 
     def edit_models(self, model, release, user, number):

@@ -19,6 +19,7 @@ class Application:
     profile = None  # likewise
     per_device = ()  # patterns of the tables whose rows are not compared
     generated = ()  # patterns of "table.column", where the plain file has another random value or time
+    maybe_copied = ()  # the tables that an upgrade adds while it drops another (migrations.md, Renames)
 
     def migrate(self, file, release):
         raise NotImplementedError
@@ -63,6 +64,7 @@ class Rollout:
                 self._mesh.heal()
                 self._sync()  # each may answer the other's migration with repairs
                 self._application.decide(*self._devices["desk"], self._plain)
+            self._keep_late_rows()
             self._compare(f"release {release}")
 
         tablet = self._mesh.add("tablet")
@@ -94,6 +96,14 @@ class Rollout:
         self._edit(first, release)
         self._sync()
         self._start(second, release)
+
+    def _keep_late_rows(self):
+        """Keep each row that a device lacked when it filled a table that may be a renamed one."""
+        self._sync()
+        for node, _ in self._devices.values():
+            for each in node.conflicts():
+                if each.table in self._application.maybe_copied and (each.column, each.ours.value) == (None, None):
+                    node.resolve_conflict(each.id, prefer=each.theirs.site)
 
     def _start(self, name, release):
         _, file = self._devices[name]
