@@ -16,7 +16,6 @@ from meshnode.store.tables.adopted_files import LocalName
 type Copies = dict[str, dict[str, LocalName]]  # origins by folded table and column, which is "" for a whole table
 
 TABLE: Final = "meshnode_migration"
-_CREATE: Final = "CREATE TABLE IF NOT EXISTS main.meshnode_migration (id INTEGER PRIMARY KEY, record TEXT)"
 
 
 class Phase(StrEnum):
@@ -58,7 +57,7 @@ class MigrationRecord(msgspec.Struct, omit_defaults=True):
     has_failed: bool = False  # some block has changed the file without completing
     failed_version: int = 0  # the highest that such a block declared
     images: dict[str, list[bytes]] = {}  # the rows that it inserted, by table, in MessagePack
-    copies: Copies = {}  # what they have filled from local data
+    copies: Copies = {}  # the tables and columns that blocks have filled from local data
 
 
 def read(db: sqlite3.Connection) -> MigrationRecord | None:
@@ -79,14 +78,9 @@ def write(db: sqlite3.Connection, record: MigrationRecord) -> None:
     write_text(db, msgspec.json.encode(record).decode())
 
 
-def write_in_block(db: sqlite3.Connection, record: MigrationRecord) -> None:
-    """Replace the record on the application's connection, and leave its `last_insert_rowid()` as it is."""
-    db.execute(_CREATE)
+def write_text(db: sqlite3.Connection, text: str) -> None:
+    """Replace the record. On an application's connection, this must leave `last_insert_rowid()` as it is."""
+    db.execute("CREATE TABLE IF NOT EXISTS main.meshnode_migration (id INTEGER PRIMARY KEY, record TEXT)")
     # The semicolon keeps sqlite3 from beginning a transaction.
     sql = ";INSERT INTO main.meshnode_migration VALUES (1, ?) ON CONFLICT (id) DO UPDATE SET record = excluded.record"
-    db.execute(sql, (msgspec.json.encode(record).decode(),))
-
-
-def write_text(db: sqlite3.Connection, text: str) -> None:
-    db.execute(_CREATE)
-    db.execute("REPLACE INTO main.meshnode_migration VALUES (1, ?)", (text,))
+    db.execute(sql, (text,))
