@@ -57,22 +57,23 @@ def _listed_users(path: Path) -> list[int]:
 
 
 @contextmanager
-def borrow_descriptor(path: Path, *, write: bool = False) -> Iterator[int | None]:
-    """Yield a descriptor of a file that this process has open, or None if the path names another file by now.
+def borrow_descriptors(path: Path, *, write: bool = False) -> Iterator[tuple[os.stat_result, list[int]]]:
+    """Yield the status of a file that the caller has open, and all of this process's descriptors of it.
 
-    For writing, also yield None if there are several. Only the caller's own is certain to stay open, and a reused
-    number would damage an unrelated file.
+    There are none if the path names another file by now. Only the caller's own is certain to stay open.
     """
     if sys.platform == "win32":
         with path.open("r+b" if write else "rb") as file:
-            yield file.fileno()
+            yield os.fstat(file.fileno()), [file.fileno()]
         return
-    status, found = path.stat(), []
-    for descriptor in map(int, os.listdir("/dev/fd")):
-        with suppress(OSError):
-            if os.path.samestat(os.fstat(descriptor), status):
-                found.append(descriptor)
-    yield None if not found or (write and len(found) > 1) else found[-1]
+    status = path.stat()
+    yield status, [each for each in map(int, os.listdir("/dev/fd")) if is_descriptor_of(each, status)]
+
+
+def is_descriptor_of(descriptor: int, file: os.stat_result) -> bool:
+    with suppress(OSError):  # it is closed
+        return os.path.samestat(os.fstat(descriptor), file)
+    return False
 
 
 def end_lease() -> None:

@@ -7,7 +7,7 @@ closing any other descriptor of a file would drop its POSIX locks.
 import os
 import sqlite3
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -30,18 +30,34 @@ class Handle(NamedTuple):
 
     path: Path  # without symbolic links, as SQLite uses it to name the journal
     db: sqlite3.Connection
-    descriptor: int
+    descriptors: list[int]  # that of `db`, and those of other connections in this process; for writing, only one
     status: os.stat_result  # when it was opened
     is_alone: bool = False  # no other program had any file of the unit open
 
     def read(self, offset: int, size: int) -> bytes:
         if sys.platform == "win32":
-            os.lseek(self.descriptor, offset, os.SEEK_SET)
-            return os.read(self.descriptor, size)
-        data = os.pread(self.descriptor, size, offset)
-        if not os.path.samestat(os.fstat(self.descriptor), self.status):  # it was the application's, and is closed
-            raise ChangedError
-        return data
+            os.lseek(self.descriptors[0], offset, os.SEEK_SET)
+            return os.read(self.descriptors[0], size)
+        return self.query(lambda descriptor: os.pread(descriptor, size, offset))
+
+    def query[T](self, function: Callable[[int], T]) -> T:
+        """Call a function that changes nothing, with a descriptor that stays open meanwhile.
+
+        Nothing tells which one belongs to `db`. Any other may be closed at any time, and its number be used again.
+        """
+        failure: Exception = ChangedError()
+        for descriptor in filter(self._refers_to_file, self.descriptors):
+            try:
+                result = function(descriptor)
+            except OSError as error:
+                failure = error
+                continue
+            if self._refers_to_file(descriptor):
+                return result
+        raise failure
+
+    def _refers_to_file(self, descriptor: int) -> bool:
+        return file_use.is_descriptor_of(descriptor, self.status)
 
     def header(self) -> bytes:
         return self.read(0, pages.HEADER_BYTES)
@@ -62,10 +78,12 @@ def open_all(paths: Iterable[Path], lease_s: float = 0, *, write: bool = False) 
         handles = {}
         for path in existing:
             db = stack.enter_context(app_file.open_file(path))
-            descriptor = stack.enter_context(file_use.borrow_descriptor(path, write=write))
-            if descriptor is None:
-                raise access.InUseError if write else ChangedError
-            handles[path] = Handle(path.resolve(), db, descriptor, os.fstat(descriptor))
+            status, descriptors = stack.enter_context(file_use.borrow_descriptors(path, write=write))
+            if write and len(descriptors) != 1:  # writing to a number that is used again would damage another file
+                raise access.InUseError
+            if not descriptors:
+                raise ChangedError
+            handles[path] = Handle(path.resolve(), db, descriptors, status)
         for seconds in sorted({0, lease_s}):  # first only test them all, so that a running application is not delayed
             is_alone = is_alone and all(stack.enter_context(file_use.lease(each, seconds)) for each in existing)
         if write and not is_alone:

@@ -176,20 +176,21 @@ class _Staged:
         self.journal = journal
 
     def overwrite(self, handle: Handle) -> None:
+        (descriptor,) = handle.descriptors
         header = self._header_for(handle) if self.journal else b""
         if self.journal:
             self.journal.file.close()
             replace_file(self.journal.path, handle.beside("-journal"))
             sync_folder(handle.path.parent)
-        with self.draft.path.open("rb") as draft, open(handle.descriptor, "r+b", closefd=False) as file:
+        with self.draft.path.open("rb") as draft, open(descriptor, "r+b", closefd=False) as file:
             for offset in self._offsets:
                 start = pages.LOCK_BYTES.stop if offset in pages.LOCK_BYTES else offset  # Windows cannot write those
                 file.seek(draft.seek(start))
                 file.write(draft.read(offset + self._page_size - start))
             file.seek(0)
             file.write(header)
-        os.ftruncate(handle.descriptor, self._content.size)
-        sync_to_disk(handle.descriptor)
+        os.ftruncate(descriptor, self._content.size)
+        sync_to_disk(descriptor)
 
     def create(self, path: Path) -> None:
         self.draft.file.close()  # before an application can lock the new file, since closing drops its locks

@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -202,7 +203,7 @@ def _copy(handle: Handle, copy: Path, progress: Progress) -> bool:
 def _check_at_rest(handle: Handle, header: bytes) -> None:
     """Raise BusyError if a file may hold part of a transaction, or has had a commit since it had this header."""
     # A program that uses a WAL which is not here, as in a container, writes to the file under a shared lock.
-    if _has_journal(handle) or is_being_written(handle.descriptor, by_any_user=pages.is_wal(header)):
+    if _has_journal(handle) or handle.query(partial(is_being_written, by_any_user=pages.is_wal(header))):
         raise BusyError(f"the database {handle.path} is locked by another program")
     if handle.header() != header:  # Windows may update the time of an open file late
         raise ChangedError

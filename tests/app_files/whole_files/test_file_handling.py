@@ -14,6 +14,7 @@ from support.whole_files import BALLAST, SCHEMA, crash, execute, notes, query
 
 from meshnode.app_files.sqlite.access import InUseError
 from meshnode.app_files.whole_files import inspection, replacement, snapshots
+from meshnode.app_files.whole_files.handles import open_all
 from meshnode.app_files.whole_files.replacement import Replacement
 from meshnode.app_files.whole_files.state import Defect
 from meshnode.app_files.whole_files.versions import Content
@@ -264,3 +265,18 @@ def test_an_old_file_that_release_0_3_0_has_left_is_removed(path, stage):
     os.utime(left, (10**9, 10**9))
     stage(path)
     assert not left.exists()
+
+
+@pytest.mark.needs("posix")
+@pytest.mark.parametrize("is_reused", [False, True])
+def test_a_file_stays_readable_when_another_connection_of_the_process_closes(path, tmp_path, is_reused):
+    header = path.read_bytes()[:100]
+    with ExitStack() as stack:
+        with open(os.devnull):  # leaves a lower number free for the handle's own descriptor
+            other = sqlite3.connect(path)
+        handle = stack.enter_context(open_all([path]))[path]
+        other.close()
+        if is_reused:
+            stack.enter_context((tmp_path / "unrelated").open("w+b"))
+        assert handle.header() == header
+        snapshots._check_at_rest(handle, header)
