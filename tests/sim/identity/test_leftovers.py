@@ -9,17 +9,18 @@ from sim.identity.run import play
 pytestmark = pytest.mark.slow
 
 
-def test_a_leftover_does_not_join_the_row_that_another_device_gave_its_id():
+@pytest.mark.parametrize("row_id", [1, -1])
+def test_a_leftover_does_not_join_the_row_that_another_device_gave_its_id(row_id):
     async def history(mesh):
-        a, b = await apart(mesh, "INSERT INTO lists (id, tag) VALUES (1, 101)")
-        await mesh.execute(a, "INSERT INTO items (id, tag, list) VALUES (1, 201, 1)", "DELETE FROM lists")
-        await mesh.execute(b, "DELETE FROM lists", "INSERT INTO lists (id, tag) VALUES (1, 102)")
+        a, b = await apart(mesh, f"INSERT INTO lists (id, tag) VALUES ({row_id}, 101)")
+        await mesh.execute(a, f"INSERT INTO items (id, tag, list) VALUES (1, 201, {row_id})", "DELETE FROM lists")
+        await mesh.execute(b, "DELETE FROM lists", f"INSERT INTO lists (id, tag) VALUES ({row_id}, 102)")
         await actions.sync(mesh, a)
         assert mesh.rows(b)["items"][0]["list"] == -1073741825
         await mesh.execute(b, "UPDATE items SET title = 'Milk'")
-        await mesh.execute(a, "UPDATE items SET list = 1")
+        await mesh.execute(a, f"UPDATE items SET list = {row_id}")
         await actions.sync(mesh, a)
-        assert [(row["title"], row["list"]) for row in mesh.rows(b)["items"]] == [("Milk", 1)]
+        assert [(row["title"], row["list"]) for row in mesh.rows(b)["items"]] == [("Milk", row_id)]
 
     assert play(history, "dangling").findings == []
 

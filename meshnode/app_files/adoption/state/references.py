@@ -25,7 +25,7 @@ _PARKED: Final = -(2**30)  # far from placeholders such as -1, and with room for
 
 def parked(row_id: int) -> int:
     """Return the value for a dangling reference whose id may be another row's. SQLite never gives it to a row."""
-    return max(_PARKED - row_id, -LAST_ID)
+    return max(_PARKED - abs(row_id), -LAST_ID)
 
 
 def is_parked(value: Any) -> bool:
@@ -57,9 +57,9 @@ def decode(reference: Reference, row: Mapping[str, Any]) -> int | str | None:
 
 
 def dangling_id(reference: Reference, row: Mapping[str, Any]) -> int | None:
-    """Return the positive id in a reference to a key, if the application has left it dangling."""
+    """Return the id in a reference to a key, if the application has left it dangling."""
     cell = row.get(reference.cell)
     if type(cell) is not bytes or not cell.endswith(_NULL) or not reference.target.is_key:  # quicker than decoding
         return None
     row_id = row.get(reference.columns[0])
-    return row_id if type(row_id) is int and row_id > 0 and decode(reference, row) == DANGLING else None
+    return row_id if type(row_id) is int and decode(reference, row) == DANGLING else None
