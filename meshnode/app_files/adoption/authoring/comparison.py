@@ -545,8 +545,9 @@ class Comparison:
             # the delete. But a value that it has moved here from another row has none.
             if self.declared_migration and not self.declared_migration.moves:
                 return Source.GENERATED
-        filled = (name for name in unsigned.unproven if row.get(name) is not None)
-        is_migrated = any(self._our_source(unsigned, name, row[name]) is Source.MIGRATED for name in filled)
+        shown = self._base.values
+        filled_or_cleared = (name for name in unsigned.unproven if (row.get(name), shown.get(name)) != (None, None))
+        is_migrated = any(self._our_source(unsigned, x, row.get(x)) is Source.MIGRATED for x in filled_or_cleared)
         return Source.MIGRATED if is_migrated else Source.GENERATED
 
     def _can_return(self) -> bool:
