@@ -29,7 +29,7 @@ from meshnode.model.origin_keys import without_origin
 from meshnode.model.site import short_text, site_text
 from meshnode.model.tokens import without_internal
 from meshnode.review.conflicts import grouping, versions
-from meshnode.review.conflicts.causes import DELETED, Causes
+from meshnode.review.conflicts.causes import DELETED, Causes, Removal
 from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.blobs import large_values
@@ -171,13 +171,24 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[Confli
     causes = Causes(tx, membership)
     for at, each in enumerate(found):
         if each.is_incomplete_row and (removal := causes.removal(each.row, each.delete.rank)) is not DELETED:
-            views[at] = replace(
-                views[at], detail=f"hidden: the row was edited on one device and {removal.state} on another"
-            )
+            views[at] = _against_key_change(tx, each, views[at], removal)
     return [
         replace(view, row_name=causes.name(entry.row), summary=causes.summary(entry), group=card_id)
         for view, entry, card_id in zip(views, found, grouping.card_ids(causes, found), strict=True)
     ]
+
+
+def _against_key_change(tx: Tx, found: Conflict, view: ConflictView, removal: Removal) -> ConflictView:
+    """Reduce an incomplete row to its edits, which are all that a choice writes to the row under its new key."""
+    state = row_states.get(tx, *found.row) or RowState()
+
+    def edits(side: SideView) -> SideView:
+        if not isinstance(side.value, dict):
+            return side
+        return replace(side, value={name: each for name, each in side.value.items() if name in state.columns})
+
+    detail = f"hidden: the row was edited on one device and {removal.state} on another"
+    return replace(view, ours=edits(view.ours), theirs=edits(view.theirs), detail=detail)
 
 
 def open_row(tx: Tx, row: RowId) -> tuple[TableEntry, ReplicatedTable, RowState, HeadReader] | None:

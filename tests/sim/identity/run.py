@@ -38,9 +38,9 @@ def run(plan: Plan, script: Script = random_steps, tell: Callable[[str], None] |
         return run_to_end(mesh, main(mesh))
 
 
-def play(script: Script, *features: str, schema: Schema | None = None) -> Outcome:
-    """Run a written history on two devices."""
-    plan = Plan(simulator="identity", seed=0, schema=schema or Schema(), features=features, devices=2)
+def play(script: Script, *features: str, schema: Schema | None = None, devices: int = 2) -> Outcome:
+    """Run a written history."""
+    plan = Plan(simulator="identity", seed=0, schema=schema or Schema(), features=features, devices=devices)
     return run(plan, script, tell=print)
 
 

@@ -69,3 +69,39 @@ def test_a_new_child_follows_its_parent_without_showing_a_null_first():
         assert await b.node.conflicts() == []
 
     assert play(history, schema=Schema(on_delete=("", "ON DELETE SET NULL", ""))).findings == []
+
+
+@pytest.mark.parametrize("on_delete", ["ON DELETE SET NULL", "ON DELETE CASCADE"])
+def test_a_new_child_follows_a_parent_whose_old_key_was_deleted_again(on_delete):
+    async def history(mesh):
+        a, b, c = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('work', 101)")
+        await mesh.execute(a, "UPDATE labels SET name = 'job'")
+        await mesh.execute(b, "INSERT INTO items (tag, label) VALUES (201, 'work')")
+        await asyncio.sleep(1)
+        await mesh.execute(c, "DELETE FROM labels")
+        await asyncio.sleep(1)
+        await send_bundle(mesh, c, b)
+        await send_bundle(mesh, a, b)
+        await actions.sync(mesh, a)
+        rows = mesh.rows(b)
+        assert ([row["name"] for row in rows["labels"]], [row["label"] for row in rows["items"]]) == (["job"], ["job"])
+
+    assert play(history, schema=Schema(on_delete=("", on_delete, "")), devices=3).findings == []
+
+
+def test_a_conflict_with_a_key_change_offers_only_the_edit():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag, title) VALUES ('work', 101, 'Milk')")
+        await mesh.execute(a, "UPDATE labels SET name = 'job'")
+        await asyncio.sleep(1)
+        await mesh.execute(b, "UPDATE labels SET note = 'Cold'")
+        await actions.sync(mesh, a)
+        await mesh.execute(a, "UPDATE labels SET title = 'Tea'")
+        await actions.sync(mesh, a)
+        (conflict,) = await b.node.conflicts()
+        assert conflict.ours.value == {"note": "Cold"}
+        async with b.isolated():
+            await mesh.choose(b, conflict, conflict.ours)
+        assert [(row["name"], row["title"], row["note"]) for row in mesh.rows(b)["labels"]] == [("job", "Tea", "Cold")]
+
+    assert play(history).findings == []

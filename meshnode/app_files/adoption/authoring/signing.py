@@ -191,7 +191,8 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
     # Another device has deleted the key too. If that was a key change, the row lives on, in conflict with our delete.
     if is_plain_delete and stored is not None and not stored.whole and stored.state.tombstone:
         own_delete = Version.local(workspace.context.site, at_ms, None)
-        moved_deletes.list_missed_delete(workspace, row, own_delete, stored.state.tombstone)
+        theirs = key_changes.deciding_delete(workspace, table, row.key, stored.state.tombstone)
+        moved_deletes.list_missed_delete(workspace, row, own_delete, theirs)
     if unsigned.new_key is not None and not changes and stored is not None and stored.state.tombstone:
         _list_delete_of_moved_row(workspace, page, row, unsigned.new_key, stored.state.tombstone, at_ms)
     if changes and unsigned.new_key is not None:

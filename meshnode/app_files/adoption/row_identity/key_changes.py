@@ -7,6 +7,7 @@ insert. That changes nothing in any store, and a node that does not know the con
 
 from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum, auto
+from itertools import takewhile
 from typing import Any
 
 from msgspec.structs import replace
@@ -24,8 +25,8 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.model.changeset import mark_of_rank
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.hlc import Rank
-from meshnode.store.log import changesets, key_marks
-from meshnode.store.tables import row_states
+from meshnode.store.log import changesets, event_log, key_marks
+from meshnode.store.tables import row_heads, row_states
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.queries import key_of
@@ -114,14 +115,17 @@ def with_duplicates(
 def trace(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | None = None) -> bytes | Fate:
     """Return the key that a deleted row has now, through any number of changes, or else what became of it.
 
-    `delete` is the row's delete to start from, by default its last.
+    `delete` is the row's delete to start from, by default its `deciding_delete`.
     """
     seen = set()
     while key not in seen:
         seen.add(key)
         state = row_states.get(workspace.tx, table.no, key)
         tombstone = state.tombstone if state else None  # a row that was forgotten, taken back or never signed has none
-        new_key = _key_after_delete(workspace, table, key, delete or tombstone) if tombstone else Fate.DELETED
+        new_key: bytes | Fate = Fate.DELETED
+        if tombstone is not None:
+            delete = delete or deciding_delete(workspace, table, key, tombstone)
+            new_key = _key_after_delete(workspace, table, key, delete)
         if new_key is Fate.UNKNOWN or state is None:
             new_key = starter_lists.successor(workspace, table, key) or new_key
         if isinstance(new_key, Fate):
@@ -131,6 +135,19 @@ def trace(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank | No
             return new_key
         key, delete = new_key, None  # that key is gone too
     return Fate.UNKNOWN  # the key changes form a circle
+
+
+def deciding_delete(workspace: Workspace, table: BoundTable, key: bytes, tombstone: Rank) -> Rank:
+    """Return the delete that tells what became of a row: a key change among its last deletes, or else the `tombstone`.
+
+    A row that has moved can be deleted again, by a device that has missed the move or that signs a lost value.
+    """
+    if row_heads.load(workspace.tx, table.no, [key]):  # any other row has had no concurrent writes
+        earlier = (each for _, each in event_log.newest_of_row(workspace.tx, table.no, key) if each.rank <= tombstone)
+        for delete in takewhile(lambda each: each.columns is None, earlier):
+            if isinstance(_key_after_delete(workspace, table, key, delete.rank), bytes):
+                return delete.rank
+    return tombstone
 
 
 def renumbered(workspace: Workspace, table: BoundTable, key: bytes, delete: Rank) -> bytes | None:
