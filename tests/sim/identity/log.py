@@ -54,6 +54,7 @@ class Log:
         self.copies = Counter[int]()  # of each row, the most that a file has shown at once
         self.inserts = Counter[int]()  # how often users have inserted each row
         self._by_cell = defaultdict[tuple[int, str], list[Write]](list)
+        self._synced = Counter[str]()  # `syncs` as of each device's last sync; one that has yet to pair has had none
         self._destroyed: set[str] = set()  # the devices that have lost a disk since the last sync
         self._overwritten = defaultdict[str, set[Cell]](set)  # by each device since the last sync
 
@@ -139,8 +140,10 @@ class Log:
             if write.device in self._destroyed and write.syncs == self.syncs:
                 write.is_required &= any(write.cell in file.cells for file in surviving)
 
-    def record_sync(self) -> None:
+    def record_sync(self, devices: Iterable[str]) -> None:
         self.syncs += 1
+        for device in devices:
+            self._synced[device] = self.syncs
         self._destroyed.clear()
         self._overwritten.clear()
 
@@ -166,7 +169,7 @@ class Log:
         candidates = self.behind(seen, file) if seen and file else []
         for each in candidates:
             each.maybe_replaced_by.append(write)
-            if len(candidates) == 1 or each.syncs < self.syncs or each.device == write.device:
+            if len(candidates) == 1 or each.syncs < self._synced[write.device] or each.device == write.device:
                 each.replaced_by.append(write)
         if seen:
             self._overwritten[write.device].add(seen)

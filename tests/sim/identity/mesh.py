@@ -219,7 +219,7 @@ class Mesh(Cluster):
             self.judge(first, checks.turns_equal_a_plain_file, self.plain, file, list(map(describe, conflicts)))
         self.stop_if_failed()
         self._count(conflicts)
-        self.log.record_sync()
+        self.log.record_sync(each.name for each in self.members)
         everywhere = set.intersection(*({each.id for each in listed[device]} for device in listed))
         self.sole_listers = {device for device in listed if any(each.id not in everywhere for each in listed[device])}
         self.synced_ms = self.now_ms

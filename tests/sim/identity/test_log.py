@@ -47,7 +47,7 @@ def note(value):
 def log():
     log = Log()
     write(log, "a", [], MILK)
-    log.record_sync()
+    log.record_sync("ab")
     return log
 
 
@@ -122,3 +122,9 @@ def test_a_lost_disk_excuses_only_unsynced_writes_that_no_file_shows(log):
     assert failed(log, file(MILK)) == failed(log, file(MILK, OAT)) == set()
     log.record_lost_disk("a", [])
     assert failed(log, file()) == {"lost"}
+
+
+def test_a_device_that_has_yet_to_pair_replaces_only_its_own_writes(log):
+    write(log, "c", [], MILK)
+    write(log, "c", [MILK], DELETE)
+    assert failed(log, file(MILK)) == set()
