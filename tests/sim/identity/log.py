@@ -11,6 +11,7 @@ device made itself or had synced.
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import zip_longest
 
 from sim.identity.cells import DELETED, Cell, File, Parent, Place
 from sim.identity.schema import NUMBERED
@@ -151,9 +152,12 @@ class Log:
         """Yield a write for each cell that has changed, with the cell that its user saw there."""
         old, new = _only_in(before, after), _only_in(after, before)
         for address in old | new:
-            seen, place = old.get(address, (None, None))
-            cell, _ = new.get(address, (Cell(*address, DELETED), None))
-            yield Write(device, self.step, self.syncs, cell, place=place), seen
+            was, now = old.get(address, {}), new.get(address, {})
+            # Copies of a doubled row pair by their places first.
+            pairs = [(place, was.pop(place), now.pop(place)) for place in list(was) if place in now]
+            pairs += zip_longest(was, was.values(), now.values())
+            for place, seen, cell in pairs:
+                yield Write(device, self.step, self.syncs, cell or Cell(*address, DELETED), place=place), seen
 
     def _implied(self, before: File, after: File, intent: Intent) -> Iterator[Cell]:
         """Yield the cells that a transaction has written or kept, although its difference lacks them."""
@@ -177,14 +181,14 @@ class Log:
         self._by_cell[write.cell.tag, write.cell.column].append(write)
 
 
-def _only_in(file: File, other: File) -> dict[tuple[int, str], tuple[Cell, Place]]:
-    """Return the cells that one file has more often than another, and their places, by tag and column."""
+def _only_in(file: File, other: File) -> dict[tuple[int, str], dict[Place, Cell]]:
+    """Return the cells that one file has more often than another, by tag and column, and then by place."""
     extra, found = file.cells - other.cells, {}
     for place in file.by_place:
         unchanged = other.cells_at(place) if place in other.by_place else ()
         for cell in file.cells_at(place):
             if cell in extra and cell not in unchanged:
-                found[cell.tag, cell.column] = (cell, place)
+                found.setdefault((cell.tag, cell.column), {})[place] = cell
     return found
 
 

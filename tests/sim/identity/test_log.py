@@ -128,3 +128,8 @@ def test_a_device_that_has_yet_to_pair_replaces_only_its_own_writes(log):
     write(log, "c", [], MILK)
     write(log, "c", [MILK], DELETE)
     assert failed(log, file(MILK)) == set()
+
+
+def test_a_transaction_can_write_to_both_copies_of_a_row(log):
+    write(log, "a", [MILK], f"{OAT}; {COPY}; UPDATE lists SET note = 'soy' WHERE id = 2")
+    assert failed(log, file(MILK, OAT, COPY, "UPDATE lists SET note = 'soy' WHERE id = 2")) == set()
