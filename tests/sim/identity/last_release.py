@@ -80,6 +80,7 @@ def main(name: str) -> None:
     plan = replace(plan, seed=plan.seed + OTHER_SEED, features=features)
     with sandboxed(plan) as (sandbox, _):
         mesh = Mesh(plan, sandbox, folder, trace.append)
+        mesh.memory.has_lines = not mesh.has("counted_ids")  # it fuses the lines of two lists with one id
         run_to_end(mesh, _work(mesh))
     writes = mesh.happened["writes"]
     state = State(mesh.log, mesh.places, mesh.memory.tags, writes, trace, mesh.findings, sandbox.loop.now_s)

@@ -44,6 +44,7 @@ class Intent:
     """What a transaction meant, where the file does not tell."""
 
     rewritten: set[int] = field(default_factory=set)  # the rows that it deleted and inserted again
+    deleted: dict[Place, int] = field(default_factory=dict)  # even the rows that it had inserted itself
     unseen: set[int] = field(default_factory=set)  # the rows that it hit only because sync had moved another away
     meant: list[Cell] = field(default_factory=list)  # the references that it made with such an id
 
@@ -115,6 +116,8 @@ class Log:
         for write, seen in list(self._differences(device, before, after)):
             write.is_required = write.cell in chosen and write.cell.tag not in busy
             self._add(write, seen, before)
+            if seen is None:  # a row that comes back keeps its references, even those that read as null for now
+                touched = [*touched, *(each.cell for each in self.behind(write.cell, after) if each.cell != write.cell)]
         for cell in touched:
             self._add(Write(device, self.step, self.syncs, cell))
 
@@ -166,7 +169,8 @@ class Log:
             if cell.tag in intent.rewritten or has_parent_again:
                 yield cell
         for cell, target in after.dangling():
-            if parent := before.tag_at(target):  # the reference may be as new as the parent's delete
+            # The reference may be as new as the parent's delete.
+            if parent := intent.deleted.get(target) or before.tag_at(target):
                 yield cell._replace(value=Parent(parent))
 
     def _add(self, write: Write, seen: Cell | None = None, file: File | None = None) -> None:

@@ -136,6 +136,7 @@ class Mesh(Cluster):
             return
         db.execute("COMMIT")
         self.log.record_transaction(device.name, before, after, intent)
+        self.memory.close_windows(before.copies - after.copies)
         self._record_in_plain_file(before, after)
         self.did(device, "writes", "; ".join(statements))
         self._see(device, after)

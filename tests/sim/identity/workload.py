@@ -1,7 +1,7 @@
 """The application: random transactions on few rows, so that many of them collide with another device's."""
 
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
@@ -41,6 +41,12 @@ class Memory:
     tags: dict[object, int] = field(default_factory=dict)  # of the rows that several devices may insert
     windows: dict[str, list[tuple[Place, int]]] = field(default_factory=dict)  # by device: its rows' ids at insert
     numbers: dict[int, count[int]] = field(default_factory=dict)  # by step, so that shrinking leaves tags alone
+    has_lines: bool = True
+
+    def close_windows(self, tags: Container[int]) -> None:
+        """Forget rows that a user has deleted or given another key. Without sync, too, their ids would be wrong."""
+        for windows in self.windows.values():
+            windows[:] = [each for each in windows if each[1] not in tags]
 
 
 class Transaction:
@@ -60,7 +66,8 @@ class Transaction:
         weights = ALWAYS | {name: n for each in FEATURES if self._has(each) for name, n in FEATURES[each].items()}
         names = [name for name, weight in weights.items() for _ in range(weight)]
         # A line that is left behind would join whichever list takes its id, and its tag would not match its key.
-        tables = ["lists", "items", "items", "labels", *["lines"] * (not self._has("dangling"))]
+        has_lines = self._memory.has_lines and not self._has("dangling")
+        tables = ["lists", "items", "items", "labels", *["lines"] * has_lines]
         for _ in range(self._chance.pick((1, 1, 2, 3))):
             name, table = self._chance.pick(names), self._chance.pick(tables)
             if self._own_chance.hit(0.3):  # in a race, the other device does something else to the table
@@ -165,8 +172,7 @@ class Transaction:
         for child, parents in PARENTS.items():
             for reference in (name for name, parent in parents.items() if parent == table):
                 self._execute(f"UPDATE {child} SET {reference} = ? WHERE {reference} = ?", key, row[column])
-        for windows in self._memory.windows.values():  # without sync, too, they would hold the wrong id
-            windows[:] = [each for each in windows if each[1] != row["tag"]]
+        self._memory.close_windows({row["tag"]})
 
     # --- Choosing rows and values
 
@@ -238,6 +244,7 @@ class Transaction:
 
     def _delete(self, table: str, row: dict[str, Any]) -> None:
         self._execute(f"DELETE FROM {table} WHERE {_by_key(table)}", *place_of(table, row).key)
+        self.intent.deleted[place_of(table, row)] = row["tag"]
 
     def _name(self, table: str, column: str) -> str:
         """Return the name that a column has in this file's version."""
