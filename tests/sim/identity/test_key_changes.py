@@ -105,3 +105,35 @@ def test_a_conflict_with_a_key_change_offers_only_the_edit():
         assert [(row["name"], row["title"], row["note"]) for row in mesh.rows(b)["labels"]] == [("job", "Tea", "Cold")]
 
     assert play(history).findings == []
+
+
+async def restored_for_a_child(mesh):
+    a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('work', 101)")
+    await mesh.execute(a, "DELETE FROM labels")
+    await mesh.execute(b, "INSERT INTO items (tag, label) VALUES (201, 'work')")
+    await actions.sync(mesh, a)
+    await mesh.execute(b, "DELETE FROM items")
+    return a, b
+
+
+async def moved_while_deleted(mesh):
+    a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('home', 101)")
+    await mesh.execute(a, "DELETE FROM labels")
+    await mesh.execute(b, "UPDATE labels SET name = 'work'")
+    await actions.sync(mesh, a)
+    return a, b
+
+
+@pytest.mark.parametrize("outlive_delete", [restored_for_a_child, moved_while_deleted])
+def test_a_delete_can_still_be_chosen_after_the_row_has_got_another_key(outlive_delete):
+    async def history(mesh):
+        a, b = await outlive_delete(mesh)
+        await mesh.execute(b, "UPDATE labels SET name = 'job'")
+        await actions.sync(mesh, a)
+        ((device, conflict),) = [(each, conflict) for each in (a, b) for conflict in await each.node.conflicts()]
+        async with device.isolated():
+            await mesh.choose(device, conflict, conflict.ours if conflict.ours.value is None else conflict.theirs)
+        await actions.sync(mesh, a)
+        assert mesh.rows(a)["labels"] == []
+
+    assert play(history).findings == []

@@ -1,9 +1,10 @@
 """List a delete that has missed its row, because another device has changed the row's key meanwhile.
 
 Both devices have deleted the old key, so their events do not conflict. Yet the row lives on under the new one.
+Likewise, a delete that a row has outlived stays listed when the row gets another key.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import permutations
 
 from meshnode.app_files.adoption.row_identity import key_changes
@@ -13,11 +14,14 @@ from meshnode.app_files.adoption.state.base_rows import Hidden
 from meshnode.app_files.adoption.state.file_conflicts import Version
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.records import Conflict
 from meshnode.merge.heads import Write
+from meshnode.model.conflict import Kind, Status
 from meshnode.model.hlc import Rank
 from meshnode.model.tokens import without_internal
-from meshnode.store.tables import row_heads
+from meshnode.store.tables import row_heads, whole_rows
 from meshnode.store.tables.pending_rows import RowId, by_table
+from meshnode.store.tables.queries import key_of
 
 
 def list_missed_deletes(workspace: Workspace, rows: Iterable[RowId]) -> None:
@@ -50,3 +54,35 @@ def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: 
     if isinstance(key, bytes) and (new := store_rows.load(workspace.tx, table, key)) and new.whole:
         moved = Version(theirs, without_internal(new.values))
         file_conflicts.keep_value(workspace.tx, RowId(table.no, key), None, ours, moved, workspace.now_ms)
+
+
+def carry_along(workspace: Workspace, row: RowId, new_key: bytes) -> None:
+    """List the deletes that a row has outlived under its new key, before the key change is signed."""
+    for conflict in _outlived_deletes(workspace, row, later_deletes=0):
+        _list_again(workspace, conflict, new_key)
+
+
+def carry_after_arrival(workspace: Workspace, row: RowId) -> None:
+    """Do the same for this device's own conflicts, if a row leaves the file because of a key change in the store."""
+    for conflict in _outlived_deletes(workspace, row, later_deletes=2):  # those that mark a key change
+        new_key = key_changes.trace(workspace, workspace.tables[row.table_no], row.key)
+        if isinstance(new_key, bytes) and not conflict.between_events:
+            _list_again(workspace, conflict, new_key)
+
+
+def _outlived_deletes(workspace: Workspace, row: RowId, *, later_deletes: int) -> Iterator[Conflict]:
+    """Yield the open conflicts between a delete and this row, as opposed to an earlier row with its key."""
+    for conflict in conflict_store.of_row(workspace.tx, row):
+        if conflict.kind is Kind.DELETE and not (conflict.active or conflict.detail.is_rival_child):
+            deletes = (each for each in whole_rows.history(workspace.tx, *row) if each.columns is None)
+            if sum(each.rank > conflict.write.rank for each in deletes) <= later_deletes:
+                yield conflict
+
+
+def _list_again(workspace: Workspace, conflict: Conflict, new_key: bytes) -> None:
+    values = without_internal(key_of(new_key))
+    if not conflict.between_events:  # it may have the only copy of its values, and no event ends it
+        values = conflict.write.value | values
+        conflict_store.set_status(workspace.tx, conflict.id, Status.RESOLVED)
+    ours, theirs = (Version(side.rank, values if side.is_write else None) for side in conflict.sides)
+    file_conflicts.keep_value(workspace.tx, RowId(conflict.table_no, new_key), None, ours, theirs, workspace.now_ms)
