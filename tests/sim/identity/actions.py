@@ -87,7 +87,7 @@ async def sync(mesh: Mesh, device: Device, _chance: Chance | None = None) -> Non
     for each in mesh.members:
         if each.is_released:
             await _adopt_again(mesh, each)
-        await _upgrade(mesh, each, max(map(mesh.version, mesh.members)))
+        await _upgrade(mesh, each, mesh.latest_version())
     mesh.did(device, "syncs all")
     await mesh.check()
 
@@ -140,7 +140,7 @@ async def undo(mesh: Mesh, device: Device, chance: Chance) -> None:
 
 async def _may_decide(mesh: Mesh, device: Device) -> bool:
     """Return whether a decision would show in the file at once."""
-    return len(set(map(mesh.version, mesh.members))) == 1 and await is_current(device)
+    return set(map(mesh.version, mesh.members)) == {mesh.latest_version()} and await is_current(device)
 
 
 # --- Accidents

@@ -33,6 +33,7 @@ class Mesh(Cluster):
         self.log, self.places, self.memory = Log(), Places(), Memory()
         self.plain = Counter[Cell]()  # what one file would hold if it had had every transaction in turn
         self.sole_listers: set[Device] = set()  # at the last sync, each listed a conflict that another did not
+        self.migrated_to = 0  # the latest version that a file has had, even if it was put back since
         self._judged: set[str] = set()  # the conflicts that have been counted
         sandbox.on_written = self._on_written
 
@@ -75,9 +76,13 @@ class Mesh(Cluster):
         with device.connect() as db:
             return version_of(db)
 
+    def latest_version(self) -> int:
+        return max(self.migrated_to, *map(self.version, self.members))
+
     def run_migration(self, device: Device, db: sqlite3.Connection) -> None:
         """Run the next migration. It changes no cell, so there is nothing to log."""
         db.executescript(script := self.schema.migration(db))
+        self.migrated_to = max(self.migrated_to, version_of(db))
         self.did(device, "migrates", script.split("; ")[1][:50])
 
     # --- Reading
@@ -137,6 +142,9 @@ class Mesh(Cluster):
         db.execute("COMMIT")
         self.log.record_transaction(device.name, before, after, intent)
         self.memory.close_windows(before.copies - after.copies)
+        if device.is_released:  # a changed row may be another that has its id, so sync may delete the former
+            changed = (row for table in NUMBERED for row in before.rows[table] if row not in after.rows[table])
+            self.log.record_possible_deletes(device.name, [row["tag"] for row in changed])
         self._record_in_plain_file(before, after)
         self.did(device, "writes", "; ".join(statements))
         self._see(device, after)

@@ -1,14 +1,18 @@
-"""Histories in which a file or its store is restored, and two rows have had one id."""
+"""Histories in which a file is released or put back, or its store is restored, and two rows have had one id."""
 
 import pytest
 
+from sim.apps.disruptions import copy_file
+from sim.chance import Chance
 from sim.identity import actions
 from sim.identity.histories import apart, paired
 from sim.identity.run import play
+from sim.identity.schema import Schema
 
 pytestmark = pytest.mark.slow
 
 INSERT = "INSERT INTO lists (id, tag, title, note) VALUES ({}, {}, 'Invoice', '{}')"
+LINE = "INSERT INTO lines (list, no, tag, title) VALUES ({}, 1, {}, 'Milk')"
 
 
 def test_a_new_row_in_a_backup_stays_apart_from_a_similar_one_with_its_id():
@@ -35,3 +39,30 @@ def test_a_row_that_reused_an_id_in_a_released_file_stays_apart_after_the_store_
         await actions.release(mesh, b, None)
 
     assert play(history).findings == []
+
+
+def test_a_new_child_of_a_row_that_was_edited_in_a_released_file_is_a_conflict():
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 101, "March"))
+        await actions.release(mesh, b, None)
+        await mesh.execute(b, "UPDATE lists SET title = 'April'")
+        await mesh.execute(a, "INSERT INTO items (tag, list) VALUES (201, 1)")
+        await actions.sync(mesh, a)
+        assert ("lists", "id") in [(each.table, each.kind) for each in await mesh.conflicts(a)]
+
+    assert play(history, schema=Schema(on_delete=("ON DELETE SET NULL", "", ""))).findings == []
+
+
+def test_changes_of_a_version_that_no_file_has_any_more_wait_until_it_is_migrated_again():
+    async def history(mesh):
+        a, b = await paired(mesh, INSERT.format(1, 101, "first"))
+        mesh.cut(b)
+        await copy_file(mesh, a, None)
+        await actions.migrate(mesh, a, None)
+        await mesh.execute(a, "INSERT INTO lists (id, tag, due) VALUES (2, 102, 'May')")
+        await actions.put_file_back(mesh, a, Chance(0, "file"))
+        await mesh.connect([a, b])
+        await mesh.wait()
+        assert (await b.node.wait(timeout_s=0)).state == "needs attention"
+
+    assert play(history, schema=Schema(migrations=(("add", "lists"),))).findings == []
