@@ -104,11 +104,6 @@ def lacks_autoincrement(table: AppTable) -> bool:
     return not sql_tokens.has_keyword(table.sql, "AUTOINCREMENT")
 
 
-def reuses_ids(table: AppTable) -> bool:
-    """Return whether, without the node, SQLite gives the ids of the table's last rows again once they are deleted."""
-    return AUTOINCREMENT in table.sql or lacks_autoincrement(table)
-
-
 def install(
     db: sqlite3.Connection, catalog: Catalog, tables: Sequence[AppTable], numbered: Collection[AppTable]
 ) -> None:

@@ -59,9 +59,10 @@ def test_a_row_that_arrived_without_being_shown_is_no_delete(tmp_path):
     assert (len(agreed(members, TASKS)), listed(members)) == (5, [])
 
 
-def test_a_migration_of_a_released_file_counts_once(tmp_path):
+@pytest.mark.parametrize("key", ["INTEGER", "TEXT"])
+def test_a_migration_of_a_released_file_counts_once(tmp_path, key):
     a, b = members = with_profile(
-        tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, price)", None, "INSERT INTO t VALUES (1, 5)"
+        tmp_path, f"CREATE TABLE t (id {key} PRIMARY KEY, price)", None, "INSERT INTO t VALUES (1, 5)"
     )
     a.release()
     a.do("UPDATE t SET price = price * 100; PRAGMA user_version = 1")
@@ -81,8 +82,7 @@ def test_a_changed_row_gets_no_new_child_if_its_id_may_have_been_reused(tmp_path
     a.do(f"UPDATE album SET title = 'Old, live' WHERE id = {1 + is_last}")
     b.do(f"INSERT INTO track (album) VALUES ({1 + is_last})")
     adopt_again(a, b)
-    is_in_doubt = is_last and not key
-    assert (len(agreed(members, "SELECT * FROM track")), bool(b.listed())) == (not is_in_doubt, is_in_doubt)
+    assert (len(agreed(members, "SELECT * FROM track")), bool(b.listed())) == (not is_last, is_last)
 
 
 def test_a_changed_last_row_conflicts_only_with_edits_that_no_rule_merges(tmp_path):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sim.apps.disruptions import copy_file
+from sim.apps.disruptions import copy_file, send_bundle
 from sim.chance import Chance
 from sim.identity import actions
 from sim.identity.histories import apart, paired
@@ -37,6 +37,32 @@ def test_a_row_that_reused_an_id_in_a_released_file_stays_apart_after_the_store_
         await mesh.execute(a, "UPDATE lists SET title = 'Paid'")
         await b.rebuild()
         await actions.release(mesh, b, None)
+
+    assert play(history).findings == []
+
+
+@pytest.mark.parametrize("migration", [None, "add", "rename"])
+def test_a_row_that_reused_an_id_in_a_released_file_gets_no_edit_of_the_former(migration):
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 100, "first"), INSERT.format(2, 101, "March"))
+        await actions.release(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM lists WHERE id = 2", INSERT.format(2, 102, "March"))
+        if migration:
+            await actions.migrate(mesh, b, None)
+        await mesh.execute(a, "UPDATE lists SET extra = 'Paid' WHERE id = 2")
+
+    assert play(history, schema=Schema(autoincrement=True, migrations=((migration, "lists"),))).findings == []
+
+
+@pytest.mark.parametrize("has_arrived", [False, True])
+def test_a_line_of_a_list_that_reused_an_id_in_a_released_file_gets_no_edit_of_the_former(has_arrived):
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 101, "March"), LINE.format(1, 201))
+        await actions.release(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM lists", INSERT.format(1, 102, "April"), LINE.format(1, 202))
+        await mesh.execute(a, "UPDATE lines SET extra = 'Paid'")
+        if has_arrived:
+            await send_bundle(mesh, a, b)
 
     assert play(history).findings == []
 

@@ -167,21 +167,25 @@ class Capture:
             key[token] = insert_token(self._workspace, key, note.inserted_ms or note.written_ms)
         return key
 
-    def read_reused_ids(self, last_rows: Sequence[FileRow]) -> bool:
-        """Capture the rows of a released file that may have taken a deleted row's id. Return whether more may follow.
+    def first_unchanged(self, rows: Sequence[FileRow]) -> int | None:
+        """Return the index of the first row that equals its base, apart from any new columns."""
+        for at, (key, values, _) in enumerate(rows):
+            if values and (found := self._holder(key)):
+                _, base = found
+                new_cells = {name: base.file_row.get(name) for name in self._binding.added}
+                if rewrites.is_unchanged(self._workspace, self._table, base, values | new_cells):
+                    return at
+        return None
 
-        SQLite reuses only the highest ids, so the search ends at the first unchanged row.
-        """
+    def read_reused_ids(self, rows: Sequence[FileRow]) -> None:
+        """Capture rows of a released file that may have taken a deleted row's id."""
         workspace, table = self._workspace, self._table
         write = rewrites.released_write(workspace, table)
-        for row in last_rows:
+        for row in rows:
             if row.values and (found := self._holder(row.key)):
-                if rewrites.is_unchanged(workspace, table, found[1], row.values):
-                    return False
                 self._capture_key(row, found, write)
                 # It may also be the same row. Marking it as moved makes another device's delete a conflict.
                 key_changes.record(workspace, table, [KeyChange(row.key, [row.key], was_taken=False)])
-        return True
 
     def forget(self, keys: Iterable[bytes]) -> None:
         """Drop the base of rows that left the file without a note, so that the next checkout puts them back."""
@@ -201,8 +205,8 @@ class Capture:
             return Write.NEW_ROW
         _, base = found
         if note is None:  # a scan has read it
-            references = table.app.key_references if self._is_released and not self._snapshot_migration else ()
-            is_in_doubt = is_in_doubt or rewrites.has_new_parent(workspace, references, base, values)
+            if self._is_released and rewrites.has_new_parent(workspace, table.app.key_references, base, values):
+                return Write.NEW_ROW
         elif not self._may_be_copied(note):
             if is_moved and note.deleted_ms is not None:  # an UPDATE of the key leaves no doubt
                 return Write.NEW_ROW

@@ -42,7 +42,7 @@ from meshnode.app_files.adoption.state import bindings, questions
 from meshnode.app_files.adoption.state.bindings import BoundTable, Scan
 from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.adoption.state.workspace import Workspace
-from meshnode.app_files.sqlite import app_file, commits, id_blocks, setup
+from meshnode.app_files.sqlite import app_file, commits, id_blocks
 from meshnode.app_files.sqlite.app_file import FileRow, Key
 from meshnode.app_files.sqlite.commits import Part
 from meshnode.app_files.sqlite.undeclared import Suspects
@@ -263,16 +263,26 @@ class FileReader:
 
     def _scan(self, table: BoundTable, reason: Scan) -> None:
         self._follow_new_roots(table)
-        if self._released_edits_ms and table.is_numbered and self._migrated is None and setup.reuses_ids(table.app):
-            for page in self._pages(app_file.all_rows(self._db, table.app, last_first=True)):
-                if not self._session.run(lambda workspace: self._capture(workspace, table).read_reused_ids(page)):  # noqa: B023
-                    break
+        if self._released_edits_ms and table.is_numbered:
+            last_rows = app_file.all_rows(self._db, table.app, last_first=True)
+            for page in self._pages(islice(last_rows, self._count_reused_ids(table))):
+                self._session.run(lambda workspace: self._capture(workspace, table).read_reused_ids(page))  # noqa: B023
         self.capture_rows(table, self._all_rows(table))
         # A rebuild drops rows without triggers. In any other scan, a missing row without a note is no delete.
         if reason is Scan.REBUILT and self._session.state.missing is not Missing.RESTORE:
             self._delete_missing(table)
         else:
             self._put_back_missing(table)
+
+    def _count_reused_ids(self, table: BoundTable) -> int:
+        """Count a released file's rows above the last unchanged one, since only the highest ids are used again."""
+        rows = 0
+        for page in self._pages(app_file.all_rows(self._db, table.app, last_first=True)):
+            unchanged = self._session.run(lambda workspace: self._capture(workspace, table).first_unchanged(page))  # noqa: B023
+            if unchanged is not None:
+                return rows + unchanged
+            rows += len(page)
+        return 0 if self._migrated else rows  # a migration that has changed every row has converted them
 
     def _list_unsynced(self, tables: list[BoundTable]) -> None:
         """Read tables once for the rows that an earlier release has left behind."""
