@@ -67,6 +67,19 @@ def test_a_line_of_a_list_that_reused_an_id_in_a_released_file_gets_no_edit_of_t
     assert play(history).findings == []
 
 
+def test_an_edited_line_in_a_backup_stays_apart_from_that_of_a_later_list_with_the_same_id():
+    async def history(mesh):
+        a, b = await paired(mesh, INSERT.format(1, 101, "March"), LINE.format(1, 201))
+        await copy_file(mesh, b, None)
+        await mesh.execute(a, "DELETE FROM lists", INSERT.format(1, 102, "April"), LINE.format(1, 202))
+        await actions.sync(mesh, a)
+        await b.stop()
+        await b.put_file_back()
+        await mesh.execute(b, "UPDATE lines SET extra = 'Paid'")
+
+    assert play(history).findings == []
+
+
 def test_a_new_child_of_a_row_that_was_edited_in_a_released_file_is_a_conflict():
     async def history(mesh):
         a, b = await apart(mesh, INSERT.format(1, 101, "March"))

@@ -150,7 +150,7 @@ def _try_listing_as_rival(change: CapturedChange, unsigned: Unsigned, stored: St
     own = in_mesh_form(change, parents, table.app.columns)
     parent_cells.add_to_insert(change, parents, own, own)
     # The application may itself have given the row another parent.
-    versions = [own] if unsigned.action is Action.INSERT else [own, base.values]
+    versions = [own] if unsigned.action in (Action.INSERT, Action.FOUND) else [own, base.values]
     is_other = all(rival_children.have_other_parents(workspace, table, each, stored.values) for each in versions)
     if not (is_other or rival_children.is_shared(workspace, change.row)):
         return False
