@@ -80,6 +80,22 @@ def test_an_edited_line_in_a_backup_stays_apart_from_that_of_a_later_list_with_t
     assert play(history).findings == []
 
 
+def test_an_edited_row_whose_insert_was_lost_stays_apart_from_another_with_its_id():
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 101, "first"))
+        await mesh.execute(b, INSERT.format(2, 102, "March"))
+        await mesh.execute(a, "INSERT INTO labels (name, tag) VALUES ('red', 301)")
+        await a.flush()
+        await send_bundle(mesh, a, b)  # its checkout clears the note of the insert
+        await b.flush()
+        await mesh.execute(a, INSERT.format(2, 103, "April"))
+        await b.stop()
+        await mesh.execute(b, "UPDATE lists SET extra = 'Paid' WHERE tag = 102")
+        await b.rebuild()
+
+    assert play(history).findings == []
+
+
 def test_a_new_child_of_a_row_that_was_edited_in_a_released_file_is_a_conflict():
     async def history(mesh):
         a, b = await apart(mesh, INSERT.format(1, 101, "March"))

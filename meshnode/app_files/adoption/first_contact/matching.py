@@ -72,7 +72,7 @@ class Matcher:
         self._state = state
         self._synced_ms = synced_ms
         self._captured = captured
-        self._copied = CopiedRows(table, state, new_ids)
+        self._copied = CopiedRows(table, state, synced_ms, new_ids)
         self._pairing = pairing
         self._store_is_empty = False  # the store has no row of the table, so there is nothing to look up
         self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []
