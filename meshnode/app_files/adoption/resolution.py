@@ -83,6 +83,8 @@ def changes_for(workspace: Workspace, conflict: Conflict, *, prefer_first: bool)
     if detail.kind == file_conflicts.VALUE:
         value = (detail.first if prefer_first else detail.second).value
         cells = value if detail.column is None else {detail.column: value}
+        if cells is not None and detail.parent_cells:  # the parents' ids may have moved since
+            cells = cells | detail.parent_cells[0 if prefer_first else 1]
         return write_version(workspace, row, cells, detail.deleted_row)
     if detail.kind == Kind.CYCLE:  # keeping one move means undoing the other
         return cycles.undo_move(workspace, conflict, first=not prefer_first)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshnode.errors import UsageError
 from sim.apps.disruptions import copy_file, send_bundle
 from sim.chance import Chance
 from sim.identity import actions
@@ -96,6 +97,26 @@ def test_an_edited_row_whose_insert_was_lost_stays_apart_from_another_with_its_i
     assert play(history).findings == []
 
 
+@pytest.mark.parametrize("change", ["UPDATE lists SET id = 9 WHERE id = {0}", "DELETE FROM lists WHERE id = {0}"])
+@pytest.mark.parametrize("chosen", [1, 2])
+def test_a_reference_that_an_accident_has_listed_keeps_its_parent(chosen, change):
+    async def history(mesh):
+        lists = [INSERT.format(number, 100 + number, number) for number in (1, 2, 3)]
+        a, b = await paired(mesh, *lists, "INSERT INTO items (id, tag, list) VALUES (1, 201, 1)")
+        await copy_file(mesh, b, None)
+        await mesh.execute(a, "UPDATE items SET list = 2")
+        await actions.sync(mesh, a)
+        await b.put_file_back()
+        await actions.sync(mesh, a)
+        await mesh.execute(a, "UPDATE items SET list = 3", change.format(chosen), INSERT.format(chosen, 104, "new"))
+        await actions.sync(mesh, a)
+        (conflict,) = await mesh.conflicts(b)
+        async with b.isolated():
+            await mesh.choose(b, conflict, conflict.ours if chosen == 1 else conflict.theirs)
+
+    assert play(history, schema=Schema(on_delete=("ON DELETE SET NULL", "", ""))).findings == []
+
+
 def test_a_new_child_of_a_row_that_was_edited_in_a_released_file_is_a_conflict():
     async def history(mesh):
         a, b = await apart(mesh, INSERT.format(1, 101, "March"))
@@ -121,3 +142,20 @@ def test_changes_of_a_version_that_no_file_has_any_more_wait_until_it_is_migrate
         assert (await b.node.wait(timeout_s=0)).state == "needs attention"
 
     assert play(history, schema=Schema(migrations=(("add", "lists"),))).findings == []
+
+
+def test_a_row_that_has_returned_to_a_file_is_not_given_to_a_later_parent_with_the_same_id():
+    async def history(mesh):
+        a, b = await paired(mesh, INSERT.format(1, 101, "first"), "INSERT INTO items (tag, list) VALUES (201, 1)")
+        await actions.release(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM items")
+        await b.rebuild()
+        await actions.sync(mesh, a)
+        await mesh.execute(a, "UPDATE items SET list = NULL", "DELETE FROM lists", INSERT.format(1, 102, "new"))
+        await actions.sync(mesh, a)
+        (conflict,) = await mesh.conflicts(b)
+        async with b.isolated():
+            with pytest.raises(UsageError, match="deleted or hidden"):
+                await mesh.choose(b, conflict, conflict.theirs)
+
+    assert play(history).findings == []

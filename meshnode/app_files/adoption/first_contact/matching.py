@@ -35,6 +35,7 @@ from meshnode.app_files.adoption.state import base_rows, file_conflicts, questio
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Hidden, Unsigned
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.file_conflicts import VALUE, Detail, Version
+from meshnode.app_files.adoption.state.shown_parents import reference_cells
 from meshnode.app_files.adoption.state.store_rows import StoreRow, written_ms
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
@@ -190,20 +191,23 @@ class Matcher:
         if keys and not (note and note.inserted_ms):
             if self._state.existing in (Existing.ASK, Existing.UNIDENTIFIED):  # this may be another database
                 raise self._question(own, "differs from the mesh's row with that id")
-            self._list_if_deleted(workspace, keys, key, own)
+            self._list_if_deleted(workspace, keys, key, values)
         elif note and note.seq > self._captured:  # the insert may have replaced a row that the file had
             had = [each for each in keys if note.deleted_ms or born_ms(each[table.key_names[-1]]) <= self._synced_ms]
             self._list_returning(workspace, had, note.written_ms)
         return key
 
-    def _list_if_deleted(self, workspace: Workspace, keys: Sequence[Values], new_key: Values, own: Values) -> None:
+    def _list_if_deleted(self, workspace: Workspace, keys: Sequence[Values], new_key: Values, values: Values) -> None:
         """Record a conflict for a row without a partner, if it may be one of `keys` that the mesh has deleted."""
         table, site = self._table, workspace.context.site
         rows = store_rows.load_all(workspace.tx, table, [table.encode_key(key) for key in keys]).values()
         if deletes := [each.state.tombstone for each in rows if each.state.tombstone and not each.whole]:
+            own, parents = workspace.in_mesh(table, values), reference_cells(workspace, table, values)
             kept = Version.local(site, self._state.modified_ms, {name: own[name] for name in table.app.columns})
-            row, detail = RowId(table.no, table.encode_key(new_key)), Detail(VALUE, kept, Version(max(deletes), None))
-            file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, kept.rank)
+            detail = Detail(VALUE, kept, Version(max(deletes), None), parent_cells=[parents, {}])
+            file_conflicts.add(
+                workspace.tx, RowId(table.no, table.encode_key(new_key)), detail, workspace.now_ms, kept.rank
+            )
 
     def _list_returning(self, workspace: Workspace, keys: Sequence[Values], deleted_ms: int) -> None:
         """Record a conflict for each live row that a noted write to their common key may have removed."""

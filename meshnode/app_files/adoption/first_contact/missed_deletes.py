@@ -45,7 +45,8 @@ def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, dele
     """Record a conflict between a row and a supposed local delete at `deleted_ms`, which the user can then choose."""
     delete = Version.local(workspace.context.site, deleted_ms, None)
     cells = {name: value for name, value in stored.values.items() if name in table.app.columns}
-    detail = Detail(VALUE, delete, Version(stored.latest, cells), text=_TEXT)
+    parents = {each.cell: stored.values[each.cell] for each in table.app.references if each.cell in stored.values}
+    detail = Detail(VALUE, delete, Version(stored.latest, cells), text=_TEXT, parent_cells=[{}, parents])
     row = RowId(table.no, table.encode_key(stored.values))
     file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, delete.rank)
 

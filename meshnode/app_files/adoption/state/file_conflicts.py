@@ -3,6 +3,7 @@
 The queries here leave out the conflicts between events. This module does not load the engine.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -24,10 +25,19 @@ _AWAITING: Final = "awaits a parent or a repair"  # the `reason` of such a confl
 
 
 def keep_value(
-    tx: Tx, row: RowId, column: str | None, ours: Version, theirs: Version, now_ms: int, *, status: Status = Status.OPEN
+    tx: Tx,
+    row: RowId,
+    column: str | None,
+    ours: Version,
+    theirs: Version,
+    now_ms: int,
+    *,
+    status: Status = Status.OPEN,
+    parent_cells: Sequence[dict[str, Any]] = (),
 ) -> None:
     """Record that only one of two concurrent values could be kept."""
-    add(tx, row, Detail(VALUE, ours, theirs, column), now_ms, column, ours.value, theirs.rank, status=status)
+    detail = Detail(VALUE, ours, theirs, column, parent_cells=[*parent_cells])
+    add(tx, row, detail, now_ms, column, ours.value, theirs.rank, status=status)
 
 
 def add(tx: Tx, row: RowId, detail: Detail, now_ms: int, *identity: Any, status: Status = Status.OPEN) -> bytes:

@@ -1,9 +1,9 @@
-"""Look up the rows that a page of others refers to, in two statements for each table instead of one for each row."""
+"""Look up the rows that others refer to. A page of rows takes two statements for each table instead of one each."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from meshnode.app_files.adoption.state import base_rows
+from meshnode.app_files.adoption.state import base_rows, references
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Role
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.workspace import Workspace
@@ -56,3 +56,13 @@ class ShownParents:
     def _as_parent(self, table_no: int, base: BaseRow) -> BaseRow:
         values = referable(self._workspace.tables[table_no], base)
         return BaseRow(values, base.claims, hidden=base.hidden, mapped=base.mapped, disturbed=base.disturbed)
+
+
+def reference_cells(workspace: Workspace, table: BoundTable, file_row: Values) -> Values:
+    """Return the cells that name the parents of a row of the file, whose ids may pass to other rows later."""
+    own, cells = workspace.in_mesh(table, file_row), dict[str, bytes | None]()
+    for reference in table.app.references:
+        parent = workspace.shown_parent(reference, file_row)
+        token = references.DANGLING if parent is None else workspace.token_of(reference, parent)
+        cells[reference.cell] = references.encode(reference, own, token)
+    return cells

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from meshnode.app_files.adoption.state import file_conflicts
 from meshnode.app_files.adoption.state.base_rows import BaseRow
 from meshnode.app_files.adoption.state.file_conflicts import Version
+from meshnode.app_files.adoption.state.shown_parents import reference_cells
 from meshnode.app_files.adoption.state.store_rows import StoreRow
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
@@ -81,11 +82,21 @@ class FileView:
             return  # such a column never conflicts
         tx, now_ms = self._workspace.tx, self._workspace.now_ms
         if not self._share(column, ours.value, theirs.rank, set(written_by_app)):
-            file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms)
+            parents = [self._parents_of(column, each) for each in (self._own_parents, self._stored.values)]
+            file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms, parent_cells=parents)
         elif column is None and ours.value is not None and self._changes:
             # Our row is restored over a delete. Later writes remove cells from the shared conflict, so a resolved
             # record here keeps the whole restored row.
             file_conflicts.keep_value(tx, self._row, column, ours, theirs, now_ms, status=Status.RESOLVED)
+
+    @cached_property
+    def _own_parents(self) -> Values:
+        return reference_cells(self._workspace, self._table, self._base.file_row)
+
+    def _parents_of(self, column: str | None, cells: Values) -> Values:
+        """Return the reference cells that go with a column, or with the whole row."""
+        columns = self._table.app.names if column is None else [column]
+        return {name: each for name, each in cells.items() if each and is_reference_of(name, columns)}
 
     def name_lost_parents(self, cells: Values) -> None:
         """Add the reference `cells` of the lost foreign keys, whose ids may belong to other rows later."""
