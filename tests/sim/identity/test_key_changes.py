@@ -137,3 +137,20 @@ def test_a_delete_can_still_be_chosen_after_the_row_has_got_another_key(outlive_
         assert mesh.rows(a)["labels"] == []
 
     assert play(history).findings == []
+
+
+def test_a_key_change_keeps_a_reference_that_shows_as_null_while_its_parent_is_hidden():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('home', 101)")
+        await mesh.execute(a, "INSERT INTO lists (tag, code) VALUES (102, 'x')")
+        await mesh.execute(b, "INSERT INTO lists (id, tag, code) VALUES (7, 103, 'x')")
+        await mesh.execute(b, "INSERT INTO items (tag, list) VALUES (201, 7)")
+        await actions.sync(mesh, a)
+        assert mesh.rows(a)["items"][0]["list"] is None
+        await mesh.execute(a, "UPDATE items SET id = -5")
+        await actions.sync(mesh, a)
+        await mesh.execute(a, "UPDATE lists SET code = 'y'")
+        await actions.sync(mesh, a)
+        assert [(row["id"], row["list"]) for row in mesh.rows(b)["items"]] == [(-5, 7)]
+
+    assert play(history, schema=Schema(unique=("lists",), on_delete=("ON DELETE SET NULL", "", ""))).findings == []

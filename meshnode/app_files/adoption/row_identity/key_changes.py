@@ -60,10 +60,24 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
         if (change.was_taken or not is_insert) and differing(old.file_row, new.file_row, table.app.columns):
             continue
         base_rows.replace(tx, RowId(table.no, old_key), old, replace(old, unsigned=replace(old.unsigned, new_key=key)))
+        if old.mapped:
+            base_rows.replace(tx, RowId(table.no, key), new, _with_hidden_references(workspace, table, old, new))
         sql = "DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ? RETURNING at_ms"
         for (at_ms,) in tx.execute(sql, (table.no, key)).fetchall():
             workspace.enqueue(RowId(table.no, old_key), Queue.WRITTEN, at_ms)
             workspace.enqueue(RowId(table.no, key), Queue.WRITTEN, at_ms)
+
+
+def _with_hidden_references(workspace: Workspace, table: BoundTable, old: BaseRow, new: BaseRow) -> BaseRow:
+    """Return a moved row's base with the references that the file shows as null only while their parents are away."""
+    values, kept, mapped = dict(new.values), dict(new.kept), dict(new.mapped)
+    for reference in table.app.references:
+        if all(old.mapped.get(name, ...) is None and new.file_row.get(name) is None for name in reference.columns):
+            values[reference.cell] = old.values.get(reference.cell)
+            kept.update((name, old.mesh_row[name]) for name in reference.columns)
+            mapped.update(dict.fromkeys(reference.columns))
+    parents = sorted({*new.parents, *workspace.parent_claims(table, values | kept)})
+    return replace(new, values=values, kept=kept, mapped=mapped, parents=parents)
 
 
 def _deleted(workspace: Workspace, table: BoundTable, values: Sequence[Any]) -> Iterator[tuple[bytes, BaseRow]]:
