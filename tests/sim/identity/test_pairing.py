@@ -81,3 +81,34 @@ def test_a_stale_reference_is_not_offered_the_row_that_took_its_parents_new_id()
         assert [(each.column, each.theirs.value) for each in await b.node.conflicts()] == [(None, None)]
 
     check(history, "database", "dense_ids")
+
+
+def test_a_chosen_child_under_a_stale_id_does_not_join_a_later_row_with_that_id():
+    async def history(mesh):
+        await pair_used_files(mesh, [LIST.format(1, 101, "Milk")], [LIST.format(1, 102, "Tea")])
+        a, b = mesh.devices
+        await mesh.execute(b, "DELETE FROM lists WHERE tag = 102")
+        await mesh.execute(b, "INSERT INTO items (tag, list) VALUES (201, 1)")
+        await actions.sync(mesh, a)
+        await mesh.execute(a, "UPDATE items SET list = NULL", "DELETE FROM lists", LIST.format(1, 103, "Jam"))
+        await actions.sync(mesh, a)
+        await mesh.execute(a, "DELETE FROM items")
+        await actions.sync(mesh, a)
+        (conflict,) = await b.node.conflicts()
+        async with b.isolated():
+            await mesh.choose(b, conflict, conflict.ours)
+        assert mesh.rows(b)["items"] == []  # it is hidden with its own parent, whose id is taken
+
+    assert play(history).findings == []
+
+
+def test_a_child_under_a_stale_id_is_listed_although_a_migration_follows_at_once():
+    async def history(mesh):
+        await pair_used_files(mesh, [LIST.format(1, 101, "Milk")], [LIST.format(1, 102, "Tea")])
+        _, b = mesh.devices
+        await b.stop()
+        intent = Intent(meant=[Cell(201, "list", Parent(102))])
+        await mesh.execute(b, "INSERT INTO items (tag, list) VALUES (201, 1)", intent=intent)
+        await actions.migrate(mesh, b, None)
+
+    assert play(history, schema=Schema(migrations=(("rename", "labels"),))).findings == []

@@ -9,7 +9,7 @@ from itertools import permutations
 
 from meshnode.app_files.adoption.row_identity import key_changes
 from meshnode.app_files.adoption.row_identity.key_changes import Fate
-from meshnode.app_files.adoption.state import file_conflicts, store_rows
+from meshnode.app_files.adoption.state import file_conflicts, references, store_rows
 from meshnode.app_files.adoption.state.base_rows import Hidden
 from meshnode.app_files.adoption.state.file_conflicts import Version
 from meshnode.app_files.adoption.state.workspace import Workspace
@@ -53,7 +53,9 @@ def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: 
     key = key_changes.trace(workspace, table, row.key, theirs)
     if isinstance(key, bytes) and (new := store_rows.load(workspace.tx, table, key)) and new.whole:
         moved = Version(theirs, without_internal(new.values))
-        file_conflicts.keep_value(workspace.tx, RowId(table.no, key), None, ours, moved, workspace.now_ms)
+        parents = [{}, references.cells_in(table.app, new.values)]
+        row = RowId(table.no, key)
+        file_conflicts.keep_value(workspace.tx, row, None, ours, moved, workspace.now_ms, parent_cells=parents)
 
 
 def carry_along(workspace: Workspace, row: RowId, new_key: bytes) -> None:
@@ -85,4 +87,5 @@ def _list_again(workspace: Workspace, conflict: Conflict, new_key: bytes) -> Non
         values = conflict.write.value | values
         conflict_store.set_status(workspace.tx, conflict.id, Status.RESOLVED)
     ours, theirs = (Version(side.rank, values if side.is_write else None) for side in conflict.sides)
-    file_conflicts.keep_value(workspace.tx, RowId(conflict.table_no, new_key), None, ours, theirs, workspace.now_ms)
+    row, parents = RowId(conflict.table_no, new_key), conflict.detail.parent_cells
+    file_conflicts.keep_value(workspace.tx, row, None, ours, theirs, workspace.now_ms, parent_cells=parents)

@@ -27,6 +27,7 @@ from meshnode.app_files.adoption.row_identity import id_clashes, key_changes, st
 from meshnode.app_files.adoption.state import file_conflicts
 from meshnode.app_files.adoption.state.base_rows import Action, Unsigned
 from meshnode.app_files.adoption.state.file_conflicts import Version
+from meshnode.app_files.adoption.state.shown_parents import reference_cells
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.commits import NotedRow
 from meshnode.app_files.sqlite.tables import differing
@@ -213,7 +214,8 @@ def _list_delete_of_moved_row(
     table, moved = workspace.tables[row.table_no], RowId(row.table_no, new_key)
     if key_changes.trace(workspace, table, row.key) is key_changes.Fate.DELETED and (base := page.base(moved)):
         ours = Version.local(workspace.context.site, at_ms, without_internal(base.mesh_row))
-        file_conflicts.keep_value(workspace.tx, moved, None, ours, Version(delete, None), workspace.now_ms)
+        theirs, parents = Version(delete, None), [reference_cells(workspace, table, base.file_row), {}]
+        file_conflicts.keep_value(workspace.tx, moved, None, ours, theirs, workspace.now_ms, parent_cells=parents)
 
 
 def _may_be_moving(workspace: Workspace, row: RowId) -> bool:

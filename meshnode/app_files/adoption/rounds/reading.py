@@ -324,7 +324,7 @@ class FileReader:
 
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
             rows = [path_spellings.as_in_base(workspace, table, row) for row in rows]
-            with stale_writes.listed(workspace, table, () if self._migrated else rows):
+            with stale_writes.listed(workspace, table, rows, self._migrated):
                 return self._capture(workspace, table).read(rows, moved)
 
         def read_later(rows: list[FileRow], workspace: Workspace, _state: FileState) -> None:

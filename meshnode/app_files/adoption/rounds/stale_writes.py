@@ -14,12 +14,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from meshnode.app_files.adoption.capturing.capture import VersionChanged
 from meshnode.app_files.adoption.row_identity.parents import parent_key
 from meshnode.app_files.adoption.state import base_rows, file_conflicts, moved_ids, references, store_rows
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.file_conflicts import VALUE, Detail, Version
 from meshnode.app_files.adoption.state.moved_ids import Move
+from meshnode.app_files.adoption.state.shown_parents import reference_cells
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
 from meshnode.app_files.sqlite.app_file import FileRow, Key
@@ -31,8 +33,12 @@ _Shown = tuple[RowId, BaseRow]
 
 
 @contextmanager
-def listed(workspace: Workspace, table: BoundTable, rows: Sequence[FileRow]) -> Iterator[None]:
+def listed(
+    workspace: Workspace, table: BoundTable, rows: Sequence[FileRow], migration: VersionChanged | None
+) -> Iterator[None]:
     """List the stale writes among some rows, which the enclosed code captures."""
+    if migration and migration.is_declared:  # any write may be a user's if it is not
+        rows = [row for row in rows if row.note and row.note.is_edit]
     times = {key: note.first_ms or note.written_ms for key, _, note in rows if note and note.seq}
     if not (times and moved_ids.any_stale(workspace.tx, min(times.values()))):
         times = {}
@@ -61,7 +67,7 @@ class _Write:
             self._examine_update(before[0], before[1], after[1])
             return
         if before and any(self._is_stale(*each) for each in self._with_deleted_ancestors(*before)):
-            self._list(before[0], None, None, without_internal(before[1].mesh_row))
+            self._list(before[0], None, None, before[1].mesh_row)
         if after:
             self._examine_references(*after, self._table.app.names)
 
@@ -81,7 +87,7 @@ class _Write:
                 if name in self._table.app.columns and is_there:
                     self._list(row, name, values[name], move.new_id)
                 else:
-                    self._list(row, None, without_internal(values), None)
+                    self._list(row, None, values | reference_cells(self._workspace, self._table, values), None)
 
     def _is_stale(self, table: BoundTable, base: BaseRow) -> bool:
         """Return whether a row had a stale id, or referred to one, before the write."""
@@ -129,10 +135,14 @@ class _Write:
     def _list(self, row: RowId, column: str | None, written: Any, offered: Any) -> None:
         """Record a conflict. Without a column, one side is a row and the other None."""
         workspace = self._workspace
+        if column is None:
+            parents = [references.cells_in(self._table.app, each or {}) for each in (written, offered)]
+            written, offered = (each and without_internal(each) for each in (written, offered))
+        else:
+            parents = [self._parent_cells({column: each}) for each in (written, offered)]
         ours = Version.local(workspace.context.site, self._at_ms, written)
         stored = store_rows.load(workspace.tx, self._table, row.key)
         earlier = Version.local(workspace.context.site, self._at_ms - 1, offered)
         theirs = Version(stored.newest([column] if column else stored.values), offered) if stored else earlier
-        parents = [self._parent_cells({column: each}) for each in (written, offered)] if column else []
         detail = Detail(VALUE, ours, theirs, column, used_stale_id=True, parent_cells=parents)
         file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, column, written, offered, theirs.rank)

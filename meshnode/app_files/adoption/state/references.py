@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from meshnode.app_files.sqlite.id_blocks import LAST_ID
 from meshnode.app_files.sqlite.limits import value_problem
-from meshnode.app_files.sqlite.tables import Reference
+from meshnode.app_files.sqlite.tables import AppTable, Reference
 from meshnode.codec import cbor
 from meshnode.errors import CodecError
 
@@ -54,6 +54,11 @@ def decode(reference: Reference, row: Mapping[str, Any]) -> int | str | None:
                     return DANGLING
                 return token if type(token) is int else None
     return None
+
+
+def cells_in(table: AppTable, row: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of a row's cells that name its parents."""
+    return {each.cell: row[each.cell] for each in table.references if each.cell in row}
 
 
 def dangling_id(reference: Reference, row: Mapping[str, Any]) -> int | None:
