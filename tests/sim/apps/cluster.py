@@ -142,6 +142,7 @@ class Cluster(ABC):
             before = [self.rows(device) for device in self.members]
             for device in self.members:
                 end_ms = self.now_ms + 1000 * timeout_s
+                others = [(each, self.rows(each)) for each in self.members if each is not device]
                 while not (result := await device.node.wait(timeout_s=GLANCE_S)).complete:
                     if self.now_ms >= end_ms:
                         return f"wait on {device.name} timed out: {result.reason} {result.behind}"
@@ -149,7 +150,10 @@ class Cluster(ABC):
                     if self.now_ms >= end_ms - 1000 * (timeout_s - STALLED_S):
                         await self._help_stalled(device, result.reason)
                         await asyncio.sleep(1)  # `wait` returns at once if it has found rows that differ
-                if not (result.versions or result.notes or result.mismatches):  # these announce a difference
+                # A peer can hear from a device that this one cannot reach, just after it has confirmed its rows.
+                may_be_outdated = result.unreached and any(self.rows(each) != rows for each, rows in others)
+                announces_difference = result.versions or result.notes or result.mismatches
+                if not (may_be_outdated or announces_difference):
                     reached = [each for each in self.members if each.name not in result.unreached]
                     if difference := self.difference(reached):
                         self.report(Finding(f"wait on {device.name} succeeded: {difference}", checker="files_equal"))
