@@ -192,10 +192,14 @@ class Mesh(Cluster):
         self, device: Device, chosen: Collection[Cell] = (), contested: Collection[Cell] = ()
     ) -> AsyncIterator[None]:
         """Log what the block does on an isolated device as its user's writes."""
-        before, listed = self.file(device), self.places.offered(await self.conflicts(device))
+        before, listed = self.file(device), await self.conflicts(device)
         yield
         await device.flush()
-        after, hidden = self.file(device), self.places.offered(await self.conflicts(device)) - listed
+        after, now_listed = self.file(device), await self.conflicts(device)
+        hidden = self.places.offered(now_listed) - self.places.offered(listed)
+        # A deleted row that comes back may be hidden at once, and be offered by another conflict than before.
+        known = {each.id for each in listed}
+        hidden |= self.places.offered(x for x in now_listed if x.id not in known and x.kind in ("id", "unique"))
         # A choice confirms what the file still shows, unless that is a row which it should have deleted.
         addresses = {cell[:2] for cell in contested} - {(tag, "tag") for tag in _deleted_rows(chosen)}
         kept = [cell for cell in after.cells & before.cells if cell[:2] in addresses]
