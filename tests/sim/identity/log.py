@@ -56,6 +56,8 @@ class Log:
         self.copies = Counter[int]()  # of each row, the most that a file has shown at once
         self.inserts = Counter[int]()  # how often users have inserted each row
         self._by_cell = defaultdict[tuple[int, str], list[Write]](list)
+        self._placed = defaultdict[int, list[tuple[str, int, Place]]](list)  # who gave each row a key, when, and which
+        self._forked: set[int] = set()  # the rows that two devices have each given a copy, which may be hidden
         self._synced = Counter[str]()  # `syncs` as of each device's last sync; one that has yet to pair has had none
         self._destroyed: set[str] = set()  # the devices that have lost a disk since the last sync
         self._overwritten = defaultdict[str, set[Cell]](set)  # by each device since the last sync
@@ -68,11 +70,11 @@ class Log:
         return any(cell in file.cells for cell in self._readings(write, file))
 
     def _readings(self, write: Write, file: File) -> list[Cell]:
-        """Return how a file may show a write. Deleting a parent clears a reference, even if a copy of it remains."""
+        """Return how a file may show a write. A reference is null if its own copy of the parent is deleted or hidden."""
         readings = [file.reading(write.cell)]
         if isinstance(parent := write.cell.value, Parent):
             deletes = (each for each in self._by_cell[parent.tag, "tag"] if each.cell.value == DELETED)
-            if any(each.syncs >= write.syncs for each in deletes):
+            if parent.tag in self._forked or any(each.syncs >= write.syncs for each in deletes):
                 readings.append(write.cell._replace(value=None))
         return readings
 
@@ -90,6 +92,7 @@ class Log:
     def record_transaction(self, device: str, before: File, after: File, intent: Intent) -> None:
         self.inserts += after.copies - before.copies
         for place in after.by_place.keys() - before.by_place.keys():
+            self._record_key(device, place, after)
             if place.table not in NUMBERED:  # a node may read a later null as part of this insert, which signs none
                 self._overwritten[device].update(cell._replace(value=None) for cell in after.cells_at(place))
         for write, seen in list(self._differences(device, before, after)):
@@ -103,6 +106,14 @@ class Log:
             for write in self._by_cell[meant.tag, meant.column]:
                 write.is_required = False
             self._add(Write(device, self.step, self.syncs, meant, is_required=True))
+
+    def _record_key(self, device: str, place: Place, file: File) -> None:
+        """Record that a user has inserted a row or changed its key. One natural key is one row on all devices."""
+        tag = file.by_place[place]["tag"]
+        unseen = [at for by, syncs, at in self._placed[tag] if by != device and syncs >= self._synced[device]]
+        if file.copies[tag] > 1 or any(at != place or at.table in NUMBERED for at in unseen):
+            self._forked.add(tag)
+        self._placed[tag].append((device, self.syncs, place))
 
     def record_command(
         self, device: str, before: File, after: File, *, chosen: Collection[Cell], touched: Iterable[Cell]

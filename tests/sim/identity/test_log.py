@@ -133,3 +133,11 @@ def test_a_device_that_has_yet_to_pair_replaces_only_its_own_writes(log):
 def test_a_transaction_can_write_to_both_copies_of_a_row(log):
     write(log, "a", [MILK], f"{OAT}; {COPY}; UPDATE lists SET note = 'soy' WHERE id = 2")
     assert failed(log, file(MILK, OAT, COPY, "UPDATE lists SET note = 'soy' WHERE id = 2")) == set()
+
+
+def test_a_reference_may_be_null_only_if_its_parent_has_a_second_copy(log):
+    write(log, "a", [MILK], CHILD)
+    cleared = file(MILK, CHILD, "UPDATE items SET list = NULL")
+    assert failed(log, cleared) == {"lost", "unwritten"}
+    write(log, "c", [], COPY)
+    assert failed(log, cleared) == set()
