@@ -94,7 +94,7 @@ def test_a_rewriting_save_may_clear_a_concurrent_reference_but_not_a_later_one(l
     later = deepcopy(log)
     write(log, "b", [MILK], CHILD)
     assert failed(log, cleared) == set()
-    later.record_sync()
+    later.record_sync("ab")
     write(later, "b", [MILK, OAT], CHILD)
     assert failed(later, cleared) == {"lost", "unwritten"}
 
