@@ -213,7 +213,8 @@ def _list_delete_of_moved_row(
     """Record a conflict if the file has given a row another key without having seen the store's delete of it."""
     table, moved = workspace.tables[row.table_no], RowId(row.table_no, new_key)
     if key_changes.trace(workspace, table, row.key) is key_changes.Fate.DELETED and (base := page.base(moved)):
-        ours = Version.local(workspace.context.site, at_ms, without_internal(base.mesh_row))
+        values = dict.fromkeys(table.app.columns) | without_internal(base.mesh_row)  # a null is part of the choice
+        ours = Version.local(workspace.context.site, at_ms, values)
         theirs, parents = Version(delete, None), [reference_cells(workspace, table, base.file_row), {}]
         file_conflicts.keep_value(workspace.tx, moved, None, ours, theirs, workspace.now_ms, parent_cells=parents)
 
