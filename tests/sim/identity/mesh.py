@@ -141,7 +141,7 @@ class Mesh(Cluster):
             return
         db.execute("COMMIT")
         self.log.record_transaction(device.name, before, after, intent)
-        self.memory.close_windows(before.copies - after.copies)
+        self.memory.gone.update(before.copies - after.copies)
         if device.is_released:  # a changed row may be another that has its id, so sync may delete the former
             changed = (row for table in NUMBERED for row in before.rows[table] if row not in after.rows[table])
             self.log.record_possible_deletes(device.name, [row["tag"] for row in changed])
@@ -203,7 +203,7 @@ class Mesh(Cluster):
         # A choice confirms what the file still shows, unless that is a row which it should have deleted.
         addresses = {cell[:2] for cell in contested} - {(tag, "tag") for tag in _deleted_rows(chosen)}
         kept = [cell for cell in after.cells & before.cells if cell[:2] in addresses]
-        restored = sorted((cell for cell in hidden if self.log.has(cell)), key=str)
+        restored = sorted((cell for cell in hidden | set(chosen) if self.log.has(cell)), key=str)
         self.log.record_command(device.name, before, after, chosen=chosen, touched=[*kept, *restored])
         self._record_in_plain_file(before, after)
 

@@ -1,7 +1,7 @@
 """The application: random transactions on few rows, so that many of them collide with another device's."""
 
 import sqlite3
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
@@ -41,12 +41,8 @@ class Memory:
     tags: dict[object, int] = field(default_factory=dict)  # of the rows that several devices may insert
     windows: dict[str, list[tuple[Place, int]]] = field(default_factory=dict)  # by device: its rows' ids at insert
     numbers: dict[int, count[int]] = field(default_factory=dict)  # by step, so that shrinking leaves tags alone
+    gone: set[int] = field(default_factory=set)  # deleted or moved by a user: their windows are wrong without sync too
     has_lines: bool = True
-
-    def close_windows(self, tags: Container[int]) -> None:
-        """Forget rows that a user has deleted or given another key. Without sync, too, their ids would be wrong."""
-        for windows in self.windows.values():
-            windows[:] = [each for each in windows if each[1] not in tags]
 
 
 class Transaction:
@@ -110,7 +106,7 @@ class Transaction:
     def use_window(self, _table: str) -> None:
         """Update, delete or refer to a row by the id that it had when this device inserted it."""
         file = File(self._db)
-        windows = [(place, tag) for place, tag in self._windows if place in file.by_place]
+        windows = [(at, tag) for at, tag in self._windows if at in file.by_place and tag not in self._memory.gone]
         stale = [(place, tag) for place, tag in windows if file.tag_at(place) != tag and tag in file.copies]
         if not windows:
             return
@@ -172,7 +168,7 @@ class Transaction:
         for child, parents in PARENTS.items():
             for reference in (name for name, parent in parents.items() if parent == table):
                 self._execute(f"UPDATE {child} SET {reference} = ? WHERE {reference} = ?", key, row[column])
-        self._memory.close_windows({row["tag"]})
+        self._memory.gone.add(row["tag"])
 
     # --- Choosing rows and values
 
