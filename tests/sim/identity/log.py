@@ -70,7 +70,7 @@ class Log:
         return any(cell in file.cells for cell in self._readings(write, file))
 
     def _readings(self, write: Write, file: File) -> list[Cell]:
-        """Return how a file may show a write. A reference is null if its own copy of the parent is deleted or hidden."""
+        """Return how a file may show a write. A reference is null if its copy of the parent is deleted or hidden."""
         readings = [file.reading(write.cell)]
         if isinstance(parent := write.cell.value, Parent):
             deletes = (each for each in self._by_cell[parent.tag, "tag"] if each.cell.value == DELETED)
