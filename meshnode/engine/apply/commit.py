@@ -193,7 +193,8 @@ class IngestBatch:
         """Remember an applied or held event, so that the batch detects its duplicates. Record notices for anomalies."""
         if self._validator.retain(event, signer):  # true if another of its author's events has the same clock
             self._record_notice("hlc-reuse", event.site, target.entry.text, _describe(event))
-        if signer.retired and not signer.own:  # the event is dated before the retirement, but arrived after it
+        # The event is dated before its author's retirement or demotion, but arrived after it.
+        if (signer.retired or signer.is_reader) and not signer.own:
             self._record_notice("late-below-cutoff", event.site, target.entry.text, _describe(event))
         if signer.own and beyond_skew(event.hlc.physical, self._validator.now_ms):
             text = f"a write is dated {clock_text(event.hlc)}, ahead of the system clock; see `meshnode clock`"

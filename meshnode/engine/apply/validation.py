@@ -14,9 +14,10 @@ from meshnode.engine.core.context import Context
 from meshnode.limits import HELD_BYTES_PER_SITE
 from meshnode.model import verdict as reasons
 from meshnode.model.event import Event, KeyValue
-from meshnode.model.hlc import ZERO, beyond_skew
+from meshnode.model.hlc import LAST, ZERO, beyond_skew
 from meshnode.model.origin_keys import ORIGIN, may_sign, without_origin
 from meshnode.model.policy import NEVER
+from meshnode.model.record import READER
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import ValidationResult, Verdict
 from meshnode.store.log import event_log, held, watermarks
@@ -69,6 +70,7 @@ class EventValidator:
                 own=site == self._context.site,
                 is_own_stream=site == self._author,
                 retired=self._membership.retired(site) is not None,
+                is_reader=self._membership.role_at(site, LAST) == READER,
                 newest=self._context.newest.get(self._tx, number),
                 untracked=watermarks.load(self._tx, number, watermarks.UNTRACKED),
             )

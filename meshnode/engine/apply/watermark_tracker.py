@@ -31,6 +31,7 @@ class Signer(msgspec.Struct):
     own: bool  # this node itself
     is_own_stream: bool  # this batch is the site's own stream, so its watermarks may advance
     retired: bool
+    is_reader: bool  # by its latest role
     newest: Hlc | None  # highest clock in the log, this batch included
     appended: dict[Hlc, tuple[bytes, ...]] = {}  # ids appended by this batch, by clock
     empty_range: tuple[Hlc, Hlc] = (ZERO, ZERO)  # a half-open range of clocks known to be absent from the log

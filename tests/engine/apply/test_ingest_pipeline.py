@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from support.engines import PLAIN, Bench, members
 from support.mesh_context import TestTime
 from support.records import site_key
@@ -53,6 +54,16 @@ def test_a_late_event_of_a_retired_site_is_kept_and_reported(tmp_path: Path) -> 
     bench.engine.context.set_membership(members(_keys(1, 2), {}, {site_key(2).site: cutoff}))
     events = [bench.event(2, 5, {"id": 1}, {"a": 1}), bench.event(2, 6, {"id": 1}, {"a": 2})]
     assert bench.deliver(events) == ["applied", "dropped:retired-signer"]
+    assert bench.notices()["late-below-cutoff"].count == 1
+
+
+def test_a_late_event_of_a_demoted_site_is_kept_and_reported(tmp_path: Path) -> None:
+    bench, membership = _bench(tmp_path), members(_keys(1, 2))
+    site, demoted_at = site_key(2).site, Hlc(TestTime().now_ms + 5, 0)
+    membership.by_site[site] = replace(membership.by_site[site], role_starts=(demoted_at,), roles=("reader",))
+    bench.engine.context.set_membership(membership)
+    events = [bench.event(2, 5, {"id": 1}, {"a": 1}), bench.event(2, 6, {"id": 1}, {"a": 2})]
+    assert bench.deliver(events) == ["applied", "dropped:role"]
     assert bench.notices()["late-below-cutoff"].count == 1
 
 

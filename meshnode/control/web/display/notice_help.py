@@ -48,7 +48,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "Changes with an invalid signature", "Check that device: the changes differ from what was signed."
     ),
     "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected.", _DEVICES),
-    "late-below-cutoff": NoticeHelp("Changes arrived from before a device's retirement", _NO_ACTION),
+    "late-below-cutoff": NoticeHelp("Changes arrived from before a device's retirement or demotion", _NO_ACTION),
     "left-behind": NoticeHelp("A device is still in the old mesh", "Invite it to this one.", _DEVICES),
     "member-moved": NoticeHelp(
         "A device has moved to another mesh",
