@@ -288,7 +288,8 @@ class Follower:
         """Copy the files, and record what they hold."""
         unit = self.unit
         like, begun = state.model_for(unit.state, graph, len(unit.paths)), time.monotonic()
-        take = partial(snapshots.take_unit, unit.paths, folder, like, unit.progress("copying"))
+        known = state.known_digests(unit.state, graph)
+        take = partial(snapshots.take_unit, unit.paths, folder, like, known, unit.progress("copying"))
         try:
             copy = await unit.in_thread(take)
         finally:  # a copy that was spoiled has cost as much

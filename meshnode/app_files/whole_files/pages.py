@@ -5,10 +5,11 @@ file has its own range of indexes, so that one can grow without moving the pages
 """
 
 import heapq
+import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, repeat
 from operator import itemgetter
-from typing import Final
+from typing import BinaryIO, Final, NamedTuple
 
 from meshnode.app_files.whole_files.versions import PAGE_SIZES, Content
 from meshnode.codec.digest import Digest
@@ -23,6 +24,7 @@ HEADER_BYTES: Final = 100
 JOURNAL_MODE: Final = slice(18, 20)
 CHANGE_COUNTER: Final = slice(24, 28)
 PAGE_COUNT: Final = slice(28, 32)
+FREE_LIST: Final = slice(32, 40)  # its first trunk page, and its number of pages
 CACHE_CHECK: Final = slice(24, 40)  # a connection without a WAL keeps its cached pages while these bytes stay the same
 SCHEMA_COOKIE: Final = slice(40, 44)
 VALID_FOR: Final = slice(92, 96)  # repeats the change counter, or else SQLite ignores the page count
@@ -32,10 +34,44 @@ MAGIC: Final = b"SQLite format 3\0"
 
 _PAGE_SIZE: Final = slice(16, 18)
 _RESERVED_SIZE: Final = slice(20, 21)
+_LARGEST_ROOT: Final = slice(52, 56)  # zero without auto_vacuum, which needs a pointer map
+_MAP_ENTRY_BYTES: Final = 5
 _INDEXES_PER_FILE: Final = 2**26
 _INDEX_BYTES: Final = 4
 # The header fields that change although the data does not. The last is about the SQLite that wrote most recently.
 _VOLATILE: Final = (JOURNAL_MODE, CHANGE_COUNTER, SCHEMA_COOKIE, slice(92, 100))
+
+
+class Layout(NamedTuple):
+    """Where a database's pages are. They are numbered from 1."""
+
+    page_size: int
+    usable_size: int  # without the reserved bytes
+    has_pointer_map: bool
+
+    @classmethod
+    def of(cls, header: bytes | bytearray) -> Layout:
+        size = page_size_of(header)
+        return cls(size, size - reserved_size(header), any(header[_LARGEST_ROOT]))
+
+    @property
+    def lock_page(self) -> int:
+        return LOCK_BYTES.start // self.page_size + 1
+
+    def offset_of(self, page: int) -> int:
+        return (page - 1) * self.page_size
+
+    def read_page(self, file: BinaryIO, page: int) -> bytes:
+        file.seek(self.offset_of(page))
+        return file.read(self.page_size)
+
+    def map_page_of(self, page: int) -> int:
+        """Return the page of the pointer map that describes a page, or that is this page."""
+        found = page - (page - 2) % (self.usable_size // _MAP_ENTRY_BYTES + 1)
+        return found + 1 if found == self.lock_page else found
+
+    def can_hold_data(self, page: int) -> bool:
+        return page != self.lock_page and not (self.has_pointer_map and page == self.map_page_of(page))
 
 
 def no_progress(_done: int, _total: int) -> None:
@@ -67,6 +103,15 @@ def reserved_size(header: bytes | bytearray) -> int:
 def has_checksum(first_page: bytes | bytearray) -> bool:
     """Return whether a database seems to be written through SQLite's checksum VFS."""
     return reserved_size(first_page) == CHECKSUM_BYTES and any(first_page[-CHECKSUM_BYTES:])
+
+
+def with_checksum(page: bytes | bytearray) -> bytearray:
+    """Return a page as SQLite's checksum VFS writes it."""
+    data, low, high = page[:-CHECKSUM_BYTES], 0, 0
+    for even, odd in struct.iter_unpack("<II", data):
+        low = (low + even + high) % 2**32
+        high = (high + odd + low) % 2**32
+    return bytearray(data) + struct.pack("<II", low, high)
 
 
 def with_added(header: bytes | bytearray, amount: int, *counters: slice) -> bytearray:

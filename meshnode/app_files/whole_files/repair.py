@@ -11,40 +11,15 @@ Only the node's own copies are changed here. A repair is deterministic, and does
 import struct
 from collections.abc import Sequence
 from pathlib import Path
-from typing import BinaryIO, Final, NamedTuple
+from typing import BinaryIO, Final
 
 from meshnode.app_files.whole_files import inspection, pages
-from meshnode.app_files.whole_files.pages import Write
+from meshnode.app_files.whole_files.pages import Layout, Write
 from meshnode.app_files.whole_files.versions import Content
 from meshnode.util.paths import file_size
 
-_FREE_LIST: Final = slice(32, 40)  # its first trunk page, and its number of pages
-_LARGEST_ROOT: Final = slice(52, 56)  # zero without auto_vacuum, which needs a pointer map
 _FREE_PAGE_ENTRY: Final = b"\2\0\0\0\0"  # in the pointer map
 _TRUNK_SPARE_SLOTS: Final = 8  # two for the trunk's own fields, and six that SQLite leaves unused
-
-
-class _Layout(NamedTuple):
-    """Where a database's pages are. They are numbered from 1."""
-
-    page_size: int
-    usable_size: int  # without the reserved bytes
-    has_pointer_map: bool
-
-    @property
-    def lock_page(self) -> int:
-        return pages.LOCK_BYTES.start // self.page_size + 1
-
-    def offset_of(self, page: int) -> int:
-        return (page - 1) * self.page_size
-
-    def map_page_of(self, page: int) -> int:
-        """Return the page of the pointer map that describes a page, or that is this page."""
-        found = page - (page - 2) % (self.usable_size // len(_FREE_PAGE_ENTRY) + 1)
-        return found + 1 if found == self.lock_page else found
-
-    def can_hold_data(self, page: int) -> bool:
-        return page != self.lock_page and not (self.has_pointer_map and page == self.map_page_of(page))
 
 
 def repair_header(copy: Path) -> bool:
@@ -81,15 +56,17 @@ def release_stray_pages(copy: Path) -> bool:
         return False
     with copy.open("r+b") as file:
         header = bytearray(file.read(pages.HEADER_BYTES))
-        size = pages.page_size_of(header)
-        layout = _Layout(size, size - pages.reserved_size(header), any(header[_LARGEST_ROOT]))
-        uses_reserved_bytes = any(_read_page(file, layout, 1)[layout.usable_size :])
-        if uses_reserved_bytes or any(_read_page(file, layout, page) != bytes(size) for page in stray):
+        layout = Layout.of(header)
+        size = layout.page_size
+        uses_reserved_bytes = any(layout.read_page(file, 1)[layout.usable_size :])
+        if uses_reserved_bytes or any(layout.read_page(file, page) != bytes(size) for page in stray):
             return False
         count = (pages.stated_size(header) or file_size(copy)) // size
         while count in stray or not layout.can_hold_data(count):
             count -= 1
-        header[_FREE_LIST] = _add_to_free_list(file, layout, header, sorted(page for page in stray if page < count))
+        header[pages.FREE_LIST] = _add_to_free_list(
+            file, layout, header, sorted(page for page in stray if page < count)
+        )
         header[pages.PAGE_COUNT] = count.to_bytes(4)
         header[pages.CHANGE_COUNTER] = header[pages.VALID_FOR]
         _write_at(file, 0, header)
@@ -105,27 +82,18 @@ def _with_own_header(start: bytes, total_size: int) -> bytes:
     first, second = bytearray(start[:size]), start[size : 2 * size]
     was_edited = first[pages.CHANGE_COUNTER] != first[pages.VALID_FOR]
     first[pages.CHANGE_COUNTER] = first[pages.VALID_FOR]
-    if pages.has_checksum(first) and _with_checksum(second) == second:
+    if pages.has_checksum(first) and pages.with_checksum(second) == second:
         if was_edited:
-            first = _with_checksum(first)
+            first = pages.with_checksum(first)
         else:  # the schema cookie was also raised by itself, which only the checksum shows
             earlier = pages.with_added(first, -1, pages.SCHEMA_COOKIE)
-            first = earlier if _with_checksum(earlier) == earlier else first
+            first = earlier if pages.with_checksum(earlier) == earlier else first
     return bytes(first) + start[size:]
 
 
-def _with_checksum(page: bytes | bytearray) -> bytearray:
-    """Return a page as SQLite's checksum VFS writes it."""
-    data, low, high = page[: -pages.CHECKSUM_BYTES], 0, 0
-    for even, odd in struct.iter_unpack("<II", data):
-        low = (low + even + high) % 2**32
-        high = (high + odd + low) % 2**32
-    return bytearray(data) + struct.pack("<II", low, high)
-
-
-def _add_to_free_list(file: BinaryIO, layout: _Layout, header: bytearray, freed: Sequence[int]) -> bytes:
+def _add_to_free_list(file: BinaryIO, layout: Layout, header: bytearray, freed: Sequence[int]) -> bytes:
     """Put pages at the head of the free list, and return the header's new fields for it."""
-    first_trunk, total = struct.unpack(">II", header[_FREE_LIST])
+    first_trunk, total = struct.unpack(">II", header[pages.FREE_LIST])
     per_trunk = 1 + layout.usable_size // 4 - _TRUNK_SPARE_SLOTS
     for at in range(0, len(freed), per_trunk):
         trunk, *leaves = freed[at : at + per_trunk]
@@ -135,11 +103,6 @@ def _add_to_free_list(file: BinaryIO, layout: _Layout, header: bytearray, freed:
         map_page = layout.map_page_of(page)
         _write_at(file, layout.offset_of(map_page) + (page - map_page - 1) * len(_FREE_PAGE_ENTRY), _FREE_PAGE_ENTRY)
     return struct.pack(">II", first_trunk, total + len(freed))
-
-
-def _read_page(file: BinaryIO, layout: _Layout, page: int) -> bytes:
-    file.seek(layout.offset_of(page))
-    return file.read(layout.page_size)
 
 
 def _write_at(file: BinaryIO, offset: int, data: bytes | bytearray) -> None:

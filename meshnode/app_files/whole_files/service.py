@@ -383,7 +383,7 @@ def _check_unit(paths: Sequence[Path], reading: Reading | None, graph: Graph, ex
 def _read(home: Path, paths: Sequence[Path]) -> Copy | None:
     """Describe what a file holds, or return None if it is locked. Then a later round checks it."""
     with scratch_folder(home) as folder, suppress(BusyError):
-        return snapshots.take_unit(paths, folder, None, pages.no_progress)
+        return snapshots.take_unit(paths, folder, None, (), pages.no_progress)
     return None
 
 

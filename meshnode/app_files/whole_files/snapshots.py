@@ -8,7 +8,7 @@ the copy could not replace that: half of a transaction is often a valid database
 import sqlite3
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -17,9 +17,16 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from meshnode.app_files.sqlite import access, app_file
-from meshnode.app_files.whole_files import pages, repair
+from meshnode.app_files.whole_files import pages, repair, unused_space
 from meshnode.app_files.whole_files.handles import ChangedError, Handle, open_all
-from meshnode.app_files.whole_files.inspection import as_plain_file, examine, fingerprint_of, format_of, is_damage
+from meshnode.app_files.whole_files.inspection import (
+    as_plain_file,
+    chunks_of,
+    examine,
+    fingerprint_of,
+    format_of,
+    is_damage,
+)
 from meshnode.app_files.whole_files.pages import Progress
 from meshnode.app_files.whole_files.state import Defect, Identity, Reading, Stamp
 from meshnode.app_files.whole_files.versions import MAX_TABLES, Content
@@ -101,13 +108,21 @@ def take(path: Path, copy: Path, progress: Progress) -> Reading:
     return _examine_repaired(copy, MAX_TABLES)[0]
 
 
-def take_unit(paths: Sequence[Path], folder: Path, like: Content | None, progress: Progress) -> Copy:
-    """Copy files into a folder, and describe them in the order and with the names of `like`, which has as many."""
+def take_unit(
+    paths: Sequence[Path], folder: Path, like: Content | None, known: Collection[str], progress: Progress
+) -> Copy:
+    """Copy files into a folder, and describe them in the order and with the names of `like`, which has as many.
+
+    A database's unused space is cleared, unless its digest is `known`. Releases up to 0.5.0 did not clear it, and a
+    file that still has one of their versions must not look edited.
+    """
     copies = {path: folder / f"copy{number}" for number, path in enumerate(like.arrange(paths) if like else paths)}
     stamps, identities = _copy_all(copies, progress)
     digests, formats, readings, repaired = {}, {}, list[Reading](), {}
     for number, (path, copy) in enumerate(copies.items()):
         as_database, is_repaired = _examine_repaired(copy, MAX_TABLES // len(paths))
+        if isinstance(as_database, Content) and as_database.digest not in known and unused_space.clear(copy, progress):
+            as_database = replace(as_database, digest=pages.digest_of(chunks_of(copy)))
         if is_repaired and isinstance(as_database, Content):
             repaired[path] = as_database
         formats[path] = format_of(copy) if isinstance(as_database, Content) else ""

@@ -220,8 +220,17 @@ def _looks_lost(content: Content, earlier: Content, state: FileState) -> bool:
 
 def model_for(state: FileState, graph: Graph, files: int) -> Content | None:
     """Return a version's content with this number of files. A new reading takes their order and names from it."""
+    return next((each for each in _known_contents(state, graph) if len(each.files) == files), None)
+
+
+def known_digests(state: FileState, graph: Graph) -> set[str]:
+    """Return the digest of each file in the versions that the files may have."""
+    return {file.digest for content in _known_contents(state, graph) for file in content.files}
+
+
+def _known_contents(state: FileState, graph: Graph) -> list[Content]:
     versions = (state.installation and state.installation.version, state.base, *graph.versions)
-    return next((each.record.content for each in versions if each and len(each.record.content.files) == files), None)
+    return [each.record.content for each in versions if each]
 
 
 def next_step(state: FileState, graph: Graph) -> Step:

@@ -142,7 +142,7 @@ def _file_fault(tx: Tx, home: Path, file: WholeFile) -> str:
     paths, known = file.paths(home), state.load(tx, file)
     like = state.model_for(known, version_table.read(tx, file.schema).graph, len(paths))
     with scratch_folder(home) as folder, suppress(BusyError):
-        copy = snapshots.take_unit(paths, folder, like, pages.no_progress)
+        copy = snapshots.take_unit(paths, folder, like, known.digests, pages.no_progress)
         if isinstance(reading := copy.reading, Defect):
             return "" if known.base is None else str(whole_status.defect_problem(reading))
         if copy.repaired:

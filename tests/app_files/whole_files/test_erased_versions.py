@@ -13,7 +13,7 @@ from meshnode.runtime.storage import wall_ms
 pytestmark = pytest.mark.slow
 
 WITH_SECRET = f"{SCHEMA}; {BALLAST.format(20)}; INSERT INTO note VALUES ('news'), ('zebra7lantern')"
-CLEAR = "PRAGMA secure_delete = ON; DELETE FROM note WHERE body LIKE 'zebra%'"
+CLEAR = "PRAGMA secure_delete = OFF; DELETE FROM note WHERE body LIKE 'zebra%'"
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ import pytest
 from support import whole_files
 from support.whole_files import WholeFile, sync
 
-from meshnode.app_files.whole_files import pages
+from meshnode.app_files.whole_files import pages, unused_space
 
 pytestmark = pytest.mark.needs("apsw")
 
@@ -75,6 +75,14 @@ def without_counters(path, seen):
     return pages.without_volatile(path.read_bytes()[: seen["page_count"] * seen["page_size"]])
 
 
+def as_a_version(path, seen):
+    """Return a file's pages without their counters and unused space."""
+    copy = path.parent.with_name("cleared.db")
+    copy.write_bytes(path.read_bytes()[: seen["page_count"] * seen["page_size"]])
+    unused_space.clear(copy, pages.no_progress)
+    return pages.without_volatile(copy.read_bytes())
+
+
 async def sharing(mesh, folder, application, setup):
     devices = [WholeFile(node, folder / f"files{at}" / "app.db") for at, node in enumerate(mesh)]
     application(devices[0].path, setup, CREATE)
@@ -105,9 +113,19 @@ async def test_a_file_stays_like_one_that_was_never_synced(mesh, tmp_path, appli
         assert await in_turn(writer, application, setup) == expected
         await sync(writer, reader)
         async with writer.between_rounds(), reader.between_rounds():
-            assert without_counters(reader.path, expected) == without_counters(writer.path, expected)
+            assert without_counters(reader.path, expected) == as_a_version(writer.path, expected)
         assert await in_turn(reader, application, setup) == expected
         writer, reader = reader, writer
+
+
+async def test_a_file_with_checksums_arrives_without_deleted_rows(mesh, tmp_path, application):
+    a, b = await sharing(mesh, tmp_path, application, CHECKSUMS)
+    script = "INSERT INTO note VALUES ('7lantern'), (printf('%.*c', 9000, 'x') || '7lantern')"
+    expected = await in_turn(a, application, CHECKSUMS, f"{script}; DELETE FROM note WHERE rowid > 1")
+    await sync(a, b)
+    assert [b"7lantern" in each.path.read_bytes() for each in (a, b)] == [True, False]
+    assert await in_turn(b, application, CHECKSUMS) == expected
+    await in_turn(b, application, CHECKSUMS, script)  # which reuses the free pages
 
 
 async def test_a_wal_with_checksums_is_left_to_the_application(mesh, tmp_path, application):
