@@ -23,6 +23,12 @@ def read(tx: Tx, own_app: str) -> str:
     return next((cut.app for _, cut in schema_records.cuts_of(tx, *STATES_TABLE) if cut.app), "")
 
 
+def published_by(tx: Tx, site: bytes) -> str:
+    """Return the name that one member has published, or ""."""
+    states = schema_records.cut_by(tx, site, *STATES_TABLE)
+    return states.app if states and states.app else ""
+
+
 def publish(context: Context, tx: Tx, app: str) -> list[bytes]:
     """Publish the name, if there is one. Return the records that tell it to a new member."""
     if not app:

@@ -20,13 +20,15 @@ from meshnode.errors import (
     reason_of,
 )
 from meshnode.home import file_keys
-from meshnode.home.app_home import DATABASE, default_home
+from meshnode.home.app_home import DATABASE, app_name, default_home
 from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, database_of, open_input, read_application_files
 from meshnode.home.directory import INCARNATION_BYTES, Home, state_files
 from meshnode.home.ownership import Content, content_of
 from meshnode.home.passphrase import Passphrase, Unseal
 from meshnode.home.temp_folders import scratch_folder
+from meshnode.mesh.pairing import mesh_app
+from meshnode.model.formatting import quoted
 from meshnode.model.site import SiteKey, short_text, site_text
 from meshnode.recovery.backup.archive import BACKUP, EXPORT, RECOVERY_KEY, ArchiveReader
 from meshnode.recovery.backup.home_swap import files_in_the_way, require_empty, swap_in
@@ -63,7 +65,7 @@ def restore(
     and changes nothing. If the backup has no recovery key, the home keeps the one that it has for that mesh.
 
     Raises BackupError for a damaged or wrong file, IdentityError for a wrong passphrase, UsageError if files are in the
-    way, and BusyError if they are in use. Nothing is changed then.
+    way or the backup is another application's, and BusyError if files are in use. Nothing is changed then.
     """
     path, progress = path_of(file, "file").absolute(), progress or no_progress
     if not isinstance(home, Home):  # its present settings may be unreadable
@@ -86,6 +88,7 @@ def restore(
         replacing = force or (dry_run and bool(files_in_the_way(home, (), keeps_recovery_key=keeps_key)))
         placement = place(staged, store, home, setting, chosen, force=replacing)
         _resume(staged, store, key, archive.manifest.created_ms)
+        _require_same_app(path, home, store, key)
         replaced = files_in_the_way(home, placement.moves.values(), keeps_recovery_key=keeps_key)
         kept = [] if dry_run else swap_in(staged, home, placement.moves, force=force, keeps_recovery_key=keeps_key)
         if not dry_run:
@@ -158,6 +161,18 @@ def _resume(staged: Home, file: DatabaseFile, key: SiteKey, created_ms: int) -> 
         resume_from_backup(database, environment(file), key, incarnation, created_ms)
         database.empty_wal()  # only the main file is moved
     staged.write_incarnation(incarnation)
+
+
+def _require_same_app(path: Path, home: Home, store: DatabaseFile, key: SiteKey) -> None:
+    """Raise UsageError if the backup is another application's. This home's would sync with that one's devices."""
+    with closing(store.reader()) as reader, reader.snapshot() as tx:
+        theirs = mesh_app.published_by(tx, key.site)
+    ours = app_name(home.path)
+    if theirs and ours and theirs != ours:
+        raise UsageError(
+            f"{path} is a backup of the application {quoted(theirs)}, not of {quoted(ours)}, so nothing was changed: "
+            "restore it for that application"
+        )
 
 
 @dataclass(slots=True)

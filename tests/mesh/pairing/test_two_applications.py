@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 import pytest
 from support.waiting import eventually
 
-from meshnode import Node, PairingError, join
+from meshnode import Node, PairingError, UsageError, join, restore
 from meshnode.errors import ErrorText
 from meshnode.mesh.pairing import mesh_app
 from meshnode.mesh.pairing.nearby_guest import pair_nearby
@@ -122,3 +122,14 @@ async def test_a_relay_learns_the_application_of_a_mesh_that_was_paired_without_
     await start("moved", "diary")
     await eventually(lambda: relay.storage.read(lambda tx: mesh_app.read(tx, "")))
     await refused(by_invite(relay, await start("lap", "shopping")))
+
+
+async def test_a_backup_is_not_restored_as_another_application(start, tmp_path):
+    desk, backup = await start("desk", "diary"), tmp_path / "diary.backup"
+    await by_invite(desk, await start("lap", "diary"))
+    await desk.backup(backup)
+    other, same = home_of(tmp_path / "new", "shopping"), home_of(tmp_path / "new", "diary")
+    with pytest.raises(UsageError, match="backup of the application 'diary', not of 'shopping'"):
+        await asyncio.to_thread(restore, backup, other)
+    assert not other.exists()
+    assert (await asyncio.to_thread(restore, backup, same)).name == "desk"
