@@ -11,7 +11,7 @@ from support.waiting import moment
 from support.whole_files import BALLAST, SCHEMA, WholeFile, crash, eventually, execute, notes, query, sharing, sync
 
 from meshnode import NotFoundError, RegistrationError, UsageError
-from meshnode.app_files.whole_files import retention
+from meshnode.app_files.whole_files import pages, retention, unused_space
 
 pytestmark = pytest.mark.slow
 
@@ -96,7 +96,9 @@ async def test_only_changed_pages_are_stored_whatever_happens_to_the_file(mesh, 
     ):
         b.do(script)
         await sync(b, a)
-        assert a.path.read_bytes()[100:] == b.path.read_bytes()[100:]
+        (cleared := tmp_path / "cleared.db").write_bytes(b.path.read_bytes())
+        unused_space.clear(cleared, pages.no_progress)
+        assert a.path.read_bytes()[100:] == cleared.read_bytes()[100:]
 
 
 async def test_changes_by_rename_by_a_crashed_application_and_while_stopped(mesh, pair):

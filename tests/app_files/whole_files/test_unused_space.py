@@ -13,7 +13,8 @@ LEAVES_CONTENT = "PRAGMA secure_delete = OFF"  # some builds have another defaul
 DELETED = (
     f"{LEAVES_CONTENT}; {SCHEMA}; INSERT INTO note VALUES ('news'), ('zebra7lantern'); DELETE FROM note WHERE rowid = 2"
 )
-TABLES = "CREATE TABLE plain(id INTEGER PRIMARY KEY, v); CREATE INDEX by_v ON plain(v); CREATE TABLE keyed(id PRIMARY KEY, v) WITHOUT ROWID"
+TABLES = """CREATE TABLE plain(id INTEGER PRIMARY KEY, v); CREATE INDEX by_v ON plain(v);
+CREATE TABLE keyed(id PRIMARY KEY, v) WITHOUT ROWID"""
 OLD, NEW = b"\xee", b"\xdd"
 
 
