@@ -88,6 +88,29 @@ def test_adopted_files_and_blobs_sync_both_ways(last_release, is_release_host, t
         old.run("import-events", tmp_path / "encrypted")
 
 
+def test_a_whole_file_with_deleted_rows_takes_turns(last_release, tmp_path):
+    old, new = Device(tmp_path / "old", last_release), Device(tmp_path / "new")
+    old_file, new_file = tmp_path / "old.db", tmp_path / "new.db"
+    turn = "PRAGMA secure_delete = OFF; INSERT INTO note VALUES (1), ('{0}'); DELETE FROM note WHERE body = '{0}'"
+    execute(old_file, f"CREATE TABLE note (body); {turn.format('erased by old')}")
+    old.run("init", "--name", "old")
+    old.run("adopt", old_file, "--whole")
+    with old.running() as address:
+        new.run("join", old.json("invite")["invite"], "--yes", "--name", "new")
+        new.run("adopt", new_file, "--whole")
+        with new.running(address):
+            wait_until_synced(old, new)
+            new_file.touch()
+            wait_until_synced(old, new)
+            assert (b"by old" in new_file.read_bytes(), len(new.json("history"))) == (True, 1)
+            execute(new_file, turn.format("erased by new"))
+            wait_until_synced(old, new)
+            old_file.touch()
+            wait_until_synced(new, old)
+    assert (sql(old_file, "SELECT * FROM note"), b"erased" in old_file.read_bytes()) == ([(1,), (1,)], False)
+    assert [len(device.json("history")) for device in (old, new)] == [2, 2]
+
+
 def test_a_running_node_of_the_release_is_refused_but_can_be_stopped(last_release, tmp_path):
     old, new = Device(tmp_path / "home", last_release), Device(tmp_path / "home")
     old.run("init")
