@@ -393,7 +393,7 @@ async def test_readers_and_retired_sites_cannot_write(tmp_path: Path) -> None:
                     assert said(await link.offered(event)) == ack_of(dropped=dropped), (site is reader, dropped)
             for site in (reader, retired):
                 assert await here.title(site.site.hex()) == str(cutoff)
-            assert await here.noticed("late-below-cutoff") == 2
+            assert await here.noticed("late-below-cutoff") == 4
 
 
 async def test_an_event_of_one_mib_is_applied(tmp_path: Path) -> None:
