@@ -204,9 +204,10 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
     placement, taken = Placement(target, {store.path: target}), {target}
     for file in files:
         is_first, copy = file is files[0], unpacked_path(staged, file)
-        is_redirected = is_first and bool(chosen) and _real_path(home, chosen) != _real_path(home, file.path)
+        usual_path = _usual_path(file, home)
+        is_redirected = is_first and bool(chosen) and _real_path(home, chosen) != _real_path(home, usual_path)
         is_included = copy.exists() or application_files.is_archived_as_versions(file)
-        path = chosen if is_redirected else file.path
+        path = chosen if is_redirected else usual_path
         if copy.exists() and not is_first and not _can_create(_real_path(home, path).parent):
             path = copy.relative_to(staged.path).as_posix()  # in the home, since no option names another place
         target = _checked_target(home, path, "--database FILE" if is_first else "", needs_folder=is_included)
@@ -230,6 +231,13 @@ def place(staged: Home, store: DatabaseFile, home: Home, setting: str, chosen: s
             if not is_restored:
                 _distrust(tx, file, target)
     return placement
+
+
+def _usual_path(file: ApplicationFile, home: Home) -> str:
+    """Return a file's old path, or its place in the new home if it was inside the old one."""
+    if isinstance(file, WholeFile) or not (file.state.home and Path(file.path).is_relative_to(file.state.home)):
+        return file.path
+    return str(home.path.resolve() / Path(file.path).relative_to(file.state.home))
 
 
 def _require_own(staged: Home, target: Path, *, is_chosen: bool) -> None:

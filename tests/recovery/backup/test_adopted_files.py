@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+from contextlib import closing
 
 import pytest
 from support.adopted_homes import add_peer, adopted_home, conflicts, labels, select, sign, sync
@@ -9,7 +10,7 @@ from support.damage import execute, overwrite, pages_of
 from support.nodes import loopback
 from support.verbs import call, done
 
-from meshnode import BackupError, Home, Node, UsageError, backup, restore
+from meshnode import BackupError, BlockingNode, Home, Node, UsageError, backup, restore
 from meshnode.codec.digest import blake3_256
 from meshnode.recovery.identity.renewal import renew
 from meshnode.recovery.identity.transfer import export_device, import_device
@@ -164,3 +165,17 @@ def test_a_renewed_copy_takes_other_ids_than_the_original(tmp_path, file):
     for path in (app, copied):
         execute(path, "INSERT INTO items (label) VALUES ('new')")
     assert select(app, "SELECT max(id) FROM items") != select(copied, "SELECT max(id) FROM items")
+
+
+def test_a_file_inside_the_home_is_restored_into_the_new_home(tmp_path, file):
+    first, second = tmp_path / "first", tmp_path / "second"
+    with BlockingNode.open(Home(first, loopback())) as node:
+        db = node.database(node.home.path / "notes.db")
+        with closing(db.connect()) as sql:
+            sql.executescript("CREATE TABLE notes (body TEXT PRIMARY KEY); INSERT INTO notes VALUES ('Milk')")
+        node.backup(file)
+    shutil.rmtree(first)
+    assert restore(file, second).adopted == [str(second / "notes.db")]
+    with BlockingNode.open(Home(second, loopback())) as node:
+        assert node.database(node.home.path / "notes.db").query("SELECT body FROM notes") == [{"body": "Milk"}]
+    assert not first.exists()
