@@ -100,6 +100,16 @@ def test_a_copy_beside_the_original_is_recognized_by_its_values(tmp_path, copy, 
     assert warnings(a) == [("renamed-local", *warning)]
 
 
+@pytest.mark.parametrize("stopped", [False, True])
+@pytest.mark.parametrize(("kept", "held_back"), [("token", ["name"]), ("name", [])])
+def test_a_rebuild_cannot_give_a_local_column_a_synced_name(tmp_path, kept, held_back, stopped):
+    (a,) = with_profile(tmp_path, SCHEMA, PROFILE, ROWS, count=1)
+    copy = f"CREATE TABLE new (id TEXT PRIMARY KEY, name); INSERT INTO new SELECT id, {kept} FROM accounts"
+    migrate(a, f"{copy}; DROP TABLE accounts; ALTER TABLE new RENAME TO accounts", stopped=stopped)
+    assert not has_sent_secret(a)
+    assert warnings(a) == [("renamed-local", "accounts", column, "accounts.token") for column in held_back]
+
+
 def test_new_columns_sync_although_local_data_has_their_default_or_repeats_synced_values(tmp_path):
     rows = "INSERT INTO accounts VALUES ('a', 'a long name', '{}'); INSERT INTO settings VALUES ('s', 'a long name')"
     (a,) = with_profile(tmp_path, SCHEMA, PROFILE, rows, count=1)

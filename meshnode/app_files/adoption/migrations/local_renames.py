@@ -58,7 +58,27 @@ def follow(session: Session, db: sqlite3.Connection, between: Sequence[Layout], 
     layout = _restated(options, layout)
     if not options.layout:  # a file that is seen for the first time has no new names
         return layout
-    return _restated(options, _with_copied_values(options, db, first, layout, traces))
+    layout = _with_copied_values(options, db, first, layout, traces)
+    if not options.own:  # a program's own statements tell that exactly
+        layout = _with_replaced_columns(session, db, first, layout, traces)
+    return _restated(options, layout)
+
+
+def _with_replaced_columns(
+    session: Session, db: sqlite3.Connection, first: Layout, present: Layout, traces: Traces
+) -> Layout:
+    """Return the layout with an origin for each synced column whose name a rebuild may have given to a local one."""
+    after = dict(present)
+    for name, former_name in _former_names(first, present).items():
+        table, trace = present[name], traces.get(fold_case(name), {})
+        lost = _lost(first.get(former_name, TableLayout()), trace, table.columns)
+        origins = {}
+        for column in table.columns if lost else ():
+            former = LocalName(former_name, trace.get(column, column))
+            if local_values.has_only_new_values(session, db, LocalName(name, column), former):
+                origins[column] = lost[0]
+        after[name] = replace(table, column_origins=origins | table.column_origins)
+    return after
 
 
 def _with_copied_values(
