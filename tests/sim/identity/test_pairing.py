@@ -1,7 +1,10 @@
 """Pairing two used files moves rows without reordering or fusing them, and a write under an old id is listed."""
 
+from contextlib import suppress
+
 import pytest
 
+from meshnode.errors import UsageError
 from sim.identity import actions
 from sim.identity.cells import Cell, Parent
 from sim.identity.histories import pair_used_files
@@ -112,3 +115,21 @@ def test_a_child_under_a_stale_id_is_listed_although_a_migration_follows_at_once
         await actions.migrate(mesh, b, None)
 
     assert play(history, schema=Schema(migrations=(("rename", "labels"),))).findings == []
+
+
+def test_an_overwritten_reference_keeps_its_parent_although_that_was_deleted_with_it():
+    async def history(mesh):
+        await pair_used_files(mesh, [LIST.format(1, 101, "Milk")], [LIST.format(1, 102, "Tea")])
+        a, b = mesh.devices
+        await mesh.execute(a, "INSERT INTO items (tag, list) VALUES (201, 1)")
+        await actions.sync(mesh, a)
+        await mesh.execute(b, "DELETE FROM lists WHERE id = 1")
+        await mesh.execute(b, LIST.format(1, 103, "Jam"))
+        await actions.sync(mesh, a)
+        (conflict,) = (each for each in await b.node.conflicts() if each.column == "list")
+        with suppress(UsageError):  # it is refused while the parent is deleted
+            await b.node.resolve_conflict(conflict.id, prefer=conflict.theirs.site)
+        await actions.sync(mesh, a)
+        assert mesh.rows(b)["items"][0]["list"] is None
+
+    assert play(history, schema=Schema(on_delete=("ON DELETE SET NULL", "", ""))).findings == []

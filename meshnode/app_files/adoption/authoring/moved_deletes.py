@@ -84,7 +84,7 @@ def _outlived_deletes(workspace: Workspace, row: RowId, *, later_deletes: int) -
 def _list_again(workspace: Workspace, conflict: Conflict, new_key: bytes) -> None:
     values = without_internal(key_of(new_key))
     if not conflict.between_events:  # it may have the only copy of its values, and no event ends it
-        values = conflict.write.value | values
+        values = (conflict.detail.first.value or conflict.detail.second.value) | values
         conflict_store.set_status(workspace.tx, conflict.id, Status.RESOLVED)
     ours, theirs = (Version(side.rank, values if side.is_write else None) for side in conflict.sides)
     row, parents = RowId(conflict.table_no, new_key), conflict.detail.parent_cells

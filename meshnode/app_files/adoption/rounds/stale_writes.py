@@ -12,7 +12,6 @@ The write itself syncs as usual. Only this device lists the conflict, since only
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
 
 from meshnode.app_files.adoption.capturing.capture import VersionChanged
 from meshnode.app_files.adoption.row_identity.parents import parent_key
@@ -75,7 +74,7 @@ class _Write:
         changed = differing(old.file_row, new.file_row, self._table.app.columns)
         if self._is_stale(self._table, old):
             for name in changed:
-                self._list(row, name, new.file_row.get(name), old.file_row.get(name))
+                self._list(row, name, new.file_row, old.file_row)
         self._examine_references(row, new, changed)
 
     def _examine_references(self, row: RowId, base: BaseRow, written: Sequence[str]) -> None:
@@ -85,7 +84,7 @@ class _Write:
             for move in self._former_parents(reference, values, self._shown_token(reference, values)):
                 is_there = self._shown_token(reference, {name: move.new_id}) == move.token  # its id may be reused
                 if name in self._table.app.columns and is_there:
-                    self._list(row, name, values[name], move.new_id)
+                    self._list(row, name, values, values | {name: move.new_id})
                 else:
                     self._list(row, None, values | reference_cells(self._workspace, self._table, values), None)
 
@@ -96,10 +95,7 @@ class _Write:
             row_id, token = (values[name] for name in table.key_names)
             if moved_ids.former_holders(self._workspace.tx, table.no, row_id, token, self._at_ms):
                 return True
-        return any(
-            self._former_parents(each, values, references.decode(each, values) or self._shown_token(each, values))
-            for each in table.app.references
-        )
+        return any(self._former_parents(each, values, self._meant_token(each, values)) for each in table.app.references)
 
     def _with_deleted_ancestors(self, row: RowId, base: BaseRow) -> Iterator[tuple[BoundTable, BaseRow]]:
         """Yield a deleted row and the ancestors whose delete may have cascaded to it. Parents are captured first."""
@@ -127,19 +123,20 @@ class _Write:
         parent = self._workspace.shown_parent(reference, values)
         return None if parent is None else self._workspace.token_of(reference, parent)
 
-    def _parent_cells(self, values: Values) -> Values:
-        """Return the cells that name the rows which these foreign keys lead to now, since their ids may move again."""
-        written = (each for each in self._table.app.references if each.columns == tuple(values))
-        return {each.cell: references.encode(each, values, self._shown_token(each, values)) for each in written}
+    def _meant_token(self, reference: Reference, values: Values) -> int | str | None:
+        """Return the token of the parent that a row names, which may be deleted by now, or else of the shown one."""
+        return references.decode(reference, values) or self._shown_token(reference, values)
 
-    def _list(self, row: RowId, column: str | None, written: Any, offered: Any) -> None:
-        """Record a conflict. Without a column, one side is a row and the other None."""
+    def _parent_cells(self, column: str | None, values: Values) -> Values:
+        """Return the cells that name the parents of a row or of one column, since their ids may pass to other rows."""
+        listed = (each for each in self._table.app.references if column is None or column in each.columns)
+        return {each.cell: references.encode(each, values, self._meant_token(each, values)) for each in listed}
+
+    def _list(self, row: RowId, column: str | None, now: Values | None, other: Values | None) -> None:
+        """Record a conflict between two versions of a row: in one column, or else between a row and its delete."""
         workspace = self._workspace
-        if column is None:
-            parents = [references.cells_in(self._table.app, each or {}) for each in (written, offered)]
-            written, offered = (each and without_internal(each) for each in (written, offered))
-        else:
-            parents = [self._parent_cells({column: each}) for each in (written, offered)]
+        parents = [self._parent_cells(column, each) if each else {} for each in (now, other)]
+        written, offered = (each and (each.get(column) if column else without_internal(each)) for each in (now, other))
         ours = Version.local(workspace.context.site, self._at_ms, written)
         stored = store_rows.load(workspace.tx, self._table, row.key)
         earlier = Version.local(workspace.context.site, self._at_ms - 1, offered)
