@@ -16,9 +16,11 @@ from meshnode.engine.conflicts.records import Conflict
 from meshnode.engine.core.context import Context, log_sums
 from meshnode.errors import UsageError
 from meshnode.merge.rows import RowState
+from meshnode.model import ancestry
 from meshnode.model.blobs import fits_reference
 from meshnode.model.conflict import SITE_OF_RANK, Kind, Side, Status, same_value
-from meshnode.model.event import Cell
+from meshnode.model.event import Cell, Event
+from meshnode.model.hlc import Rank
 from meshnode.model.site import short_text
 from meshnode.model.tokens import lost_name, parent_name
 from meshnode.store.blobs import large_values
@@ -107,7 +109,7 @@ def discarding_cells(context: Context, tx: Tx, conflicts: Sequence[Conflict]) ->
     if table is None or any(each.write.site == inserter for each in edits) or conflict_store.hides_remainder(tx, row):
         return None
     inserted = [each for _, each in event_log.of_row(tx, *row) if each.site == inserter and each.rank > tombstone]
-    if not inserted:
+    if not inserted or _edits_survivor(context, inserted[0], tombstone):
         return None
     # A column that the new row has a value for is in a conflict of its own.
     unwritten = table.columns.keys() - {name for each in inserted for name in table.accepted(each.columns or {})}
@@ -116,6 +118,12 @@ def discarding_cells(context: Context, tx: Tx, conflicts: Sequence[Conflict]) ->
     cells = unwritten_values(tx, shown)
     # An insert writes every NOT NULL column without a default. If one is left, the deleter only edited the row.
     return cells if len(cells) == len(shown) else None
+
+
+def _edits_survivor(context: Context, event: Event, tombstone: Rank) -> bool:
+    """Return whether a deleter's write builds on one that has outlived the delete, as an insert never does."""
+    named = ancestry.named_untrusted(event.ancestry, context.membership.by_site) if event.ancestry else ()
+    return any(clock > tombstone for clock in named)
 
 
 def mark_resolved(tx: Tx, conflict: Conflict, choice: Choice) -> None:

@@ -66,3 +66,20 @@ def test_a_new_child_of_a_rewritten_row_is_a_conflict(on_delete):
         assert await mesh.conflicts(b)
 
     assert play(history, "database", schema=Schema(on_delete=(on_delete, "", ""))).findings == []
+
+
+def test_a_chosen_delete_removes_a_row_that_the_deleter_has_only_edited_since():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO lists (id, tag, title) VALUES (1, 101, 'Milk')")
+        await mesh.execute(b, "DELETE FROM lists")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "REPLACE INTO lists (id, tag, title) VALUES (1, 101, 'Tea')")
+        await actions.sync(mesh, a)
+        await mesh.execute(b, "UPDATE lists SET note = 'Green'")
+        await actions.sync(mesh, a)
+        (conflict,) = await b.node.conflicts()
+        async with b.isolated():
+            await mesh.choose(b, conflict, conflict.ours)
+        assert mesh.rows(b)["lists"] == []
+
+    assert play(history).findings == []
