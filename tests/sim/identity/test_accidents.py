@@ -6,13 +6,15 @@ from meshnode.errors import UsageError
 from sim.apps.disruptions import copy_file, send_bundle
 from sim.chance import Chance
 from sim.identity import actions
-from sim.identity.histories import apart, paired
+from sim.identity.histories import apart, pair_used_files, paired
+from sim.identity.log import Intent
 from sim.identity.run import play
 from sim.identity.schema import Schema
 
 pytestmark = pytest.mark.slow
 
 INSERT = "INSERT INTO lists (id, tag, title, note) VALUES ({}, {}, 'Invoice', '{}')"
+MOVE = "UPDATE lists SET id = 9 WHERE id = {0}"
 LINE = "INSERT INTO lines (list, no, tag, title) VALUES ({}, 1, {}, 'Milk')"
 
 
@@ -97,9 +99,17 @@ def test_an_edited_row_whose_insert_was_lost_stays_apart_from_another_with_its_i
     assert play(history).findings == []
 
 
-@pytest.mark.parametrize("change", ["UPDATE lists SET id = 9 WHERE id = {0}", "DELETE FROM lists WHERE id = {0}"])
+@pytest.mark.parametrize(
+    "changes",
+    [
+        [MOVE],
+        [MOVE, INSERT.format("{0}", 104, "new")],
+        ["DELETE FROM lists WHERE id = {0}", INSERT.format("{0}", 104, "new")],
+    ],
+    ids=["moved", "moved and reused", "deleted and reused"],
+)
 @pytest.mark.parametrize("chosen", [1, 2])
-def test_a_reference_that_an_accident_has_listed_keeps_its_parent(chosen, change):
+def test_a_reference_that_an_accident_has_listed_keeps_its_parent(chosen, changes):
     async def history(mesh):
         lists = [INSERT.format(number, 100 + number, number) for number in (1, 2, 3)]
         a, b = await paired(mesh, *lists, "INSERT INTO items (id, tag, list) VALUES (1, 201, 1)")
@@ -108,7 +118,7 @@ def test_a_reference_that_an_accident_has_listed_keeps_its_parent(chosen, change
         await actions.sync(mesh, a)
         await b.put_file_back()
         await actions.sync(mesh, a)
-        await mesh.execute(a, "UPDATE items SET list = 3", change.format(chosen), INSERT.format(chosen, 104, "new"))
+        await mesh.execute(a, "UPDATE items SET list = 3", *(each.format(chosen) for each in changes))
         await actions.sync(mesh, a)
         (conflict,) = await mesh.conflicts(b)
         async with b.isolated():
@@ -157,5 +167,19 @@ def test_a_row_that_has_returned_to_a_file_is_not_given_to_a_later_parent_with_t
         async with b.isolated():
             with pytest.raises(UsageError, match="deleted or hidden"):
                 await mesh.choose(b, conflict, conflict.theirs)
+
+    assert play(history).findings == []
+
+
+@pytest.mark.parametrize("write", ["DELETE FROM lists WHERE id = {}", "UPDATE lists SET note = 'May' WHERE id = {}"])
+@pytest.mark.parametrize("deletes_last", [False, True])
+def test_a_write_under_a_stale_id_in_a_released_file_is_listed(write, deletes_last):
+    async def history(mesh):
+        await pair_used_files(mesh, [INSERT.format(1, 101, "March")], [INSERT.format(1, 102, "April")])
+        _, b = mesh.devices
+        await actions.release(mesh, b, None)
+        if deletes_last:  # then the written row may be another
+            await mesh.execute(b, "DELETE FROM lists WHERE tag = 102")
+        await mesh.execute(b, write.format(1), intent=Intent(unseen={101}))
 
     assert play(history).findings == []

@@ -13,6 +13,7 @@ A *rebuild* is a migration that copies a table into a new one, which drops the t
 
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager
 from functools import partial
 from itertools import count, islice
 from operator import length_hint
@@ -43,7 +44,7 @@ from meshnode.app_files.adoption.state.bindings import BoundTable, Scan
 from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import app_file, commits, id_blocks
-from meshnode.app_files.sqlite.app_file import FileRow, Key
+from meshnode.app_files.sqlite.app_file import FileRow, Key, Note
 from meshnode.app_files.sqlite.commits import Part
 from meshnode.app_files.sqlite.undeclared import Suspects
 from meshnode.limits import KIB, MIB
@@ -266,7 +267,7 @@ class FileReader:
         if self._released_edits_ms and table.is_numbered:
             last_rows = app_file.all_rows(self._db, table.app, last_first=True)
             for page in self._pages(islice(last_rows, self._count_reused_ids(table))):
-                self._session.run(lambda workspace: self._capture(workspace, table).read_reused_ids(page))  # noqa: B023
+                self._session.run(partial(self._read_reused_ids, table, page))
         self.capture_rows(table, self._all_rows(table))
         # A rebuild drops rows without triggers. In any other scan, a missing row without a note is no delete.
         if reason is Scan.REBUILT and self._session.state.missing is not Missing.RESTORE:
@@ -283,6 +284,18 @@ class FileReader:
                 return rows + unchanged
             rows += len(page)
         return 0 if self._migrated else rows  # a migration that has changed every row has converted them
+
+    def _read_reused_ids(self, table: BoundTable, rows: list[FileRow], workspace: Workspace) -> None:
+        with self._stale_writes_listed(workspace, table, rows):
+            self._capture(workspace, table).read_reused_ids(rows)
+
+    def _stale_writes_listed(
+        self, workspace: Workspace, table: BoundTable, rows: list[FileRow]
+    ) -> AbstractContextManager[None]:
+        if self._released_edits_ms:  # any row may have been written, as early as the release
+            note = Note(self._session.state.released_ms, seq=1)
+            rows = [row._replace(note=row.note or note) for row in rows]
+        return stale_writes.listed(workspace, table, rows, self._migrated)
 
     def _list_unsynced(self, tables: list[BoundTable]) -> None:
         """Read tables once for the rows that an earlier release has left behind."""
@@ -324,7 +337,7 @@ class FileReader:
 
         def read(workspace: Workspace, rows: list[FileRow]) -> list[FileRow]:
             rows = [path_spellings.as_in_base(workspace, table, row) for row in rows]
-            with stale_writes.listed(workspace, table, rows, self._migrated):
+            with self._stale_writes_listed(workspace, table, rows):
                 return self._capture(workspace, table).read(rows, moved)
 
         def read_later(rows: list[FileRow], workspace: Workspace, _state: FileState) -> None:
