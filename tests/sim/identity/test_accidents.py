@@ -183,3 +183,17 @@ def test_a_write_under_a_stale_id_in_a_released_file_is_listed(write, deletes_la
         await mesh.execute(b, write.format(1), intent=Intent(unseen={101}))
 
     assert play(history).findings == []
+
+
+def test_a_backup_that_is_migrated_again_does_not_bring_back_a_replaced_value():
+    async def history(mesh):
+        a, b = await paired(mesh, INSERT.format(1, 101, "old"))
+        await copy_file(mesh, a, None)
+        await mesh.execute(a, "UPDATE lists SET note = 'new'")  # it is signed only under the column's next name
+        await actions.migrate(mesh, a, None)
+        await actions.sync(mesh, a)
+        await actions.migrate(mesh, b, None)
+        await a.put_file_back()
+        await mesh.wait()
+
+    assert play(history, schema=Schema(migrations=(("rename", "lists"), ("add", "lists")))).findings == []

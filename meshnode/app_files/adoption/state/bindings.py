@@ -491,9 +491,11 @@ def _new_binding(table: AppTable, earlier: Binding | None) -> Binding:
         for field in ("renamed", "unchecked_renames", "fillers", "rewritten_by", "computed_by", "filled")
     }
     present = {*table.columns, *table.local}
+    # A restored file may only predate a column, whose values must return with it.
+    dropped = set() if earlier.scan is Scan.MATCH else set(earlier.columns) - present
     return replace(
         binding,
-        once_dropped=sorted({*earlier.once_dropped, *(name for name in earlier.columns if name not in present)}),
+        once_dropped=sorted({*earlier.once_dropped, *dropped}),
         once_renamed={new: old for new, old in (earlier.once_renamed | earlier.renamed).items() if new not in present},
         former_key=earlier.former_key,
         replaced_ms=earlier.replaced_ms,
