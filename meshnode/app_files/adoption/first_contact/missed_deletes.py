@@ -8,7 +8,7 @@ row. A missing row may also be one that the file never showed, so it comes back,
 from collections.abc import Iterable
 from typing import Final
 
-from meshnode.app_files.adoption.state import file_conflicts, store_rows
+from meshnode.app_files.adoption.state import file_conflicts, references, store_rows
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.file_conflicts import Detail, Version
 from meshnode.app_files.adoption.state.store_rows import StoreRow
@@ -45,7 +45,7 @@ def add_conflict(workspace: Workspace, table: BoundTable, stored: StoreRow, dele
     """Record a conflict between a row and a supposed local delete at `deleted_ms`, which the user can then choose."""
     delete = Version.local(workspace.context.site, deleted_ms, None)
     cells = {name: value for name, value in stored.values.items() if name in table.app.columns}
-    parents = {each.cell: stored.values[each.cell] for each in table.app.references if each.cell in stored.values}
+    parents = references.cells_in(table.app, stored.values)
     detail = Detail(VALUE, delete, Version(stored.latest, cells), text=_TEXT, parent_cells=[{}, parents])
     row = RowId(table.no, table.encode_key(stored.values))
     file_conflicts.add(workspace.tx, row, detail, workspace.now_ms, delete.rank)
