@@ -114,6 +114,16 @@ def with_checksum(page: bytes | bytearray) -> bytearray:
     return bytearray(data) + struct.pack("<II", low, high)
 
 
+def read_varint(data: bytes | bytearray, at: int) -> tuple[int, int]:
+    """Return a SQLite varint and the offset after it. Up to eight bytes give 7 bits each, and a ninth gives 8."""
+    value = 0
+    for offset in range(at, at + 8):
+        value = value << 7 | data[offset] & 0x7F
+        if data[offset] < 0x80:
+            return value, offset + 1
+    return value << 8 | data[at + 8], at + 9
+
+
 def with_added(header: bytes | bytearray, amount: int, *counters: slice) -> bytearray:
     """Return a header with an amount added to some of its counters."""
     changed = bytearray(header)

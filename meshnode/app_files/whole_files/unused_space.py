@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from meshnode.app_files.whole_files import pages
-from meshnode.app_files.whole_files.pages import Layout, Progress
+from meshnode.app_files.whole_files.pages import Layout, Progress, read_varint
 from meshnode.util.paths import file_size
 
 _INDEX_INTERIOR: Final = 2
@@ -120,11 +120,11 @@ class _Cleaner:
     def _read_cell(self, page: bytearray, kind: int, start: int) -> int:
         """Return where a cell ends, and note its overflow."""
         if kind == _TABLE_INTERIOR:
-            return _read_varint(page, start + _LINK_BYTES)[1]
-        size, payload = _read_varint(page, start + _LINK_BYTES if kind == _INDEX_INTERIOR else start)
+            return read_varint(page, start + _LINK_BYTES)[1]
+        size, payload = read_varint(page, start + _LINK_BYTES if kind == _INDEX_INTERIOR else start)
         max_local = self._max_index_local
         if kind == _TABLE_LEAF:
-            payload = _read_varint(page, payload)[1]  # skips the rowid
+            payload = read_varint(page, payload)[1]  # skips the rowid
             max_local = self._max_table_local
         if size <= max_local:
             return payload + size
@@ -171,16 +171,6 @@ def _free_blocks(page: bytearray, start: int) -> set[int]:
         found.add(start)
         start = int.from_bytes(page[start : start + 2])
     return found
-
-
-def _read_varint(page: bytearray, start: int) -> tuple[int, int]:
-    """Return a variable-length integer, and where it ends."""
-    value = 0
-    for at in range(start, start + 8):
-        value = value << 7 | page[at] & 0x7F
-        if page[at] < 0x80:
-            return value, at + 1
-    return value << 8 | page[start + 8], start + 9
 
 
 def _zero(page: bytearray, start: int, end: int) -> None:

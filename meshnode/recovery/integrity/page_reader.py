@@ -12,6 +12,7 @@ from typing import Any, BinaryIO, Final, NamedTuple
 
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
+from meshnode.app_files.whole_files.pages import read_varint
 from meshnode.store.sqlite.database import read_text
 
 _MAGIC: Final = b"SQLite format 3\0"
@@ -129,10 +130,10 @@ class Pages:
 
     def _decode_cell(self, page: TreePage, at: int) -> Cell:
         """Decode the cell at an offset: a child pointer if any, the size, a rowid if any, and the payload."""
-        size, at = _varint(page.data, at + 4 if page.children else at)
+        size, at = read_varint(page.data, at + 4 if page.children else at)
         rowid = None
         if page.has_rowids:
-            rowid, at = _varint(page.data, at)
+            rowid, at = read_varint(page.data, at)
             rowid -= (rowid >> 63) << 64  # two's complement
         local = self._local_bytes(page, size)
         payload = bytearray(page.data[at : at + local])
@@ -241,22 +242,12 @@ def _wal_index(wal: BinaryIO, size: int) -> tuple[dict[int, int], int]:
     return committed, count
 
 
-def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """Return a SQLite varint and the offset after it. Up to eight bytes give 7 bits each, and a ninth gives 8."""
-    value = 0
-    for offset in range(at, at + 8):
-        value = value << 7 | data[offset] & 0x7F
-        if data[offset] < 0x80:
-            return value, offset + 1
-    return value << 8 | data[at + 8], at + 9
-
-
 def _decode_record(payload: bytes, encoding: str) -> list[Any]:
     """Decode the values of a row: a header with each value's serial type, followed by the values (§2.1)."""
-    header_end, at = _varint(payload, 0)
+    header_end, at = read_varint(payload, 0)
     values, start = [], header_end
     while at < header_end:
-        serial, at = _varint(payload, at)
+        serial, at = read_varint(payload, at)
         size = (serial - 12) // 2 if serial >= 12 else _FIXED_BYTES[serial]
         values.append(_decode_value(serial, payload[start : start + size], encoding))
         start += size
