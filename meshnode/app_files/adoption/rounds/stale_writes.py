@@ -36,7 +36,8 @@ def listed(
     workspace: Workspace, table: BoundTable, rows: Sequence[FileRow], migration: VersionChanged | None
 ) -> Iterator[None]:
     """List the stale writes among some rows, which the enclosed code captures."""
-    if migration and migration.is_declared:  # any write may be a user's if it is not
+    may_be_converted = migration is not None and not migration.is_declared
+    if migration and migration.is_declared:
         rows = [row for row in rows if row.note and row.note.is_edit]
     times = {key: note.first_ms or note.written_ms for key, _, note in rows if note and note.seq}
     if not (times and moved_ids.any_stale(workspace.tx, min(times.values()))):
@@ -44,7 +45,9 @@ def listed(
     before = {key: _shown(workspace, table, key) for key in times}
     yield
     for key, at_ms in times.items():
-        _Write(workspace, table, at_ms).examine(before[key], _shown(workspace, table, key))
+        _Write(workspace, table, at_ms, may_be_converted=may_be_converted).examine(
+            before[key], _shown(workspace, table, key)
+        )
 
 
 def _shown(workspace: Workspace, table: BoundTable, key: Key) -> _Shown | None:
@@ -54,9 +57,13 @@ def _shown(workspace: Workspace, table: BoundTable, key: Key) -> _Shown | None:
 
 
 class _Write:
-    """What the application did to one key of a table, at `at_ms`."""
+    """What the application did to one key of a table, at `at_ms`.
 
-    def __init__(self, workspace: Workspace, table: BoundTable, at_ms: int) -> None:
+    If a migration may have converted the row, its overwritten values are not offered, since they have the old format.
+    """
+
+    def __init__(self, workspace: Workspace, table: BoundTable, at_ms: int, *, may_be_converted: bool) -> None:
+        self._may_be_converted = may_be_converted
         self._workspace = workspace
         self._table = table
         self._at_ms = at_ms
@@ -72,7 +79,7 @@ class _Write:
 
     def _examine_update(self, row: RowId, old: BaseRow, new: BaseRow) -> None:
         changed = differing(old.file_row, new.file_row, self._table.app.columns)
-        if self._is_stale(self._table, old):
+        if not self._may_be_converted and self._is_stale(self._table, old):
             for name in changed:
                 self._list(row, name, new.file_row, old.file_row)
         self._examine_references(row, new, changed)
