@@ -165,7 +165,7 @@ class _Database:
             return DatabaseState.CONFLICT
         if graph.current is None or state is DatabaseState.UNSENT:
             return state
-        if any(each.hlc == published.version for each in graph.with_digest(graph.current.digest)):
+        if any((each.hlc, each.digest) == (published.version, graph.current.digest) for each in graph.rows):
             return state
-        is_newer = published.version > max(each.hlc for each in graph.versions)
+        is_newer = published.version > max(each.hlc for each in graph.rows)
         return DatabaseState.UNSENT if is_newer else DatabaseState.BEHIND
