@@ -133,3 +133,19 @@ def test_an_overwritten_reference_keeps_its_parent_although_that_was_deleted_wit
         assert mesh.rows(b)["items"][0]["list"] is None
 
     assert play(history, schema=Schema(on_delete=("ON DELETE SET NULL", "", ""))).findings == []
+
+
+def test_a_row_that_is_chosen_after_a_write_under_a_stale_id_has_its_nulls():
+    async def history(mesh):
+        await pair_used_files(mesh, [LIST.format(1, 101, "Milk")], [LIST.format(1, 102, "Tea")])
+        a, b = mesh.devices
+        mesh.cut(a)
+        await mesh.execute(a, "UPDATE lists SET note = 'Cold' WHERE id = 1")
+        await mesh.execute(b, "DELETE FROM lists WHERE id = 1")
+        await actions.sync(mesh, a)
+        (conflict,) = (each for each in await b.node.conflicts() if each.kind == "value")
+        async with b.isolated():
+            await mesh.choose(b, conflict, conflict.theirs)
+        assert Cell(101, "note", None) in mesh.file(b).cells
+
+    assert play(history).findings == []

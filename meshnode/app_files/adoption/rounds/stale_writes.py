@@ -12,6 +12,7 @@ The write itself syncs as usual. Only this device lists the conflict, since only
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from typing import Any
 
 from meshnode.app_files.adoption.capturing.capture import VersionChanged
 from meshnode.app_files.adoption.row_identity.parents import parent_key
@@ -139,11 +140,15 @@ class _Write:
         listed = (each for each in self._table.app.references if column is None or column in each.columns)
         return {each.cell: references.encode(each, values, self._meant_token(each, values)) for each in listed}
 
+    def _side(self, column: str | None, values: Values) -> Any:
+        """Return one cell, or the whole row with its nulls, so that choosing it also clears later values."""
+        return values.get(column) if column else dict.fromkeys(self._table.app.columns) | without_internal(values)
+
     def _list(self, row: RowId, column: str | None, now: Values | None, other: Values | None) -> None:
         """Record a conflict between two versions of a row: in one column, or else between a row and its delete."""
         workspace = self._workspace
         parents = [self._parent_cells(column, each) if each else {} for each in (now, other)]
-        written, offered = (each and (each.get(column) if column else without_internal(each)) for each in (now, other))
+        written, offered = (each and self._side(column, each) for each in (now, other))
         ours = Version.local(workspace.context.site, self._at_ms, written)
         stored = store_rows.load(workspace.tx, self._table, row.key)
         earlier = Version.local(workspace.context.site, self._at_ms - 1, offered)
