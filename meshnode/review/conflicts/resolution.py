@@ -109,7 +109,7 @@ def discarding_cells(context: Context, tx: Tx, conflicts: Sequence[Conflict]) ->
     if table is None or any(each.write.site == inserter for each in edits) or conflict_store.hides_remainder(tx, row):
         return None
     inserted = [each for _, each in event_log.of_row(tx, *row) if each.site == inserter and each.rank > tombstone]
-    if not inserted or _edits_survivor(context, inserted[0], tombstone):
+    if not inserted or _is_edit_after_delete(context, inserted[0], tombstone):
         return None
     # A column that the new row has a value for is in a conflict of its own.
     unwritten = table.columns.keys() - {name for each in inserted for name in table.accepted(each.columns or {})}
@@ -120,7 +120,7 @@ def discarding_cells(context: Context, tx: Tx, conflicts: Sequence[Conflict]) ->
     return cells if len(cells) == len(shown) else None
 
 
-def _edits_survivor(context: Context, event: Event, tombstone: Rank) -> bool:
+def _is_edit_after_delete(context: Context, event: Event, tombstone: Rank) -> bool:
     """Return whether a deleter's write builds on one that has outlived the delete, as an insert never does."""
     named = ancestry.named_untrusted(event.ancestry, context.membership.by_site) if event.ancestry else ()
     return any(clock > tombstone for clock in named)

@@ -58,22 +58,25 @@ def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: 
         file_conflicts.keep_value(workspace.tx, row, None, ours, moved, workspace.now_ms, parent_cells=parents)
 
 
-def carry_along(workspace: Workspace, row: RowId, new_key: bytes) -> None:
+def relist_before_signing(workspace: Workspace, row: RowId, new_key: bytes) -> None:
     """List the deletes that a row has outlived under its new key, before the key change is signed."""
     for conflict in _outlived_deletes(workspace, row, later_deletes=0):
         _list_again(workspace, conflict, new_key)
 
 
-def carry_after_arrival(workspace: Workspace, row: RowId) -> None:
-    """Do the same for this device's own conflicts, if a row leaves the file because of a key change in the store."""
-    for conflict in _outlived_deletes(workspace, row, later_deletes=2):  # those that mark a key change
+def relist_after_arrival(workspace: Workspace, row: RowId) -> None:
+    """List the deletes that only this device has recorded under the new key, if a key change has removed a row."""
+    for conflict in _outlived_deletes(workspace, row, later_deletes=2):  # a key change deletes the old key twice
         new_key = key_changes.trace(workspace, workspace.tables[row.table_no], row.key)
         if isinstance(new_key, bytes) and not conflict.between_events:
             _list_again(workspace, conflict, new_key)
 
 
 def _outlived_deletes(workspace: Workspace, row: RowId, *, later_deletes: int) -> Iterator[Conflict]:
-    """Yield the open conflicts between a delete and this row, as opposed to an earlier row with its key."""
+    """Yield the open conflicts between a delete and this row, as opposed to an earlier row with its key.
+
+    A conflict is about an earlier row if the key has been deleted more than `later_deletes` times since its write.
+    """
     for conflict in conflict_store.of_row(workspace.tx, row):
         if conflict.kind is Kind.DELETE and not (conflict.active or conflict.detail.is_rival_child):
             deletes = (each for each in whole_rows.history(workspace.tx, *row) if each.columns is None)

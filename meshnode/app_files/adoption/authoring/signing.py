@@ -200,7 +200,7 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
         # The delete is half of a key change. Sign the new key now, because the two must be adjacent.
         delete, *duplicate_deletes = changes
         moved = RowId(table.no, unsigned.new_key)
-        moved_deletes.carry_along(workspace, row, moved.key)
+        moved_deletes.relist_before_signing(workspace, row, moved.key)
         writes = _sign_row(workspace, page, moved, at_ms, may_sign)
         move = key_changes.mark(workspace, moved, delete, writes)
         return key_changes.with_duplicates(workspace, table, move, duplicate_deletes)

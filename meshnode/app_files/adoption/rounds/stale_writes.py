@@ -38,7 +38,7 @@ def listed(
 ) -> Iterator[None]:
     """List the stale writes among some rows, which the enclosed code captures."""
     may_be_converted = migration is not None and not migration.is_declared
-    if migration and migration.is_declared:
+    if migration and migration.is_declared:  # its own writes use no id from an open window
         rows = [row for row in rows if row.note and row.note.is_edit]
     times = {key: note.first_ms or note.written_ms for key, _, note in rows if note and note.seq}
     if not (times and moved_ids.any_stale(workspace.tx, min(times.values()))):
@@ -46,9 +46,8 @@ def listed(
     before = {key: _shown(workspace, table, key) for key in times}
     yield
     for key, at_ms in times.items():
-        _Write(workspace, table, at_ms, may_be_converted=may_be_converted).examine(
-            before[key], _shown(workspace, table, key)
-        )
+        write = _Write(workspace, table, at_ms, may_be_converted=may_be_converted)
+        write.examine(before[key], _shown(workspace, table, key))
 
 
 def _shown(workspace: Workspace, table: BoundTable, key: Key) -> _Shown | None:

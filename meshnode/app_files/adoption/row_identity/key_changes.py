@@ -69,7 +69,7 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
 
 
 def _with_hidden_references(workspace: Workspace, table: BoundTable, old: BaseRow, new: BaseRow) -> BaseRow:
-    """Return a moved row's base with the references that the file shows as null only while their parents are away."""
+    """Return a moved row's base with the references that SET NULL shows as null for a hidden or deleted parent."""
     values, kept, mapped = dict(new.values), dict(new.kept), dict(new.mapped)
     for reference in table.app.references:
         if all(old.mapped.get(name, ...) is None and new.file_row.get(name) is None for name in reference.columns):

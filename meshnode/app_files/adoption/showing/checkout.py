@@ -175,7 +175,7 @@ def _record_hidden(workspace: Workspace, affected: AffectedRows, repairs: Repair
                 result.hidden.append(row)
         # The row has been deleted. An INCOMPLETE one was only what an edit had left of an earlier delete.
         if base is None and before is not None and before.hidden is not Hidden.INCOMPLETE:
-            moved_deletes.carry_after_arrival(workspace, row)
+            moved_deletes.relist_after_arrival(workspace, row)
             file_conflicts.keep_deleted_row(tx, row, before.values)  # its open conflicts may have to restore it
         if detail is not None or any_active:  # without a detail, this ends the row's conflict, if it has one
             if detail is not None and row not in awaiting:
