@@ -57,6 +57,12 @@ def test_the_script_of_a_macos_application_passes_any_path(tmp_path):
     assert record.read_text().splitlines() == expected
 
 
+@pytest.mark.needs("posix")
+def test_a_macos_application_does_not_run_under_rosetta(tmp_path):
+    entry, _, _ = write_entry(tmp_path, "launchd")
+    assert plistlib.loads((entry / "Contents" / "Info.plist").read_bytes())["LSArchitecturePriority"] == ["arm64"]
+
+
 def test_a_windows_shortcut_runs_python_without_a_console():
     service = Service(program_command(r"C:\Zoë 🙂\python.exe"), r"C:\my 🙂 home", usual=True)
     (link,) = menu_files(service, Path("meshnode.lnk")).values()

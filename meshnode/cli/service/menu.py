@@ -53,6 +53,7 @@ def menu_files(service: Service, path: Path) -> dict[Path, bytes]:
         "CFBundleIdentifier": f"local.{path.stem}",
         "CFBundleExecutable": "meshnode",
         "CFBundlePackageType": "APPL",
+        "LSArchitecturePriority": ["arm64"],  # otherwise macOS runs a bundle that has only a script under Rosetta
         "LSUIElement": True,  # it has no window, so it needs no icon in the Dock
     }
     return {
