@@ -1,6 +1,9 @@
 """Anki on two devices, through its own library and Check Database."""
 
+import asyncio
+
 import pytest
+from support.application_list import add_from_list
 from support.applications import Device, adopt, agreed, apart, assert_settled, new_and_used, two_devices
 
 
@@ -74,3 +77,15 @@ async def test_card_that_graduates_on_one_device_and_fails_on_the_other_stays_du
     view = await agreed(a, b, "check_database()")
     assert view["notes"] == {"luna": note("moon", "Default", reviews=[3, 3], due_soon=True)}
     await assert_settled(a, b)
+
+
+class AnkiAtItsPlace(Anki):
+    database = ".local/share/Anki2/User 1/collection.anki2"
+
+
+def test_the_dashboard_lists_the_collection(tmp_path):
+    user = AnkiAtItsPlace(None, tmp_path / "user")
+    user.file.parent.mkdir(parents=True)
+    asyncio.run(user.do("add('gato', 'cat')"))
+    file = add_from_list(user.folder, "Anki")
+    assert (file.database, file.profile) == (str(user.file), "anki")

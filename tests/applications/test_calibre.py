@@ -1,6 +1,9 @@
 """calibre on two devices, through its own database API and Check Library, with Syncthing for the books."""
 
+import asyncio
+
 import pytest
+from support.application_list import add_from_list
 from support.applications import IN_DEBIAN, Device, adopt, apart, assert_settled, new_and_used, two_devices
 from support.nodes import until
 from support.syncthing import syncthing
@@ -179,3 +182,20 @@ async def test_syncthing_carries_the_books_and_ignores_the_database(devices):
         assert (view["texts"], view["problems"]) == (texts, {})
     assert {file: file.stat().st_ino for file in inodes} == inodes  # Syncthing would have replaced a database
     await assert_settled(a, b)
+
+
+class GermanCalibre(Calibre):
+    database = "Calibre-Bibliothek/metadata.db"
+
+
+def test_the_dashboard_lists_a_library_with_a_translated_name(tmp_path):
+    user = GermanCalibre(None, tmp_path / "user")
+    user.environment["CALIBRE_OVERRIDE_LANG"] = "de"
+    first_start = (
+        "from calibre.gui2.main import get_default_library_path; from calibre.utils.config import prefs; "
+        "prefs.set('library_path', get_default_library_path())"
+    )
+    asyncio.run(user.run(*user.interpreter, "--command", first_start))
+    asyncio.run(user.do("add('Faust', 'Goethe')"))
+    file = add_from_list(user.folder, "calibre")
+    assert (file.database, file.profile) == (str(user.file), "calibre")

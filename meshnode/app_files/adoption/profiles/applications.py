@@ -1,19 +1,31 @@
 """The known applications in `applications.toml`: their names, and their databases on this device."""
 
+import json
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 from importlib import resources
-from itertools import islice
+from itertools import islice, product
 from pathlib import Path, PurePath
 from typing import Final
 
 from msgspec import Struct, convert
 
+from meshnode.limits import MIB
+from meshnode.util.private_files import open_file
 from meshnode.util.toml_text import load_toml
 
 _MATCHES: Final = 100  # the most that one pattern gives, such as a browser's profiles or the installed Flatpaks
+_SETTINGS_BYTES: Final = 4 * MIB
+
+
+class FolderSetting(Struct, frozen=True, forbid_unknown_fields=True):
+    """Where an application records the folder of its database."""
+
+    files: tuple[str, ...]
+    key: str
+    database: str  # the file's name in that folder
 
 
 class Application(Struct, frozen=True, forbid_unknown_fields=True):
@@ -21,6 +33,7 @@ class Application(Struct, frozen=True, forbid_unknown_fields=True):
     title: str
     about: str = ""
     places: tuple[str, ...] = ()
+    setting: FolderSetting | None = None
     whole: bool = False  # although it has a profile
     companions: tuple[str, ...] = ()
     companions_at: dict[str, tuple[str, ...]] = {}  # by place
@@ -60,13 +73,10 @@ def title_of(file: str, schema: str = "", profile: str = "") -> str:
 def find_databases() -> list[FoundDatabase]:
     """Return the databases at the usual places, by application and newest first. This blocks, but opens none."""
     found: dict[str, FoundDatabase] = {}
-    for application, place, folders in _places():
-        root, _, pattern = place.partition("/")
-        for path in _matches(folders[root], pattern):
-            companions = _companions(application, place, path, folders)
-            with suppress(OSError):
-                database = FoundDatabase(application, str(path), companions, int(path.stat().st_mtime * 1000))
-                found.setdefault(os.path.realpath(path), database)
+    for application, path, companions in (*_at_usual_places(), *_named_in_settings()):
+        with suppress(OSError, ValueError):  # a setting may hold any text
+            database = FoundDatabase(application, str(path), companions, int(path.stat().st_mtime * 1000))
+            found.setdefault(os.path.realpath(path), database)
     return sorted(found.values(), key=lambda each: (each.application.name, -each.changed_ms))
 
 
@@ -85,9 +95,38 @@ def recognize(path: Path, schema: str) -> FoundDatabase | None:
     return None
 
 
+def _at_usual_places() -> Iterator[tuple[Application, Path, list[str]]]:
+    """Yield each database with its application and companions."""
+    for application, place, folders in _places():
+        root, _, pattern = place.partition("/")
+        for path in _matches(folders[root], pattern):
+            yield application, path, _companions(application, place, path, folders)
+
+
+def _named_in_settings() -> Iterator[tuple[Application, Path, list[str]]]:
+    """Yield the same for the folders that applications have recorded. They may be gone."""
+    settings = [(each, each.setting) for each in known().values() if each.setting]
+    for folders, (application, setting) in product(_user_folders(), settings):
+        for place in setting.files:
+            root, _, name = place.partition("/")
+            if folder := _recorded_folder(folders[root] / name, setting.key):
+                path = folder / setting.database
+                yield application, path, _companions(application, place, path, folders)
+
+
+def _recorded_folder(settings: Path, key: str) -> Path | None:
+    """Return the absolute path under a key of a JSON file, or None if the file has none or cannot be read."""
+    try:
+        with open_file(settings) as file:
+            folder = Path(json.loads(file.read(_SETTINGS_BYTES))[key])
+    except OSError, ValueError, LookupError, TypeError, RecursionError:
+        return None
+    return folder if folder.is_absolute() else None
+
+
 def _places() -> Iterator[tuple[Application, str, Mapping[str, Path]]]:
     """Yield each application's places, with each set of folders that they may be in."""
-    for folders in _user_folders(Path(os.path.expanduser("~")), os.environ):
+    for folders in _user_folders():
         for application in known().values():
             for place in application.places:
                 yield application, place, folders
@@ -103,12 +142,13 @@ def _companion(place: str, database: Path, folders: Mapping[str, Path]) -> Path:
     return folders[root] / rest if rest else database.with_name(place)
 
 
-def _user_folders(home: Path, environment: Mapping[str, str]) -> Iterator[dict[str, Path]]:
+def _user_folders() -> Iterator[dict[str, Path]]:
     """Yield each set of folders that an application may use. Those of other platforms do not exist."""
 
     def folders(own: Path, data: str = ".local/share", config: str = ".config") -> dict[str, Path]:
         return {"home": own, "data": own / data, "config": own / config}
 
+    home, environment = Path(os.path.expanduser("~")), os.environ
     variables = {"data": environment.get("XDG_DATA_HOME", ""), "config": environment.get("XDG_CONFIG_HOME", "")}
     yield folders(home, **{kind: path for kind, path in variables.items() if os.path.isabs(path)})
     yield folders(home)
