@@ -217,6 +217,11 @@ class Membership(msgspec.Struct, frozen=True):
         """Return every vouched-for site, ordered by site id."""
         return [self.by_site[site] for site in sorted(self.by_site)]
 
+    def has_joined(self, site: bytes) -> bool:
+        """Return whether another member was admitted before a site, which therefore did not create the mesh."""
+        first = min(self.members(), key=lambda each: each.admitted_at, default=None)
+        return first is not None and first.site != site
+
     def last_admission(self) -> Hlc:
         """Return when the newest active member was admitted."""
         return max((each.admitted_at for each in self.by_site.values() if each.cutoff is None), default=ZERO)

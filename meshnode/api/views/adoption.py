@@ -27,6 +27,7 @@ class AdoptedView(Struct, frozen=True, kw_only=True):
     ignore: list[str] = []  # the lines that keep such a tool off the database
     whole: bool = False  # the file syncs as a unit, so no tables are listed
     companions: list[str] = []  # the files that sync with a whole file
+    new_files: list[str] = []  # a whole file or companions that do not exist, and come from another device
     nearby: list[str] = []  # other databases in its folder, which may belong with it
     schema: str = ""  # its name in the mesh
     similar: str = ""  # with a dry run's question "name": the database that it may belong to instead

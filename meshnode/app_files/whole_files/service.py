@@ -48,6 +48,7 @@ from meshnode.model.formatting import quoted
 from meshnode.model.problems import Problem, Remedy
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.delivery import policies
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.whole_files import TABLE, WholeFile
@@ -134,8 +135,10 @@ class WholeFileService:
         if added:
             await asyncio.to_thread(_check_unit, paths, reading, graph, existing)
         view = await asyncio.to_thread(_preview, paths, fingerprint, graph)
-        nearby = await asyncio.to_thread(self._nearby_databases, paths) if added else []
-        view = replace(view, schema=spec.schema, nearby=nearby)
+        new_files = await asyncio.to_thread(_missing, added)
+        # Beside a mistyped path lies the file that was meant, which must not be suggested as a companion.
+        nearby = await asyncio.to_thread(self._nearby_databases, paths) if added and path not in new_files else []
+        view = replace(view, schema=spec.schema, nearby=nearby, new_files=list(map(str, new_files)))
         if dry_run:
             is_undecided = graph.heads and not (known or existing) and snapshots.stamp_of(path).database
             return replace(view, dry_run=True, question="existing" if is_undecided else "")
@@ -315,9 +318,10 @@ class WholeFileService:
             raise RegistrationError(mixed)
         if not policies.read(tx).scope.contains(schema, TABLE):
             raise UsageError(f"the setting `scope` leaves out {schema}.{TABLE}, which holds the file's versions")
-        is_alone = len(list(membership.members())) == 1 and not version_table.read(tx, schema).graph.heads
-        if is_alone and not path.exists():
-            raise NotFoundError(f"there is no database {path}, and no other device to get it from")
+        # A device that has joined may not have received the mesh's versions yet.
+        has_joined = membership.has_joined(meta.read_bytes(tx, meta.SITE))
+        if not (path.exists() or has_joined or version_table.read(tx, schema).graph.heads):
+            raise NotFoundError(f"there is no database {path}, and no other device has sent one: check the path")
 
     def _new_paths(self, earlier: Sequence[Path], given: Sequence[Path]) -> list[Path]:
         """Return the paths that a unit does not have yet. Raise if one cannot join it. This blocks."""
@@ -370,13 +374,17 @@ def _is_database(path: Path) -> bool:
     return False
 
 
+def _missing(paths: Sequence[Path]) -> list[Path]:
+    return [each for each in paths if not each.exists()]
+
+
 def _check_unit(paths: Sequence[Path], reading: Reading | None, graph: Graph, existing: str | None) -> None:
     """Raise if a file of the mesh's version has not been named, or one has been named that nobody has."""
     if len(paths) <= len(graph.companions) and existing != "edited":
         text = f"{quoted(graph.file_name)} syncs together with {', '.join(map(quoted, graph.companions))}"
         raise UsageError(Problem("other-files", text, Remedy("adopt", after="with `--with FILE` for each")))
     may_arrive = existing in _GIVING_WAY or len(paths) == 1 + len(graph.companions)
-    if reading is Defect.INCOMPLETE and not may_arrive and (missing := [each for each in paths if not each.exists()]):
+    if reading is Defect.INCOMPLETE and not may_arrive and (missing := _missing(paths)):
         raise NotFoundError(f"there is no file {missing[0]}: to get another device's files, add `--existing replace`")
 
 

@@ -208,6 +208,10 @@ def _adopt_asking(options: argparse.Namespace, references: dict[str, str]) -> Ad
     `references` asks which columns are undeclared foreign keys, and `folder` where this device has a root's files.
     """
     preview = _preview_asking(options, references)
+    if preview.database in preview.new_files:
+        path = printable(repr(preview.database))  # quotes show a stray space
+        if not ask(f"There is no file {path}. Create it with the other devices' version?"):
+            raise UsageError("nothing was done: give the path of the file that the application uses")
     if options.existing is None and preview.question == "existing":
         options.existing = (
             choose("The other devices have a version of this database. What is this one?", _WHOLE_ORIGINS)
@@ -324,6 +328,8 @@ def _print_whole(view: AdoptedView) -> None:
     print(f"{verb} {printable(view.database)} as a whole file. Nothing is added to it.")
     if view.companions:
         print(f"Together with it: {printable(', '.join(view.companions))}")
+    for path in view.new_files:
+        print(f"New file, with the other devices' version: {printable(repr(path))}")
     if view.nearby:
         print(f"Other databases in its folder: {printable(first_names([Path(each).name for each in view.nearby]))}")
     print("If the application keeps related data in further files, add each with `--with FILE`.")

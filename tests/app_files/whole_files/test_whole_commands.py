@@ -8,6 +8,7 @@ import signal
 import pytest
 from support.command import meshnode
 from support.nodes import Process, free_port, pair_of_homes
+from support.terminal import at_terminal
 from support.whole_files import BALLAST, SCHEMA, eventually, execute, notes, query
 
 pytestmark = pytest.mark.slow
@@ -71,6 +72,24 @@ async def test_stopped_nodes(homes):
     await b.run("check")
     await b.run("release")
     assert (await b.run("status", "--output", "json")).json["files"] == []
+
+
+async def test_the_first_device_refuses_a_missing_file(homes):
+    a, _ = homes
+    assert "there is no database" in (await a.run("adopt", a.path, "--whole", code=1)).err
+    assert (await a.run("status", "--output", "json")).json["files"] == []
+
+
+async def test_a_terminal_asks_before_a_missing_file_is_created(homes):
+    a, b = homes
+    execute(a.path, SCHEMA)
+    await a.run("adopt", a.path, "--whole")
+    await a.send(b)
+    assert "New file" in (await b.run("adopt", b.path, "--whole", "--dry-run")).out
+    for answer, is_created in ((b"n\n", False), (b"y\n", True)):
+        words, typed = ("adopt", str(b.path), "--whole"), [("version? [y/N]", answer)]
+        code, shown = await asyncio.to_thread(at_terminal, *words, home=b.home, typed=typed)
+        assert (code == 0, b.path.exists()) == (is_created, is_created), shown
 
 
 @pytest.mark.needs("posix")

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 from playwright.sync_api import expect
-from support.dashboard import Served, overflows, violations, visiting
+from support.dashboard import Served, look, overflows, violations, visiting
 from support.nodes import loopback
 
 from meshnode import Node
@@ -224,6 +224,25 @@ def test_a_whole_file_is_adopted_decided_and_brought_back(desk, lap, page, tmp_p
     check_layout(page)
     page.get_by_role("button", name="Continue").click()
     expect(page.get_by_text("You may open it here")).to_be_visible()
+
+
+def test_add_here_trims_the_path_and_says_when_it_would_create_a_file(desk, lap, page, tmp_path):
+    share(desk, write(tmp_path / "desk.db", MUSIC + BLUE), whole=True)
+    ours = write(tmp_path / "lap.db", MUSIC + RED)
+    page.get_by_role("link", name="Add here").click()
+    preview(page, tmp_path / "lpa.db")
+    expect(page.locator("#preview")).to_contain_text(f"There is no file {tmp_path / 'lpa.db'}. A new file will be")
+    expect(page.locator("#preview").get_by_role("button")).to_have_text("Create the file")
+    expect(page.locator("#preview")).not_to_contain_text("Related files")
+    look(page, "new-file")
+
+    preview(page, f" {ours} ")
+    page.get_by_label("New or out of date").check()
+    expect(page.locator("#preview")).not_to_contain_text("There is no file")
+    page.get_by_role("button", name="Adopt").click()
+    expect(page.get_by_text("You may open it here")).to_be_visible()
+    assert read(ours, SONGS) == [("Blue", "/music/blue")]
+    assert [each.database for each in lap.do(lap.node.adopted_files())] == [str(ours)]
 
 
 @pytest.mark.parametrize(("mode", "result"), [("The whole file", "as a whole file"), ("Rows", "Syncing 2 tables")])

@@ -1,5 +1,6 @@
 """The applications, options and paths that the form for adding a database suggests."""
 
+import json
 import os
 
 import msgspec
@@ -63,6 +64,9 @@ def test_every_profile_has_a_title_and_every_place_a_known_root():
         ("Library/Application Support/Anki2/User 1/collection.anki2", "Anki", []),
         ("roaming/Anki2/User 1/collection.anki2", "Anki", []),
         ("xdg/beets/library.db", "beets", []),
+        (".local/share/sioyek/shared.db", "sioyek", []),
+        (".local/share/Sioyek/shared.db", "sioyek", []),
+        ("Library/Containers/org.mixxx.mixxx/Data/Library/Application Support/Mixxx/mixxxdb.sqlite", "Mixxx", []),
     ],
 )
 def test_a_database_is_found_with_its_companions(tmp_path, monkeypatch, place, title, companions):
@@ -72,6 +76,22 @@ def test_a_database_is_found_with_its_companions(tmp_path, monkeypatch, place, t
     (found,) = find_databases()
     assert (found.application.title, title_of(str(path)), found.path) == (title, title, str(path))
     assert found.companions == [str(tmp_path / each) for each in companions]
+
+
+@pytest.mark.parametrize("folder", [".config", "Library/Preferences", "roaming", ".var/app/x/config"])
+@pytest.mark.parametrize("library", ["Bücher/Calibre-Bibliothek [1]", "Calibre Library"])
+def test_calibres_library_is_found_once_by_its_settings(tmp_path, monkeypatch, folder, library):
+    monkeypatch.setenv("APPDATA", str(tmp_path / "roaming"))
+    path = create(tmp_path / library / "metadata.db")
+    create(tmp_path / folder / "calibre/global.py.json").write_text(json.dumps({"library_path": str(path.parent)}))
+    assert [(each.application.title, each.path) for each in find_databases()] == [("calibre", str(path))]
+
+
+@pytest.mark.parametrize("value", ["", "null", "7", '""', '"."', '"/gone"', '"/\\u0000"', "[" * 200_000], ids=len)
+def test_unusable_settings_name_no_library(tmp_path, monkeypatch, value):
+    monkeypatch.chdir(create(tmp_path / "metadata.db").parent)
+    create(tmp_path / ".config/calibre/global.py.json").write_text(f'{{"library_path": {value}}}')
+    assert find_databases() == []
 
 
 def test_a_file_name_alone_names_no_application():
@@ -137,6 +157,18 @@ def test_completions_are_bounded(tmp_path, monkeypatch, limit):
     for name in "abc":
         create(tmp_path / name)
     assert len(completions("~/")) == 2
+
+
+def test_spaces_around_a_typed_path_are_dropped(tmp_path):
+    for text in ("~/a b.db ", " ~/a b.db", "\t~/a b.db\u00a0\r\n"):
+        assert os.path.normpath(typed_path(text)) == str(tmp_path / "a b.db")
+
+
+@pytest.mark.needs("posix")
+def test_a_space_is_kept_if_it_is_quoted_or_the_file_has_it(tmp_path):
+    assert typed_path('"~/new.db "') == f"{tmp_path}/new.db "
+    path = create(tmp_path / "old.db ")
+    assert typed_path("~/old.db ") == str(path)
 
 
 def test_a_file_url_is_a_path(tmp_path):

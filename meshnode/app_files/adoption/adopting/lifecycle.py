@@ -500,13 +500,12 @@ def _old_store_mesh(db: sqlite3.Connection, path: Path) -> bytes | None:
 
 def _may_be_behind(context: Context, tx: Tx, entries: Sequence[TableEntry]) -> bool:
     """Return whether other devices may have newer rows: this one joined the mesh, or has seen their events."""
-    members = sorted(context.membership.members(), key=lambda member: (member.admitted_at, member.site))
     held = {no for (no,) in tx.execute("SELECT table_no FROM meshnode_held")}
     # Events are waiting for the table, or the store has created it from another member's file.
     is_shared = any(
         each.no in held or (each.no not in context.adopted and bindings.is_copy(tx, each)) for each in entries
     )
-    return is_shared or any(member.site != context.site for member in members[:1])  # the first member created the mesh
+    return is_shared or context.membership.has_joined(context.site)
 
 
 def _infer_existing(state: FileState, known: AdoptedFile | None, file: _FileFacts, context: Context) -> None:

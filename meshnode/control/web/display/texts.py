@@ -151,6 +151,8 @@ def typed_path(text: str, example: str = "~/notes/notes.db") -> str:
     if url := re.fullmatch(r"\s*file://(?:localhost)?(/.*?)\s*", bare, re.IGNORECASE):
         with suppress(UnicodeDecodeError):  # it is refused below
             bare = unquote(re.sub("^/(?=[A-Za-z]:)", "", url[1]), errors="strict")  # no slash before a Windows drive
+    elif not quoted and not os.path.lexists(os.path.expanduser(bare)):
+        bare = bare.strip()  # copying adds spaces that the user cannot see, but a file may have one in its name
     if "\0" in bare or not os.path.isabs(path := os.path.expanduser(bare)):
         raise UsageError(f"enter a full path, such as {example}, not {shown(text)!r}")
     return path

@@ -109,6 +109,7 @@ async def _preview(web: Web, query: Query) -> Context:
         "chosen": chosen,
         "options": options,
         "preview": preview,
+        "button": "Create the file" if preview and preview.database in preview.new_files else "Adopt",
         "must_choose": preview and preview.whole_recommended and not options["whole"],
         "problem": problem,
     }
@@ -128,7 +129,7 @@ async def _adopt(web: Web, request: Request, form: Form) -> Response:
 
 
 async def _release(web: Web, request: Request, form: Form) -> Response:
-    view = await web.operations.release_file(typed_path(form.get("file", "")))
+    view = await web.operations.release_file(form.get("file", ""))
     return _respond(web, request, f"Released {shown(view.database, 200)}. It keeps its rows, and no longer syncs.")
 
 
@@ -168,8 +169,9 @@ def _outcome(view: AdoptedView) -> str:
         text = f"Syncing {name} as a whole file."
     else:
         text = f"Syncing {pluralize(len(view.tables), 'table')} of {name}."
+    new_files = [f"{shown(each, 200)} is a new file." for each in view.new_files]
     backup = [f"Its backup is {view.backup}."] if view.backup else []
-    return " ".join([text, *backup, *(f"Warning: {each}." for each in view.warnings)])
+    return " ".join([text, *new_files, *backup, *(f"Warning: {each}." for each in view.warnings)])
 
 
 PAGE: Final = Page(
