@@ -265,10 +265,11 @@ def has_repeated_notes(db: sqlite3.Connection, table: AppTable, after: int, unti
     return bool(db.execute(sql, (after, until, table.number)).fetchall())
 
 
-def count_deleted_keys(db: sqlite3.Connection, table: AppTable, after: int, until: int) -> int:
-    key = ", ".join(f"k{at}" for at in range(len(table.key)))
-    sql = f"SELECT count(*) FROM (SELECT DISTINCT {key} FROM {_RANGE} AND tbl = ? AND {_KIND} = {DELETED})"  # noqa: S608
-    return int(db.execute(sql, (after, until, table.number)).fetchall()[0][0])
+def most_rows_removed(db: sqlite3.Connection, table: AppTable, after: int, until: int) -> int:
+    """Return by how many rows a table had shrunk when it was smallest."""
+    removed = f"sum(({_KIND} = {DELETED}) - ({_KIND} = {INSERTED})) OVER (ORDER BY seq)"
+    sql = f"SELECT max(removed) FROM (SELECT {removed} AS removed FROM {_RANGE} AND tbl = ?)"  # noqa: S608
+    return max(db.execute(sql, (after, until, table.number)).fetchall()[0][0] or 0, 0)
 
 
 def noted_rows(db: sqlite3.Connection, table: AppTable, after: int, until: int = NO_END) -> Iterator[FileRow]:

@@ -116,3 +116,12 @@ def test_a_new_row_is_in_doubt_although_the_deleted_one_once_had_its_name(tmp_pa
     migrate(a, rebuild(), stopped=True, then=f"{DELETE}; {INSERT}")
     migrate(b, rebuild())
     assert "whisk is broken" in contested(devices)
+
+
+@pytest.mark.parametrize("migration", [rebuild(), refill("*")], ids=["rebuild", "refill"])
+def test_an_edit_conflicts_with_a_new_row_that_has_the_same_id_and_name(migration, tmp_path):
+    devices = a, b = with_profile(tmp_path, SCHEMA, None, ROWS)
+    b.do("UPDATE item SET note = 'whisk is broken' WHERE id = 4")
+    migrate(a, migration, stopped=True, then=f"{DELETE}; INSERT INTO item VALUES (4, 'Mixer', 45, NULL)")
+    migrate(b, migration)
+    assert "whisk is broken" in contested(devices)

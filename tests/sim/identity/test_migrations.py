@@ -25,3 +25,31 @@ def test_a_cleared_cell_conflicts_with_a_delete_that_has_arrived_first():
         assert len(await b.node.conflicts()) == 1
 
     assert play(history, schema=Schema(migrations=(("add", "lists"),))).findings == []
+
+
+LIST = "INSERT INTO lists (id, tag, title) VALUES ({}, {}, '{}')"
+
+
+def test_ids_that_are_reused_one_by_one_after_a_migration_are_new_rows():
+    async def history(mesh):
+        a, b = await apart(mesh, LIST.format(1, 101, "Rent"), LIST.format(2, 102, "Power"))
+        await mesh.execute(a, "UPDATE lists SET extra = 'Paid'")
+        await b.stop()
+        await actions.migrate(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM lists WHERE id = 1", LIST.format(1, 103, "Rent"))
+        await mesh.execute(b, "DELETE FROM lists WHERE id = 2", LIST.format(2, 104, "Power"))
+
+    assert play(history, schema=Schema(migrations=(("add", "items"),))).findings == []
+
+
+def test_a_line_of_a_list_that_reuses_an_id_after_a_migration_is_a_new_row():
+    line = "INSERT INTO lines (list, no, tag, title) VALUES (2, 1, {}, 'Milk')"
+
+    async def history(mesh):
+        a, b = await apart(mesh, LIST.format(1, 101, "Rent"), LIST.format(2, 102, "Food"), line.format(201))
+        await mesh.execute(a, "UPDATE lines SET extra = 'Paid'")
+        await b.stop()
+        await actions.migrate(mesh, b, None)
+        await mesh.execute(b, "DELETE FROM lists WHERE id = 2", LIST.format(2, 103, "Food"), line.format(202))
+
+    assert play(history, schema=Schema(migrations=(("add", "items"),))).findings == []

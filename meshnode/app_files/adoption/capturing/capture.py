@@ -52,7 +52,7 @@ class VersionChanged(NamedTuple):
     converts: bool = True  # otherwise only the inserts are its own
     edits: dict[RowId, int] | None = None  # if it is declared, this collects the other changes, with their times
     computed: Collection[tuple[int, str]] = ()  # by table number, new columns that it has updated without notes
-    emptied: Collection[int] = ()  # if it is not declared, the tables in which every row's delete is noted
+    emptied: Collection[int] = ()  # if it is not declared, the tables that were empty for a moment
 
     @property
     def is_declared(self) -> bool:
@@ -103,7 +103,7 @@ class Capture:
         if self._starters is not None:
             self._starters.survey(self._workspace, rows)
         rows = sorted((_with_delete(row) if row.key in displaced else row for row in rows), key=_reinsertion_order)
-        in_doubt = unwatched_rows.keys_in_doubt(self._workspace, self._table, self._unwatched(rows))
+        in_doubt = unwatched_rows.keys_in_doubt(self._workspace, self._table, rows if self._is_unwatched() else ())
         for is_new, group in groupby(rows, _is_noted_as_new):
             run = list(group)
             if not (is_new and len(run) < len(rows) and self._try_insert_all(run)):
@@ -207,33 +207,19 @@ class Capture:
         if note is None:  # a scan has read it
             if self._is_released and rewrites.has_new_parent(workspace, table.app.key_references, base, values):
                 return Write.NEW_ROW
-        elif not self._may_be_copied(note):
+        elif (migration := self._migration_of(note)) is None or not migration.is_declared:
             if is_moved and note.deleted_ms is not None:  # an UPDATE of the key leaves no doubt
                 return Write.NEW_ROW
             if (write := rewrites.noted_write(workspace, table, base, values, note)) is not Write.EDIT:
-                return write
+                may_be_copy = migration and table.no in migration.emptied and note.inserted_ms
+                return Write.EVERY_CELL if may_be_copy else write
         return Write.EVERY_CELL if is_in_doubt else Write.EDIT
 
-    def _may_be_copied(self, note: Note) -> bool:
-        """Return whether a migration may have deleted a row only to insert it again.
-
-        An undeclared one must have emptied a numbered table, or else a user may have reused the id. If only the delete
-        is noted, the row was gone before the migration rebuilt the table.
-        """
-        migration, table = self._migration_of(note), self._table
-        if migration is None or migration.is_declared:
-            return migration is not None
-        is_reused = table.is_numbered and note.deleted_ms is not None and table.no not in migration.emptied
-        return note.inserted_ms is not None and not is_reused
-
-    def _unwatched(self, rows: Sequence[FileRow]) -> Sequence[FileRow]:
-        """Return the rows whose keys a user may have reused, although no note proves it."""
-        migration = self._snapshot_migration
-        if migration is None:  # `read_reused_ids` has examined a released file
-            return rows if self._binding.scan is Scan.REBUILT and not self._is_released else ()
-        if migration.is_declared:
-            return ()
-        return [row for row in rows if self._binding.scan is Scan.REBUILT or (row.note and row.note.inserted_ms)]
+    def _is_unwatched(self) -> bool:
+        """Return whether a user may have reused keys without leaving notes."""
+        if migration := self._snapshot_migration:
+            return self._binding.scan is Scan.REBUILT and not migration.is_declared
+        return self._binding.scan is Scan.REBUILT and not self._is_released  # `read_reused_ids` has examined that
 
     def _capture_key(self, file_row: FileRow, found: tuple[bytes, BaseRow] | None, write: Write) -> None:
         """Capture one key as an update, or as a delete, an insert or both. `found` is the row that had the key."""

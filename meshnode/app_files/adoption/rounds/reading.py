@@ -183,9 +183,9 @@ class FileReader:
         return True
 
     def _was_emptied(self, table: BoundTable) -> bool:
-        """Return whether the part has deleted as many keys as a table had rows."""
+        """Return whether the part has at some point deleted all of a table's rows."""
         session = self._session
-        deleted = app_file.count_deleted_keys(self._db, table.app, session.state.captured_to, self._part.until)
+        deleted = app_file.most_rows_removed(self._db, table.app, session.state.captured_to, self._part.until)
         return bool(deleted) and deleted >= session.run(lambda workspace: file_rows.count_shown(workspace.tx, table.no))
 
     def _expect_starter_rows(self, migration: Migration) -> StarterCapture:

@@ -1,11 +1,12 @@
 """Find the changed rows that may have taken a deleted row's id, where notes cannot tell.
 
-A rebuilt table has no notes, and a migration may delete rows only to insert them again. If row 4 was "Mixer" and is
-"Radio" now, it may be new, edited or converted. It keeps its identity, so that no migration doubles its rows. But all
-its cells are signed, so that another device's edit of the mixer is a conflict.
+A rebuilt table has no notes. If row 4 was "Mixer" and is "Radio" now, it may be new, edited or converted. It keeps its
+identity, so that no migration doubles its rows. But all its cells are signed, so that another device's edit of the
+mixer is a conflict.
 """
 
 from collections.abc import Sequence
+from itertools import takewhile
 
 from msgspec.structs import replace
 
@@ -21,7 +22,10 @@ from meshnode.store.tables import whole_rows
 
 
 def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Sequence[FileRow]) -> set[Key]:
-    """Return the keys of the rows that have lost a distinctive value, and have kept none that identifies them."""
+    """Return the keys of the changed rows above the last unchanged one, and of any that have lost what identified them.
+
+    If every row has changed, a migration has converted them, and only the second test applies.
+    """
     if not (rows and is_writer(workspace.context)):
         return set()
     binding, bases, current = workspace.bindings[table.no], dict[bytes, BaseRow](), dict[bytes, Values]()
@@ -33,12 +37,16 @@ def keys_in_doubt(workspace: Workspace, table: BoundTable, rows: Sequence[FileRo
             stored_key, base = found
             carried = {name: base.file_row.get(former) for name, former in renamed.items()}
             bases[stored_key], current[stored_key] = replace(base, kept=carried | base.kept), values
+    columns = [name for name in table.app.columns if name in renamed or name not in binding.added]
+    changes = {key: differing(bases[key].file_row, new, columns) for key, new in current.items()}
+    last = set() if all(changes.values()) else set(takewhile(changes.get, reversed(changes)))
     likeness, in_doubt = Likeness(workspace.tx, table, bases.items()), set[Key]()
     for stored_key, new in current.items():
         old = bases[stored_key].file_row
-        lost = [name for name in differing(old, new, table.app.columns) if may_identify(table, name, old.get(name))]
+        lost = [name for name in changes[stored_key] if stored_key in last or may_identify(table, name, old.get(name))]
         lost += binding.added if _lost_with_column(table, binding, old, new) else []
-        if lost and not likeness.shared(old, new) and not _is_known_result(workspace, table, stored_key, lost, new):
+        may_be_other = lost and (stored_key in last or not likeness.shared(old, new))
+        if may_be_other and not _is_known_result(workspace, table, stored_key, lost, new):
             in_doubt.add(table.app.key_of(new))
     return in_doubt
 
