@@ -61,6 +61,7 @@ class Log:
         self._synced = Counter[str]()  # `syncs` as of each device's last sync; one that has yet to pair has had none
         self._destroyed: set[str] = set()  # the devices that have lost a disk since the last sync
         self._overwritten = defaultdict[str, set[Cell]](set)  # by each device since the last sync
+        self._meant: dict[tuple[str, int, str], Write] = {}  # the references under stale ids, by device and cell
 
     def behind(self, cell: Cell, file: File) -> list[Write]:
         """Return the writes that a file may show as this cell."""
@@ -105,7 +106,8 @@ class Log:
         for meant in intent.meant:
             for write in self._by_cell[meant.tag, meant.column]:
                 write.is_required = False
-            self._add(Write(device, self.step, self.syncs, meant, is_required=True))
+            self._add(write := Write(device, self.step, self.syncs, meant, is_required=True))
+            self._meant[device, meant.tag, meant.column] = write
 
     def _record_key(self, device: str, place: Place, file: File) -> None:
         """Record that a user has inserted a row or changed its key. One natural key is one row on all devices."""
@@ -192,6 +194,8 @@ class Log:
                 each.replaced_by.append(write)
         if seen:
             self._overwritten[write.device].add(seen)
+            if meant := self._meant.pop((write.device, seen.tag, seen.column), None):  # which no file may have shown
+                meant.maybe_replaced_by.append(write)
         self.writes.append(write)
         self._by_cell[write.cell.tag, write.cell.column].append(write)
 

@@ -7,7 +7,7 @@ from copy import deepcopy
 import pytest
 
 from sim.identity import checks, rates
-from sim.identity.cells import DELETED, Cell, File, columns_in
+from sim.identity.cells import DELETED, Cell, File, Parent, columns_in
 from sim.identity.log import Intent, Log
 from sim.identity.schema import Schema
 
@@ -141,3 +141,12 @@ def test_a_reference_may_be_null_only_if_its_parent_has_a_second_copy(log):
     assert failed(log, cleared) == {"lost", "unwritten"}
     write(log, "c", [], COPY)
     assert failed(log, cleared) == set()
+
+
+def test_a_reference_under_a_stale_id_is_required_until_its_user_deletes_the_row(log):
+    other = "INSERT INTO lists (id, tag) VALUES (2, 103)"
+    write(log, "a", [MILK], other)
+    write(log, "a", [MILK, other], CHILD, meant=[Cell(102, "list", Parent(103))])
+    assert failed(log, file(MILK, other, CHILD)) == {"lost"}
+    write(log, "a", [MILK, other, CHILD], "DELETE FROM items")
+    assert failed(log, file(MILK, other)) == set()
