@@ -185,6 +185,7 @@ def _dispensable(mesh: Mesh) -> list[Device]:
 def _record_lost_disk(mesh: Mesh, device: Device, *, keeps_file: bool) -> None:
     surviving = [mesh.file(each) for each in mesh.members if keeps_file or each is not device]
     mesh.log.record_lost_disk(device.name, surviving)
+    mesh.may_lack_proof.add(device)
     mesh.close_windows(device)
 
 
@@ -207,6 +208,7 @@ async def release(mesh: Mesh, device: Device, _chance: Chance) -> None:
         with suppress(UsageError):  # it refuses while a conflict hides a row
             await device.node.release_file()
             device.is_released = True
+            mesh.may_lack_proof.add(device)
             mesh.did(device, "releases")
 
 

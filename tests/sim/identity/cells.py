@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from meshnode.api.views.conflicts import ConflictView, SideView
+from sim.apps.schema import columns_of
 from sim.identity.schema import FORMER_NAMES, KEYS, PARENTS
 
 COLUMNS: Final = ("tag", "title", "note", "extra", "code", "due")  # of every table; `due` is null until it is added
@@ -44,6 +45,9 @@ class File:
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self.rows: Rows = {table: _select(db, table) for table in KEYS}
+        self.renamed = [
+            (table, old) for table in KEYS for new, old in FORMER_NAMES.items() if new in columns_of(db, table)
+        ]
         self.by_place = {place_of(table, row): row for table, rows in self.rows.items() for row in rows}
         self.copies = Counter(row["tag"] for row in self.by_place.values())
         self.cells = Counter(cell for place in self.by_place for cell in self.cells_at(place))
@@ -68,6 +72,10 @@ class File:
             for column, parents in PARENTS[place.table].items():
                 if row[column] is not None and (target := Place(parents, (row[column],))) not in self.by_place:
                     yield Cell(row["tag"], column, None), target
+
+    def renamed_nulls(self) -> set[Cell]:
+        cells = ((row["tag"], column, row[column]) for table, column in self.renamed for row in self.rows[table])
+        return {Cell(*each) for each in cells if each[2] is None}
 
     def reading(self, cell: Cell) -> Cell:
         """Return a cell as this file would show it: a reference is null for as long as its parent is missing."""

@@ -33,6 +33,7 @@ class Mesh(Cluster):
         self.log, self.places, self.memory = Log(), Places(), Memory()
         self.plain = Counter[Cell]()  # what one file would hold if it had had every transaction in turn
         self.sole_listers: set[Device] = set()  # at the last sync, each listed a conflict that another did not
+        self.may_lack_proof: set[Device] = set()  # of a rename: each has lost its triggers or its store at some time
         self.migrated_to = 0  # the latest version that a file has had, even if it was put back since
         self._judged: set[str] = set()  # the conflicts that have been counted
         sandbox.on_written = self._on_written
@@ -82,6 +83,8 @@ class Mesh(Cluster):
     def run_migration(self, device: Device, db: sqlite3.Connection) -> None:
         """Run the next migration. It changes no cell, so there is nothing to log."""
         db.executescript(script := self.schema.migration(db))
+        if "DROP TABLE" in script:
+            self.may_lack_proof.add(device)
         self.migrated_to = max(self.migrated_to, version_of(db))
         self.did(device, "migrates", script.split("; ")[1][:50])
 
@@ -110,6 +113,8 @@ class Mesh(Cluster):
         """Take note of what a file shows. This happens after every commit of a node."""
         self.places.see_file(file)
         self.log.copies |= file.copies
+        if device in self.may_lack_proof:  # then the column is new, and empty until the row's author has migrated too
+            self.log.record_possible_writes(device.name, [x for x in file.renamed_nulls() if not self.log.has(x)])
         self.judge(device, checks.values_were_written, self.log, file)
         return file
 

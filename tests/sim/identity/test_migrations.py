@@ -53,3 +53,18 @@ def test_a_line_of_a_list_that_reuses_an_id_after_a_migration_is_a_new_row():
         await mesh.execute(b, "DELETE FROM lists WHERE id = 2", LIST.format(2, 103, "Food"), line.format(202))
 
     assert play(history, schema=Schema(migrations=(("add", "items"),))).findings == []
+
+
+def test_a_column_whose_rename_is_unproven_gets_its_values_once_their_author_has_migrated():
+    async def history(mesh):
+        a, b = await apart(mesh, LIST.format(1, 101, "Rent"))
+        await b.stop()
+        await actions.migrate(mesh, b, None)
+        await actions.migrate(mesh, b, None)
+        await b.start()
+        await mesh.execute(a, "INSERT INTO lists (id, tag, note) VALUES (2, 102, 'May')")
+        await mesh.connect([a, b])
+        await mesh.wait()
+        assert [row["note"] for row in mesh.rows(b)["lists"]] == [None, None]
+
+    assert play(history, schema=Schema(migrations=(("rebuild", "lists"), ("rename", "lists")))).findings == []
