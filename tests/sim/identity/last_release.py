@@ -47,15 +47,24 @@ async def begin_under_last_release(mesh: Mesh) -> None:
         device.folder.rmdir()  # the other process creates it
     _run_last_release(mesh)
     state: State = pickle.loads((mesh.folder / "state").read_bytes())
+    mesh.note("\n".join(["under the last release:", *state.trace]))
+    if state.findings:  # its faults say nothing about this release
+        await _begin_afresh(mesh)
+        return
     mesh.log, mesh.places, mesh.memory.tags = state.log, state.places, state.tags
     mesh.happened["writes"] = state.writes
-    mesh.note("\n".join(["under the last release:", *state.trace]))
-    mesh.findings += state.findings
-    mesh.stop_if_failed()
     await asyncio.sleep(state.now_s + UPGRADE_S)
     for device in mesh.devices[:2]:
         await mesh.reopen(device)
         mesh.did(device, "upgrades")
+
+
+async def _begin_afresh(mesh: Mesh) -> None:
+    for device in mesh.devices:
+        shutil.rmtree(device.folder)
+        device.folder.mkdir()
+    mesh.did(mesh.devices[0], "begins afresh after a fault of the last release")
+    await begin(mesh)
 
 
 def _run_last_release(mesh: Mesh) -> None:
@@ -81,6 +90,7 @@ def main(name: str) -> None:
     with sandboxed(plan) as (sandbox, _):
         mesh = Mesh(plan, sandbox, folder, trace.append)
         mesh.memory.has_lines = not mesh.has("counted_ids")  # it fuses the lines of two lists with one id
+        mesh.memory.reuses_ids = False  # it takes a new row for an edit of a similar one that had its id
         run_to_end(mesh, _work(mesh))
     writes = mesh.happened["writes"]
     state = State(mesh.log, mesh.places, mesh.memory.tags, writes, trace, mesh.findings, sandbox.loop.now_s)

@@ -140,6 +140,7 @@ class Mesh(Cluster):
         statements, intent = work(db)
         after = File(db)
         is_invalid = not self.has("dangling") and db.execute("PRAGMA foreign_key_check").fetchone()
+        is_invalid = is_invalid or (not self.memory.reuses_ids and self._has_reused_id(before, after))
         # A node may read A, B, A as no change, so the last A could not be required.
         if is_invalid or not statements or self.log.sets_back(device.name, before, after):
             db.execute("ROLLBACK")
@@ -153,6 +154,10 @@ class Mesh(Cluster):
         self._record_in_plain_file(before, after)
         self.did(device, "writes", "; ".join(statements))
         self._see(device, after)
+
+    def _has_reused_id(self, before: File, after: File) -> bool:
+        new = [at for at in after.by_place if at.table in NUMBERED and after.tag_at(at) != before.tag_at(at)]
+        return not self.places.tags_at(new).isdisjoint({*self.memory.gone, *(before.copies - after.copies)})
 
     def _record_in_plain_file(self, before: File, after: File) -> None:
         self.plain += after.cells - before.cells

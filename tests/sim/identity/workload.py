@@ -43,6 +43,7 @@ class Memory:
     numbers: dict[int, count[int]] = field(default_factory=dict)  # by step, so that shrinking leaves tags alone
     gone: set[int] = field(default_factory=set)  # deleted or moved by a user: their windows are wrong without sync too
     has_lines: bool = True
+    reuses_ids: bool = True
 
 
 class Transaction:
