@@ -82,6 +82,9 @@ if TYPE_CHECKING:  # `as` tells type checkers that a name is exported
     from meshnode.api.views.history import ActivityPage as ActivityPage
     from meshnode.api.views.history import CellChange as CellChange
     from meshnode.api.views.history import ChangedRow as ChangedRow
+    from meshnode.api.views.history import FileChanges as FileChanges
+    from meshnode.api.views.history import FileRevertView as FileRevertView
+    from meshnode.api.views.history import FileVersionView as FileVersionView
     from meshnode.api.views.history import HistoryEntry as HistoryEntry
     from meshnode.api.views.history import QueryResult as QueryResult
     from meshnode.api.views.history import RevertedRow as RevertedRow
@@ -209,8 +212,8 @@ _MODULES = {
     "api.views.doctor": "DoctorView FindingView",
     "api.views.events": "EventPage EventQuery EventView",
     "api.views.history": (
-        "ActivityPage CellChange ChangedRow HistoryEntry QueryResult RevertedRow RevertReport RowHistory RowPage "
-        "TransactionView"
+        "ActivityPage CellChange ChangedRow FileChanges FileRevertView FileVersionView HistoryEntry QueryResult "
+        "RevertedRow RevertReport RowHistory RowPage TransactionView"
     ),
     "api.views.members": "LeaveView MemberView NewMeshView RecordView",
     "api.views.metrics": "MetricView Sample",

@@ -51,7 +51,7 @@ from meshnode.api.views.conflicts import ConflictCard, ConflictReceipt, Conflict
 from meshnode.api.views.discovery import DiscoverView
 from meshnode.api.views.doctor import DoctorView
 from meshnode.api.views.events import EVENTS_PER_PAGE, EventPage, EventQuery
-from meshnode.api.views.history import ActivityPage, QueryResult, RevertReport, RowHistory, RowPage
+from meshnode.api.views.history import ActivityPage, FileChanges, QueryResult, RevertReport, RowHistory, RowPage
 from meshnode.api.views.members import LeaveView, MemberView, NewMeshView, RecordView
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.pairing import (
@@ -438,8 +438,8 @@ class Operations:
     ) -> ActivityPage:
         """Return the recent transactions of all devices, or those that wrote to one table, newest first.
 
-        The versions of whole files are listed among them. A page has at most 1,000. To continue, pass its last id as
-        `before`.
+        The versions of whole files are listed among them, with what each has changed. A page has at most 1,000. To
+        continue, pass its last id as `before`.
         """
 
     @operation("history_queries", raises=(NotFoundError,))
@@ -482,6 +482,13 @@ class Operations:
         Writes in quick succession produce one result. `timeout_s` limits each run.
 
         In Python, use `live`, which yields dicts or your own row type, unless you need a time limit.
+        """
+
+    @operation("history_queries", raises=(NotFoundError,), waits=True)
+    async def explain_version(self, version: str, *, since: str | None = None) -> FileChanges:
+        """Say what a version of a whole file has changed, compared with the one before it or with `since`.
+
+        `activity` and `preview_revert` do so only for small files. This takes up to 10 seconds.
         """
 
     @operation("history_queries", raises=(NotFoundError,), waits=True)

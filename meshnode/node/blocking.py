@@ -205,6 +205,7 @@ class BlockingNode(BlockingTables[Node]):
     evict = blocking(Node.evict)
     explain = blocking(Node.explain)
     explain_conflicts = blocking(Node.explain_conflicts)
+    explain_version = blocking(Node.explain_version)
     export_attachment = blocking_stream(Node.export_attachment)
     export_events = blocking_stream(Node.export_events)
     export_table = blocking_stream(Node.export_table)

@@ -232,6 +232,7 @@ async def _adoption(ask: Asker, file: Path) -> None:
     await ask("release-file", file=str(file))
     await ask("adopt-file", file=str(file), whole=True, schema="whole")
     (adopted,) = await ask("adopted-files")
+    assert (await ask("explain-version", version=adopted["version"]))["since"] == ""
     assert await ask("save-version", version=adopted["version"], file=f"{file}.saved") == [f"{file}.saved"]
     assert (await ask("forget-versions", file=str(file)))["events"] == 0
     await ask("release-file", file=str(file))

@@ -5,6 +5,7 @@ from typing import Final
 from msgspec import Struct
 
 from meshnode.api.views.common import RowView, Value, Values
+from meshnode.api.views.conflicts import CardField
 from meshnode.model.formatting import pluralize
 
 ROWS_COUNTED: Final = 500
@@ -52,6 +53,27 @@ class ChangedRow(Struct, frozen=True, kw_only=True):
     columns: list[str] = []  # those that an update changed
 
 
+class FileChanges(Struct, frozen=True, kw_only=True):
+    """How a version of a whole file differs from another. All text is untrusted, so escape it for display."""
+
+    version: str
+    since: str = ""  # the other version; empty if there is none
+    summary: str  # as on a conflict's card, such as "2 rows added and 1 row changed."
+    highlights: list[CardField] = []  # a few changes from each of the most readable tables
+    removals: list[str] = []  # one for each table that has lost half of its rows or more
+    is_pending: bool = False  # only the numbers of rows were compared: `explain_version` compares the rest
+
+
+class FileVersionView(Struct, frozen=True, kw_only=True):
+    """A version's place in the history of a whole file."""
+
+    changes: FileChanges  # since the version before it
+    note: str = ""  # where the changes come from, unless they are one edit
+    is_current: bool = False
+    has_lost: bool = False  # it was on the side of a conflict that was not chosen
+    goes_back_to: str = ""  # for `revert`: its id, or if it is current, the one before; empty if that changes nothing
+
+
 class TransactionView(Struct, frozen=True, kw_only=True):
     """The writes that one device made together."""
 
@@ -62,6 +84,7 @@ class TransactionView(Struct, frozen=True, kw_only=True):
     tables: list[str]
     rows: list[ChangedRow]  # the first few
     count: int  # of all its rows; it stops at 500
+    version: FileVersionView | None = None  # only for a whole file
 
     @property
     def rest(self) -> str:
@@ -88,6 +111,16 @@ class RowPage(Struct, frozen=True, kw_only=True):
     warnings: list[str] = []  # why past rows may be wrong or missing; the same on every page
 
 
+class FileRevertView(Struct, frozen=True, kw_only=True):
+    """What bringing back a version of a whole file would do."""
+
+    time_ms: int  # when that version was written
+    name: str  # of the device that wrote it
+    changes: FileChanges  # from the current version to that one
+    replaced: list[TransactionView]  # the later versions whose edits the file loses, newest first and at most 10
+    replaced_more: int = 0  # number omitted from `replaced`
+
+
 class RevertedRow(Struct, frozen=True, kw_only=True):
     """What a revert does to one row."""
 
@@ -97,6 +130,7 @@ class RevertedRow(Struct, frozen=True, kw_only=True):
     reason: str = ""  # why the row is skipped
     table: str = ""
     label: str = ""  # as in `ChangedRow`; empty if the row could not be read
+    file: FileRevertView | None = None  # only in the preview for a whole file
 
 
 class RevertReport(Struct, frozen=True, kw_only=True):

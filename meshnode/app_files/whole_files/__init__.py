@@ -21,5 +21,6 @@ a file that has not changed.
 
 `versions`, `state`, `retention` and `pages` decide. `follower` and `installer` carry that out, with `handles`,
 `snapshots`, `inspection`, `repair` and `replacement` for the files, and `version_table` and `writing` for the store.
-The other modules serve the node's operations.
+The other modules serve the node's operations: `timeline` and `conflicts` describe versions, with `differences` and
+`summaries`.
 """

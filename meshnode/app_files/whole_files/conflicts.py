@@ -1,10 +1,10 @@
 """List and explain the conflicts of whole files. Importing this does not load the engine.
 
 A conflict is not stored. It follows from the version table, so every device lists the same one for as long as it lasts.
+A decided one follows from the version that has ended it.
 """
 
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Final
@@ -12,17 +12,17 @@ from typing import Final
 import msgspec
 
 from meshnode.api.times import local_iso, local_text
-from meshnode.api.views.conflicts import CardChoice, CardField, CardSide, ConflictCard, ConflictView, SideView, TextPart
+from meshnode.api.views.conflicts import CardChoice, CardSide, ConflictCard, ConflictView, SideView
 from meshnode.app_files.adoption.profiles.applications import title_of
-from meshnode.app_files.whole_files import differences, retention, state, version_table
+from meshnode.app_files.whole_files import differences, retention, state, summaries, version_table
 from meshnode.app_files.whole_files.differences import Changes
 from meshnode.app_files.whole_files.version_table import VersionTable, device_names
-from meshnode.app_files.whole_files.versions import Side, Stored, Version, common_ancestor
+from meshnode.app_files.whole_files.versions import Graph, Side, Stored, Version, common_ancestor, sides_before
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import UsageError
 from meshnode.model.conflict import ID_BYTES, Status
 from meshnode.model.fingerprint import Match, compare
-from meshnode.model.formatting import first_names, pluralize, quoted, size_text
+from meshnode.model.formatting import quoted, size_text
 from meshnode.model.membership import Membership
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.site_lookup import find_site, named_sites
@@ -36,18 +36,20 @@ NOT_ARRIVED: Final = "that version has not arrived completely on this device"
 _ID_DIGITS: Final = 8  # the shortest accepted prefix of an ID
 _LISTED: Final = 8  # tables or sides in a sentence
 _TABLES_SHOWN: Final = 50  # for one side
-_HIGHLIGHTS: Final = 3  # of a table
-_HIGHLIGHTED_TABLES: Final = 4
 
 
 class FileConflict:
-    """The sides of one file, within one snapshot of the store."""
+    """The sides of one file, within one snapshot of the store. `decision` is the version that has ended it."""
 
-    def __init__(self, tx: Tx, membership: Membership, table: VersionTable) -> None:
+    def __init__(
+        self, tx: Tx, membership: Membership, table: VersionTable, sides: list[Side], decision: Version | None = None
+    ) -> None:
         self.table = table
-        self.sides = table.graph.sides
+        self.sides = sides
+        self.decision = decision
+        self.status = Status.OPEN if decision is None else Status.RESOLVED
         self.file = next((each for each in whole_files.read_all(tx) if each.schema == table.schema), None)
-        self.name = title_of(self.file.path, table.schema) if self.file else table.schema
+        self.name = title_of(self.file.path if self.file else version_table.file_name(tx, table), table.schema)
         self._tx = tx
         self._membership = membership
         self._names = device_names(tx, membership)
@@ -110,7 +112,7 @@ class FileConflict:
             theirs=self._side_view(theirs),
             shown="ours" if self.own_side else "neither",
             certainty="certain",
-            status=Status.OPEN.value,
+            status=self.status.value,
             recorded_ms=max(side[0].hlc[0] for side in self.sides),
             change=0,
             kind=KIND,
@@ -141,9 +143,9 @@ class FileConflict:
             table=self.table.text,
             title=self.title,
             summary=self._summary(local_text),
-            status=Status.OPEN.value,
+            status=self.status.value,
             sides=sides,
-            choices=choices,
+            choices=[] if self.decision else choices,
         )
 
     @cached_property
@@ -159,18 +161,18 @@ class FileConflict:
         since = f"the version from {self.devices(other)}"
         if fork:
             since = f"the last version that the devices had in common, from {local_text(fork.record.time_ms)}"
-        changes, is_complete = self._difference(fork or other[0], side, folder)
+        old = fork or other[0]
+        changes, is_complete = self._difference(old, side, folder)
         note = f"Version {head.id}, {size_text(head.record.content.size)}, compared with {since}."
         if not is_complete or len(changes) > _TABLES_SHOWN:
             note += " It may have more changes than could be listed."
-        fields = [CardField(column=name, parts=[TextPart(text=each.text)]) for name, each in changes.items()]
         return CardSide(
-            heading=f"Changed on {self._origin(side)}",
+            heading=f"Changed on {self._origin(side)}{self._outcome(side)}",
             written_ms=head.record.time_ms,
             shown=side is self.own_side,
-            fields=fields[:_TABLES_SHOWN],
-            summary=_counted(changes),
-            highlights=_highlights(changes),
+            fields=summaries.fields(changes)[:_TABLES_SHOWN],
+            summary=summaries.counted(changes) or summaries.estimated(old.record.content, head.record.content),
+            highlights=summaries.highlights(changes),
             note=note,
             version=head.id if head.id in self._kept else "",
         )
@@ -178,10 +180,15 @@ class FileConflict:
     def _difference(self, old: Version, side: Side, folder: Path | None) -> tuple[dict[str, Changes], bool]:
         if side not in self.sides[:_LISTED] or not self._kept.keys() >= {old.id, side[0].id}:
             return {}, False
+        if self.decision and max(old.record.content.size, side[0].record.content.size) > differences.QUICK_BYTES:
+            return {}, False  # a page can have many such cards, and the file's timeline has their changes
         return differences.find(differences.Comparison(self._kept[old.id], self._kept[side[0].id], folder, self._tx))
 
     def _summary(self, when: Callable[[int], str]) -> str:
         changes = (f"on {self._origin(side)} at {when(side[0].record.time_ms)}" for side in self.sides[:_LISTED])
+        changed = f"The file was changed {' and '.join(changes)}."
+        if self.decision:
+            return f"{changed} {self._decision_text(self.decision, when)}"
         found = [self._difference(self.sides[0][0], side, None) for side in self.sides[1:]]
         tables = sorted({table for differing, is_complete in found if is_complete for table in differing})
         more = f" and {len(tables) - _LISTED:,} more" if len(tables) > _LISTED else ""
@@ -189,7 +196,20 @@ class FileConflict:
         differ = f" {kinds} that differ: {', '.join(tables[:_LISTED])}{more}." if tables else ""
         if compare(self.sides[0][0].fingerprint, self.sides[1][0].fingerprint) is not Match.SAME:
             differ = " They may belong to different applications: if so, give each its own --schema."
-        return f"The file was changed {' and '.join(changes)}. Each device keeps its own until you choose one.{differ}"
+        return f"{changed} Each device keeps its own until you choose one.{differ}"
+
+    def _decision_text(self, decision: Version, when: Callable[[int], str]) -> str:
+        chosen = next(side for side in self.sides if side[0].digest == decision.digest)
+        device = self._names.get(decision.site, short_text(decision.site))
+        return (
+            f"The version from {self.devices(chosen)} was chosen on {device} at {when(decision.record.time_ms)}. "
+            "You can bring back the other from the file's history."
+        )
+
+    def _outcome(self, side: Side) -> str:
+        if self.decision is None:
+            return ""
+        return ", and chosen" if side[0].digest == self.decision.digest else ", and not chosen"
 
     def _origin(self, side: Side) -> str:
         """Name the authors of a side, and their file if the sides' files have different names."""
@@ -210,46 +230,41 @@ class FileConflict:
         )
 
 
-def _counted(changes: Mapping[str, Changes]) -> str:
-    """Sum up a side's changes in a sentence or two."""
-    totals = sum((Counter(dict(each.counts)) for each in changes.values()), Counter[str]())
-    rows = first_names([f"{pluralize(count, 'row')} {verb}" for verb, count in sorted(totals.items())])
-    has_new_format = any(name.endswith(differences.SCHEMA) for name in changes)
-    upgrade = "The file's format has changed, as after an upgrade of the application." if has_new_format else ""
-    return " ".join(filter(None, [rows and f"{rows}.", upgrade]))
-
-
-def _highlights(changes: Mapping[str, Changes]) -> list[CardField]:
-    """Show a few readable changes from each of the best tables, so that a busy one cannot crowd out the others."""
-    readable = [(name, each.highlights) for name, each in changes.items() if each.highlights]
-    return [
-        CardField(
-            column=name,
-            parts=[TextPart(text="\n".join(each.text for each in found[:_HIGHLIGHTS]))],
-            note="and more" if found[_HIGHLIGHTS:] else "",
-        )
-        for name, found in sorted(readable, key=lambda each: -each[1][0].rank)[:_HIGHLIGHTED_TABLES]
-    ]
-
-
 def count_open(tx: Tx) -> int:
     return sum(len(each.graph.sides) > 1 for each in version_table.read_all(tx))
 
 
 def open_conflicts(tx: Tx, membership: Membership) -> list[FileConflict]:
     """Return the conflicts of all files, including those that only other devices sync."""
-    return [FileConflict(tx, membership, each) for each in version_table.read_all(tx) if len(each.graph.sides) > 1]
+    tables = (each for each in version_table.read_all(tx) if len(each.graph.sides) > 1)
+    return [FileConflict(tx, membership, each, each.graph.sides) for each in tables]
 
 
-def named(tx: Tx, membership: Membership, ids: Sequence[str]) -> dict[str, FileConflict]:
-    """Return the open conflicts among those that the given IDs, prefixes or content IDs name."""
+def decided_conflicts(tx: Tx, membership: Membership) -> list[FileConflict]:
+    """Return the conflicts that a user has decided, for as long as this device knows the decision and its sides."""
+    found: dict[str, FileConflict] = {}
+    for table in version_table.read_all(tx):
+        pinned = (each.version for each in retention.kept(tx, table).values())
+        known = Graph({each.name: each for each in (*table.graph.versions, *pinned)}.values()).versions
+        for decision in (each for each in known if each.record.cause == "decision"):
+            sides = sides_before(decision, known)
+            if len(sides) > 1 and any(side[0].digest == decision.digest for side in sides):
+                conflict = FileConflict(tx, membership, table, sides, decision)
+                found.setdefault(conflict.id, conflict)  # two devices may have decided it
+    return list(found.values())
+
+
+def named(conflicts: Iterable[FileConflict], ids: Sequence[str]) -> dict[str, FileConflict]:
+    """Return the conflicts that the given IDs or prefixes name. A content ID names only an open one."""
     return {
         text: each
-        for each in open_conflicts(tx, membership)
+        for each in conflicts
         for text in ids
-        if text == each.table.schema or (len(text) >= _ID_DIGITS and each.id.startswith(text.lower()))
+        if (text == each.table.schema and not each.decision)
+        or (len(text) >= _ID_DIGITS and each.id.startswith(text.lower()))
     }
 
 
 def cards(tx: Tx, membership: Membership, ids: Sequence[str], folder: Path | None) -> dict[str, ConflictCard]:
-    return {text: each.card(folder) for text, each in named(tx, membership, ids).items()}
+    found = named([*decided_conflicts(tx, membership), *open_conflicts(tx, membership)], ids)
+    return {text: each.card(folder) for text, each in found.items()}

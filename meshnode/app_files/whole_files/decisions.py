@@ -36,7 +36,7 @@ async def decide(runtime: Runtime, conflict_id: str, choice: str | None, prefer:
     """Overrule all sides of a conflict but one. Raises UsageError if that side cannot be chosen."""
 
     def add(context: Context, tx: Tx) -> tuple[Decision, WholeFile | None, str]:
-        conflict = conflicts.named(tx, context.membership, [conflict_id]).get(conflict_id)
+        conflict = conflicts.named(conflicts.open_conflicts(tx, context.membership), [conflict_id]).get(conflict_id)
         if conflict is None:
             raise NotFoundError(f"conflict {conflict_id} has ended or changed: see `meshnode conflicts`")
         side, graph = conflict.chosen(choice, prefer), conflict.table.graph

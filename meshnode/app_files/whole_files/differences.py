@@ -21,10 +21,14 @@ from meshnode.app_files.whole_files.versions import PLAIN_BYTES, Stored
 from meshnode.errors import CodecError, DamagedError
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.limits import MIB
+from meshnode.model.fingerprint import table_key
 from meshnode.model.formatting import pluralize
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.definition import quote
 from meshnode.util import own_connections
+
+QUICK_BYTES: Final = 2 * MIB  # of the versions that a listing compares, which keeps it to a fraction of a second
+HIGHLIGHTS: Final = 3  # shown of a table
 
 _VALUE_BYTES: Final = 64 * MIB
 _UNPAIRED_CELLS: Final = 500_000
@@ -51,6 +55,7 @@ class _Cell(NamedTuple):
 
 
 type _Cells = tuple[_Cell, ...]
+type _Entry = tuple[int, _Cells]  # the hash of a row's key, and its cells
 
 SCHEMA: Final = "(schema)"  # stands for a table's name
 
@@ -60,7 +65,9 @@ class Changes(NamedTuple):
 
     text: str  # the counts, and then a line for some rows; empty if nothing has changed
     counts: tuple[tuple[str, int], ...] = ()  # of the rows that were "added", "changed" and "removed"
-    highlights: tuple[readable.Highlight, ...] = ()  # the best first
+    highlights: tuple[readable.Highlight, ...] = ()  # the best first, and one more than is shown
+    table: tuple[int, str] | None = None  # its file's number, and its key among that file's counts of rows
+    is_work_queue: bool = False
 
 
 @dataclass(frozen=True)
@@ -83,10 +90,10 @@ class Comparison:
             elif old.digest != new.digest and new.is_database:
                 with ExitStack() as stack:
                     dbs = [self._open(stack, each, file_no) for each in (self.old, self.new)]
-                    yield from _compare_databases(dbs, f"{new.name}: " if new.name else "")
+                    yield from _compare_databases(dbs, f"{new.name}: " if new.name else "", file_no)
             elif old.digest != new.digest:
                 lines = [self._lines(each, file_no) for each in (self.old, self.new)]
-                changes = _compare(lines if new.rows else [(), ()], ["text"], "line")
+                changes = _compare(lines if new.rows else [(), ()], ["text"], "line")._replace(table=(file_no, ""))
                 yield new.name, changes if changes.text else Changes("changed")
 
     def _check_time(self, done: int = 0, total: int = 0) -> None:
@@ -123,7 +130,7 @@ class Comparison:
         return db
 
 
-@lru_cache(maxsize=32)  # the dashboard shows a conflict again and again
+@lru_cache(maxsize=64)  # the dashboard shows a conflict or a page of versions again and again
 def find(comparison: Comparison) -> tuple[dict[str, Changes], bool]:
     """Return the changes by table or file, and whether everything could be compared within the limits."""
     found: dict[str, Changes] = {}
@@ -135,7 +142,9 @@ def find(comparison: Comparison) -> tuple[dict[str, Changes], bool]:
     return found, False
 
 
-def _compare_databases(dbs: Sequence[sqlite3.Connection], prefix: str) -> Iterator[tuple[str, Changes]]:
+def _compare_databases(
+    dbs: Sequence[sqlite3.Connection], prefix: str, file_no: int = 0
+) -> Iterator[tuple[str, Changes]]:
     yield prefix + SCHEMA, Changes(_compare(list(map(_definitions, dbs)), ["name", "value"], "definition").text)
     tables = {db: dict(db.execute(_TABLES).fetchall()) for db in dbs}
     kinds = tables[dbs[0]] | tables[dbs[1]]
@@ -148,7 +157,10 @@ def _compare_databases(dbs: Sequence[sqlite3.Connection], prefix: str) -> Iterat
         key = next((each for each in keys if each and set(each) <= set(columns)), ["_rowid_"])
         sql = f"SELECT {', '.join(map(quote, key + columns))} FROM {quote(table)} NOT INDEXED"  # noqa: S608
         rows = [page_check.with_stand_ins(db, sql) if db in having and columns else () for db in dbs]
-        yield prefix + (table.rpartition("_")[0] if kinds[table] == "shadow" else table), _compare(rows, columns, "row")
+        name = table.rpartition("_")[0] if kinds[table] == "shadow" else table
+        is_queue = inspection.is_work_queue(having[-1], table)
+        changes = _compare(rows, columns, "row")
+        yield prefix + name, changes._replace(table=(file_no, table_key(table)), is_work_queue=is_queue)
 
 
 def _names(db: sqlite3.Connection, sql: str, table: str) -> list[str]:
@@ -179,7 +191,7 @@ def _compare(sides: Sequence[_Rows], columns: Sequence[str], noun: str) -> Chang
         described = (readable.highlight(verb, _texts(*row)) for row in reversed(rows))  # the newest first
         highlights += islice(filter(None, described), _RANKED_ROWS)
     numbers = tuple((verb, len(rows)) for verb, rows in found.items())
-    return Changes(counts + "".join(samples), numbers, tuple(readable.best_first(highlights)))
+    return Changes(counts + "".join(samples), numbers, tuple(readable.best_first(highlights)[: HIGHLIGHTS + 1]))
 
 
 def _texts(old: _Cells, new: _Cells) -> Iterator[tuple[str, str]]:
@@ -189,21 +201,38 @@ def _texts(old: _Cells, new: _Cells) -> Iterator[tuple[str, str]]:
             yield was.text if was.is_text and old is not new else "", now.text if now.is_text else ""
 
 
-def _surplus(sides: Sequence[_Rows], width: int) -> Counter[tuple[int, _Cells]]:
+def _surplus(sides: Sequence[_Rows], width: int) -> Counter[_Entry]:
     """Count how much more often the new side has each key and row. Both are read in step, so that few take memory."""
-    surplus = Counter[tuple[int, _Cells]]()
-    for old, new in zip_longest(*sides, fillvalue=()):
+    surplus = Counter[_Entry]()
+    old_rows, new_rows = map(iter, sides)
+    old, new = next(old_rows, ()), next(new_rows, ())
+    while old or new:
         start = 0 if surplus else -width  # the same rows in the same order may have got new rowids
         if old[start:] == new[start:] and list(map(type, old)) == list(map(type, new)):  # in Python, 1 equals 1.0
+            old, new = next(old_rows, ()), next(new_rows, ())
             continue
-        for row, step in ((old, -1), (new, 1)):
-            entry = hash(repr(row[:-width])), tuple(map(_cell, row[-width:]))
-            surplus[entry] += step if row else 0
-            if not surplus[entry]:
-                del surplus[entry]
+        old_entry, new_entry = _entry(old, width), _entry(new, width)
+        # A side whose row the other has had already is behind. Letting it catch up makes the rest compare quickly.
+        is_old_behind, is_new_behind = surplus[old_entry] > 0, surplus[new_entry] < 0
+        if old and (is_old_behind or not is_new_behind):
+            _count(surplus, old_entry, -1)
+            old = next(old_rows, ())
+        if new and (is_new_behind or not is_old_behind):
+            _count(surplus, new_entry, 1)
+            new = next(new_rows, ())
         if len(surplus) * (width + 1) > _UNPAIRED_CELLS:
             raise OverflowError
     return surplus
+
+
+def _entry(row: Sequence[Any], width: int) -> _Entry:
+    return hash(repr(row[:-width])), tuple(map(_cell, row[-width:]))
+
+
+def _count(surplus: Counter[_Entry], entry: _Entry, step: int) -> None:
+    surplus[entry] += step
+    if not surplus[entry]:
+        del surplus[entry]
 
 
 def _cell(value: object) -> _Cell:

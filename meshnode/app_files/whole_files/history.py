@@ -1,38 +1,34 @@
-"""List the versions of whole files, save one, and plan to bring one back. Importing this does not load the engine."""
+"""Save a version of a whole file, and plan to bring one back. Importing this does not load the engine."""
 
 import re
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from meshnode.api.times import local_iso
-from meshnode.api.views.history import CellChange, ChangedRow, RevertedRow, RevertReport, TransactionView
+from meshnode.api.views.common import table_text
+from meshnode.api.views.history import CellChange, FileRevertView, RevertedRow, RevertReport
 from meshnode.app_files.adoption.profiles.applications import application_of
 from meshnode.app_files.whole_files import repair, retention, version_table
 from meshnode.app_files.whole_files.conflicts import NOT_ARRIVED
-from meshnode.app_files.whole_files.version_table import VersionTable, device_names
-from meshnode.app_files.whole_files.versions import Stored, Version, line_of
+from meshnode.app_files.whole_files.timeline import FileHistory, Timeline
+from meshnode.app_files.whole_files.versions import Stored, Version
 from meshnode.codec import cbor
-from meshnode.engine.members.membership import stored_membership
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.home.directory import Home
 from meshnode.home.output_file import OutputFile, check_output_path
-from meshnode.model.formatting import first_names, pluralize, quoted
+from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
-from meshnode.model.site import site_text
 from meshnode.store.log import event_log
-from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.tables import whole_files
 from meshnode.store.tables.whole_files import TABLE
 
 CHANGED_SINCE: Final = "it has changed since the preview"
-
-_CAUSES: Final = {"edit": "edit of", "revert": "revert of", "decision": "decision on"}
 
 
 class FileRevert(NamedTuple):
@@ -43,55 +39,27 @@ class FileRevert(NamedTuple):
     current: Version | None
     target: Stored | None = None
     reason: str = ""
-
-
-def version_views(tx: Tx, membership: Membership) -> list[TransactionView]:
-    """Describe the versions of all files that can be brought back, newest first."""
-    tables, views = version_table.read_all(tx), []
-    names = device_names(tx, membership) if tables else {}
-    for table in tables:
-        name, known = _file_name(tx, table.schema), {each.id: each for each in _known(tx, table)}
-        application = application_of(table.graph.file_name, table.schema)
-        for version in {each.name: each for each in reversed(known.values())}.values():  # once, if stored again
-            site = table.graph.origin(version).site
-            size = pluralize(version.record.content.size, "byte")
-            parent = known.get(version.record.parent or "")
-            unchanged = parent.record.content.parts if parent else ()
-            changed = [each.name for each in version.record.content.parts if each not in unchanged]
-            subject = application.title if application else first_names(changed) or name
-            label = f"{_CAUSES[version.record.cause]} {subject}, {size}"
-            row = ChangedRow(table="", key={"id": version.id}, label=label, action="version")
-            views.append(
-                TransactionView(
-                    id=version.id,
-                    time_ms=version.record.time_ms,
-                    site=site_text(site),
-                    name=names.get(site, ""),
-                    tables=[table.text],
-                    rows=[row],
-                    count=1,
-                )
-            )
-    return sorted(views, key=lambda each: (each.time_ms, each.id), reverse=True)
+    warning: str = ""
+    preview: FileRevertView | None = None
 
 
 def plan_bringing_back(tx: Tx, version_id: str, previewed: int | None) -> list[FileRevert]:
     """Plan to make a version the current one. Return nothing if no version has this id."""
-    return [
-        _plan(tx, table, version, previewed)
-        for table in version_table.read_all(tx)
-        for version in _known(tx, table)
-        if version.id == version_id
-    ][:1]
+    for table in version_table.read_all(tx):
+        file = FileHistory(tx, table)
+        if version := file.by_id.get(version_id):
+            plan = _plan(tx, file, version, previewed)
+            return [plan._replace(warning=_current_warning(file, version))]
+    return []
 
 
 def plan_going_back(tx: Tx, schemas: Sequence[str], to_ms: int, previewed: int | None) -> list[FileRevert]:
     """Plan to give files the version from which the current one descends, and that was the latest at a time."""
     plans = []
-    for table in (version_table.read(tx, each) for each in schemas):
-        current = table.graph.current
-        line = line_of(current, _known(tx, table)) if current else []
-        plans.append(_plan(tx, table, next((each for each in line if each.record.time_ms <= to_ms), None), previewed))
+    for file in (FileHistory(tx, version_table.read(tx, each)) for each in schemas):
+        current = file.table.graph.current
+        line = file.line(current) if current else []
+        plans.append(_plan(tx, file, next((each for each in line if each.record.time_ms <= to_ms), None), previewed))
     return plans
 
 
@@ -122,7 +90,7 @@ def save(tx: Tx, home: Home, version_id: str, path: Path) -> list[Path]:
 
 
 def skipped(tx: Tx, schema: str, reason: str) -> FileRevert:
-    return FileRevert(schema, _file_name(tx, schema), None, reason=reason)
+    return FileRevert(schema, version_table.file_name(tx, version_table.read(tx, schema)), None, reason=reason)
 
 
 def schemas_named(tx: Tx, home: Path, table: str | None, file: Path | None) -> list[str]:
@@ -132,6 +100,19 @@ def schemas_named(tx: Tx, home: Path, table: str | None, file: Path | None) -> l
     if table is not None:
         return [each.schema for each in whole_files.version_tables(tx) if table in (each.text, f"main.{each.text}")]
     return [each.schema for each in whole_files.read_all(tx)]
+
+
+def with_previews(tx: Tx, membership: Membership, reverts: Sequence[FileRevert]) -> list[FileRevert]:
+    """Add to each plan what it would change in its file."""
+    if not reverts:
+        return []
+    timeline, plans = Timeline(tx, membership), []
+    for plan in reverts:
+        preview = None
+        if plan.current and plan.target:
+            preview = timeline.preview(table_text(plan.schema, TABLE), plan.current, plan.target.version)
+        plans.append(plan._replace(preview=preview))
+    return plans
 
 
 def with_reverts(report: RevertReport, reverts: Sequence[FileRevert]) -> RevertReport:
@@ -145,23 +126,13 @@ def with_reverts(report: RevertReport, reverts: Sequence[FileRevert]) -> RevertR
         updated=report.updated + changed,
         skipped=report.skipped + skipped,
         files=changed,
+        warnings=[*report.warnings, *(each.warning for each in reverts if each.warning)],
     )
 
 
-def _known(tx: Tx, table: VersionTable) -> list[Version]:
-    """Return the versions whose content is here, or may come from another device. Some may come twice."""
-    known = [each.version for each in retention.kept(tx, table).values()]
-    own = stored_membership(tx).by_site.get(meta.read_bytes(tx, meta.SITE))
-    for version in table.graph.versions:
-        chain = table.graph.chain_of(version)
-        if chain and (own is None or chain[0].hlc > own.admitted_at):
-            known.append(version)
-    return known
-
-
-def _plan(tx: Tx, table: VersionTable, target: Version | None, previewed: int | None) -> FileRevert:
-    graph = table.graph
-    plan = FileRevert(table.schema, _file_name(tx, table.schema), graph.current)
+def _plan(tx: Tx, file: FileHistory, target: Version | None, previewed: int | None) -> FileRevert:
+    table, graph = file.table, file.table.graph
+    plan = FileRevert(table.schema, file.name, graph.current)
     if graph.current is None:
         return plan._replace(reason="it has a conflict: see `meshnode conflicts`" if graph.sides else "")
     if target is None:
@@ -172,7 +143,7 @@ def _plan(tx: Tx, table: VersionTable, target: Version | None, previewed: int | 
         return plan._replace(reason=CHANGED_SINCE)
     if len(target.record.content.files) != len(graph.current.record.content.files):
         return plan._replace(reason=f"it had other files then: use `meshnode history {target.id} --save PATH`")
-    stored = retention.kept(tx, table).get(target.id)
+    stored = file.kept.get(target.id)
     return plan._replace(target=stored) if stored else plan._replace(reason=NOT_ARRIVED)
 
 
@@ -183,11 +154,16 @@ def _reported(revert: FileRevert) -> RevertedRow | None:
         return row if revert.reason else None
     old, new = revert.current, revert.target.version
     written = CellChange(column="written", old=local_iso(old.record.time_ms), new=local_iso(new.record.time_ms))
-    return replace(row, action="update", changes=[CellChange(column="version", old=old.id, new=new.id), written])
+    changes = [CellChange(column="version", old=old.id, new=new.id), written]
+    return replace(row, action="update", changes=changes, file=revert.preview)
 
 
-def _file_name(tx: Tx, schema: str) -> str:
-    return next((PurePath(each.path).name for each in whole_files.read_all(tx) if each.schema == schema), schema)
+def _current_warning(file: FileHistory, version: Version) -> str:
+    """Point from the current version to the one before. Its own id stays harmless for a script that has noted it."""
+    way_back = file.way_back(version)
+    if way_back is None or way_back is version:
+        return ""
+    return f"that is the current version: to go back to the one before it, run `meshnode revert {way_back.id}`"
 
 
 def _position(tx: Tx, schema: str, version: Version) -> int:

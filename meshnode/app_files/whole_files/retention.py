@@ -13,7 +13,15 @@ import msgspec
 from msgspec.structs import replace
 
 from meshnode.app_files.whole_files import state, version_table
-from meshnode.app_files.whole_files.versions import Graph, Stored, Version, before_plain_edits, common_ancestor, line_of
+from meshnode.app_files.whole_files.versions import (
+    Graph,
+    Stored,
+    Version,
+    before_plain_edits,
+    common_ancestor,
+    line_of,
+    sides_before,
+)
 from meshnode.limits import MIB
 from meshnode.model.blobs import Blob
 from meshnode.model.hlc import Hlc
@@ -23,7 +31,7 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import whole_files
 
-KEPT_VERSIONS: Final = 20  # of the latest versions, of the overruled sides, and of those before a table was halved
+KEPT_VERSIONS: Final = 20  # of the latest versions, of the decided conflicts, and of those before a table was halved
 LEAST_BUDGET: Final = 1024 * MIB
 BUDGET_COPIES: Final = 8  # the budget as a multiple of the largest version
 
@@ -97,6 +105,9 @@ def worth_keeping(versions: Sequence[Version], now_ms: int) -> list[Version]:
     # The later of each pair shows that the earlier is worth keeping.
     halvings = [(old, new) for new, old in steps if any(new.record.content.halved_since(old.record.content))]
     wanted = [*tips[:KEPT_VERSIONS], *chain(*halvings[:KEPT_VERSIONS]), *versions[-1:]]
+    # A decided conflict is listed for as long as its decision and both sides are kept.
+    for decision in [each for each in versions if each.record.cause == "decision"][:KEPT_VERSIONS]:
+        wanted += [decision, *(side[0] for side in sides_before(decision, versions))]
     wanted += [before_plain_edits(old, versions) for old, _ in halvings[:KEPT_VERSIONS]]
     wanted += [each for each in versions if each.record.parent is None]  # as a device adopted it
     for interval, age in _INTERVALS:

@@ -178,10 +178,8 @@ def loss_notice(graph: Graph, base: Version | None, content: Content, copies: Ma
     A renamed table and an emptied work queue are left out. Both are inferred, so the version before is kept anyway.
     """
     losses, files = [], list(copies.items())
-    for file_no, key, before, after in content.halved_since(base.record.content) if base else ():
+    for file_no, key, before, after in content.losses_since(base.record.content) if base else ():
         (path, copy), what = files[file_no], "lines"
-        if base and key in content.files[file_no].renamed_since(base.record.content.files[file_no]):
-            continue
         if copy and content.files[file_no].is_database:
             with inspection.open_copy(copy) as db:
                 name = inspection.table_names(db).get(key)

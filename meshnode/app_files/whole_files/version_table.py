@@ -5,7 +5,7 @@ Any member can write any row, so all of it is untrusted.
 
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Final, NamedTuple
 
 import msgspec
@@ -27,7 +27,7 @@ from meshnode.store.blobs import content
 from meshnode.store.blobs.content import Problem
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_states, whole_files
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.whole_files import CELL_CHARACTERS, MAX_ROWS, TABLE, version_tables
 
@@ -58,6 +58,12 @@ class VersionTable(NamedTuple):
 
 def device_names(tx: Tx, membership: Membership) -> dict[bytes, str]:
     return {each.site: each.name or short_text(each.site) for each in named_sites(tx, membership.members())}
+
+
+def file_name(tx: Tx, table: VersionTable) -> str:
+    """Return a file's name on this device, or if it does not sync here, the name that its newest version had."""
+    own = (PurePath(each.path).name for each in whole_files.read_all(tx) if each.schema == table.schema)
+    return next(own, table.graph.file_name or table.schema)
 
 
 def read_all(tx: Tx) -> list[VersionTable]:

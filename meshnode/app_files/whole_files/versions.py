@@ -70,14 +70,24 @@ class Content(Struct, frozen=True, omit_defaults=True):
     def has_rows(self) -> bool:
         return any(any(each.rows.values()) for each in self.files if each.is_database)
 
+    def rows_in(self, table: str) -> int | None:
+        """Return a table's number of rows, or None if an earlier release has stopped counting them."""
+        count = self.rows.get(table, 0)
+        return self.all_rows.get(table, count if count < COUNTED_ROWS else None)
+
     def halved_since(self, earlier: Content) -> Iterator[tuple[int, str, int, int]]:
         """Yield each table that has lost half of its rows or more: its file's number, its hash, and both counts."""
         for file_no, (new, old) in enumerate(zip(self.files, earlier.files, strict=False)):
             for table, before in (old.rows | old.all_rows).items():
-                after = new.all_rows.get(table, new.rows.get(table, 0))
-                is_exact = after < COUNTED_ROWS or table in new.all_rows
-                if is_exact and before >= max(2 * after, _FEW_ROWS):
+                after = new.rows_in(table)
+                if after is not None and before >= max(2 * after, _FEW_ROWS):
                     yield file_no, table, before, after
+
+    def losses_since(self, earlier: Content) -> Iterator[tuple[int, str, int, int]]:
+        """Yield the halved tables, except those that seem to have been renamed."""
+        for file_no, table, before, after in self.halved_since(earlier):
+            if table not in self.files[file_no].renamed_since(earlier.files[file_no]):
+                yield file_no, table, before, after
 
     def renamed_since(self, earlier: Content) -> set[str]:
         """Return the tables of one file that have gone, while a new table each has most of their number of rows."""
@@ -170,6 +180,10 @@ class Version(Struct, frozen=True):
 
     def supersedes(self, other: Version) -> bool:
         return self.descends_from(other) or _includes(self.record.overruled, other)
+
+    def has_overruled(self, other: Version) -> bool:
+        """Return whether the other version was on the side of a conflict that has lost to this one's."""
+        return self.supersedes(other) and not self.descends_from(other)
 
 
 type Side = Sequence[Version]  # newest first
@@ -309,6 +323,11 @@ def line_of(head: Version, known: Iterable[Version]) -> list[Version]:
         if line[-1].descends_from(each) and by_id.get(line[-1].record.parent or "", each) is each:
             line.append(each)
     return line
+
+
+def sides_before(decision: Version, known: Iterable[Version]) -> list[Side]:
+    """Return the sides of the conflict that a decision has ended, as far as they are still known."""
+    return Graph(each for each in known if decision.supersedes(each)).sides
 
 
 def before_plain_edits(version: Version, known: Iterable[Version]) -> Version:

@@ -1,29 +1,36 @@
 """Listing and undoing changes."""
 
 import argparse
+import asyncio
+import os
+import re
 import sys
 from collections.abc import Iterator
 from typing import Any
 
-from meshnode.api.interface import ACTIVITY_PER_PAGE, HISTORY_PER_PAGE
+from meshnode.api.interface import ACTIVITY_PER_PAGE, HISTORY_PER_PAGE, Operations
 from meshnode.api.json_values import to_json_builtins
 from meshnode.api.times import TIME_FORMS, local_iso, parse_time
-from meshnode.api.views.history import HistoryEntry, RevertedRow, RevertReport, TransactionView
+from meshnode.api.views.common import table_text
+from meshnode.api.views.history import FileChanges, HistoryEntry, RevertedRow, RevertReport, TransactionView
 from meshnode.cli import connect
 from meshnode.cli.arguments import YES, argument, flag, number
 from meshnode.cli.columns import find_key, find_optional_table, find_table
+from meshnode.cli.file_versions import change_lines, revert_lines, version_lines
 from meshnode.cli.output import Row, cell, print_many, print_note, print_result, print_table, print_warnings, printable
 from meshnode.cli.progress import status_line
 from meshnode.cli.prompts import require_yes
 from meshnode.errors import UsageError
+from meshnode.model.blobs import VERSIONS_TABLE
 from meshnode.model.formatting import key_text
 
 _SHORT = 8  # digits of a site id
 _ROWS_LISTED = 20
 _VALUE_CHARACTERS = 30
+_VERSION_ID = "[0-9a-f]{12}"
 
 
-@argument("table", metavar="TABLE", nargs="?", help="NAME or SCHEMA.NAME (default: all); with --save, a version's id")
+@argument("table", metavar="TABLE", nargs="?", help="NAME, SCHEMA.NAME, a whole file or a version's id (default: all)")
 @argument("fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="*", help="all key columns of one row")
 @number("--limit", int, 1, metavar="N", help=f"how many (default: {ACTIVITY_PER_PAGE} transactions, or all of a row)")
 @argument("--save", metavar="PATH", help="write a version of a whole file to this new file, or into this folder")
@@ -31,8 +38,11 @@ def run_history(options: argparse.Namespace) -> None:
     """List recent transactions, or show who changed one row and when, newest first.
 
     Without a key, each transaction has an id that `meshnode revert ID` undoes. With one, the row's changes have their
-    old and new values. The row may be deleted. The versions of a whole file are listed too, and
-    `history ID --save PATH` writes one out.
+    old and new values. The row may be deleted.
+
+    The versions of a whole file are listed too, with what each has changed, and `history FILE` lists only those. The
+    list of a large file may have only numbers of rows: `history ID` compares one version with the one before it.
+    `history ID --save PATH` writes a version out.
 
     Times are local, and can be passed to `rows --at` and `revert --to`. A `?` marks an old value that may be wrong
     because earlier changes are missing on this device.
@@ -40,6 +50,9 @@ def run_history(options: argparse.Namespace) -> None:
     if options.save is not None:
         saved = connect.run(_save(options))
         print_result({"files": saved}, options.output, f"Saved {printable(', '.join(saved))}.", has_values=True)
+        return
+    if not options.fields and (changes := connect.run(_version_changes(options))):
+        print_result(changes, options.output, "\n".join(map(printable, change_lines(changes))), has_values=True)
         return
     if not options.fields:
         _print_transactions(connect.run(_transactions(options)), options.output)
@@ -64,10 +77,32 @@ async def _save(options: argparse.Namespace) -> list[str]:
             return await operations.save_version(options.table, options.save)
 
 
+async def _version_changes(options: argparse.Namespace) -> FileChanges | None:
+    """Return what a version has changed, or None unless the argument is an id rather than a table."""
+    if not re.fullmatch(_VERSION_ID, options.table or ""):
+        return None
+    async with connect.open_for_reading(options) as operations:
+        if any(each.table == options.table for each in await operations.tables()):
+            return None
+        with status_line() as show:
+            show("Comparing the versions…")
+            return await operations.explain_version(options.table)
+
+
+async def _listed_table(operations: Operations, text: str | None) -> str | None:
+    """Return the table that an argument names. For a whole file, that is the one with its versions."""
+    if text is not None and await asyncio.to_thread(os.path.isfile, text):
+        path = await asyncio.to_thread(os.path.realpath, text)
+        for file in (await operations.status()).files:
+            if file.whole and path in map(os.path.realpath, (file.database, *file.companions)):
+                return table_text(file.schema, VERSIONS_TABLE)
+    return await find_optional_table(operations, text)
+
+
 async def _transactions(options: argparse.Namespace) -> list[TransactionView]:
     """Fetch the latest `--limit` transactions, or one page of them by default, and print any warnings."""
     async with connect.open_for_rows(options, "history") as operations:
-        table = await find_optional_table(operations, options.table)
+        table = await _listed_table(operations, options.table)
         transactions, limit = list[TransactionView](), options.limit or ACTIVITY_PER_PAGE
         while True:
             page = await operations.activity(
@@ -85,8 +120,10 @@ def _print_transactions(transactions: list[TransactionView], output: str) -> Non
     elif transactions:
         lines = [line for each in transactions for line in _transaction_lines(each)]
         print_table(lines, ["id", "time", "device", "action", "table", "row"])
-        has_versions = any(row.action == "version" for each in transactions for row in each.rows)
-        print_note(f"To undo one{', or bring back a version' if has_versions else ''}, run `meshnode revert ID`.")
+        versions = [each.version for each in transactions if each.version]
+        if any(each.changes.is_pending for each in versions):
+            print_note("Large versions were compared only by their numbers of rows: see `meshnode history ID`.")
+        print_note(f"To undo one{', or bring back a version' if versions else ''}, run `meshnode revert ID`.")
     else:
         print("No changes yet.")
 
@@ -94,6 +131,11 @@ def _print_transactions(transactions: list[TransactionView], output: str) -> Non
 def _transaction_lines(each: TransactionView) -> Iterator[Row]:
     """Yield one line per listed row, then one for the rest. Only the first names the transaction."""
     head = {"id": each.id, "time": local_iso(each.time_ms), "device": each.name or each.site[:_SHORT]}
+    if each.version:
+        title, *details = version_lines(each.rows[0].label, each.version)
+        yield {**head, "action": "version", "row": title}
+        yield from ({"row": line} for line in details)
+        return
     for row in each.rows:
         columns = f" ({', '.join(row.columns)})" if row.columns else ""
         yield {**head, "action": row.action, "table": row.table, "row": row.label + columns}
@@ -146,7 +188,7 @@ def run_revert(options: argparse.Namespace) -> int:
 
     `revert ID` undoes a transaction from `meshnode history`, and keeps later changes. `revert --to TIME` goes back to
     that time in one row, one table, one adopted file, or everything. The ID of a whole file's version brings that
-    version back.
+    version back, after showing the later edits that it replaces.
 
     Deleted rows come back, edits are undone, and rows created since are deleted. The command shows these changes and
     asks first. They are ordinary writes: they sync to the other devices, and can be reverted in turn.
@@ -217,6 +259,8 @@ def _preview_text(preview: RevertReport, scope: dict[str, Any]) -> str:
 
 def _row_text(row: RevertedRow, *, names_table: bool) -> str:
     """Format one row of the preview: its action, its key, and the changed values or the reason for skipping it."""
+    if row.file:
+        return "\n".join(f"  {printable(line)}" for line in revert_lines(row.label or str(row.key["file"]), row.file))
     cells = []
     for change in row.changes:
         if row.action == "restore":

@@ -24,7 +24,7 @@ _TYPES: Final = {
 _KEPT: Final = {"Cache-Control": "public, max-age=31536000, immutable"}
 _FOLDERS: Final = ("", "vendor/")
 # Escaped text has no quotation mark, so this matches only our own markup.
-_PAGE_LINK: Final = re.compile(rf'(\s(?:href|action|hx-post|sse-connect|data-completes)=")(?!{STATIC})/')
+_PAGE_LINK: Final = re.compile(rf'(\s(?:href|action|hx-get|hx-post|sse-connect|data-completes)=")(?!{STATIC})/')
 
 
 class Renderer:

@@ -67,6 +67,13 @@ class ConflictQueries:
         named = None if table is None else parse_table(table)
         most = max(0, min(limit, CONFLICTS_PER_PAGE))
 
+        def selected(of_files: list[whole_conflicts.FileConflict]) -> list[ConflictView]:
+            return [
+                each.view()
+                for each in of_files
+                if named in (None, (each.table.schema, TABLE)) and content_id in (None, each.table.schema)
+            ]
+
         def read(tx: Tx) -> list[ConflictView]:
             number = None
             if named is not None:
@@ -78,12 +85,11 @@ class ConflictQueries:
             found += islice(versions.open_conflicts(tx, number, content_id), most)
             found.sort(key=attrgetter("recorded_ms"), reverse=True)
             membership = self._runtime.membership(tx)
-            of_whole_files = [
-                each.view()
-                for each in whole_conflicts.open_conflicts(tx, membership)
-                if named in (None, (each.table.schema, TABLE)) and content_id in (None, each.table.schema)
-            ]
-            return [*of_whole_files, *_views(tx, membership, found[:most])][:most]
+            views = _views(tx, membership, found[:most])
+            if everything:
+                views += selected(whole_conflicts.decided_conflicts(tx, membership))
+                views.sort(key=attrgetter("recorded_ms"), reverse=True)
+            return [*selected(whole_conflicts.open_conflicts(tx, membership)), *views][:most]
 
         return await self._runtime.storage.read(read)
 

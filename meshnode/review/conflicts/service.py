@@ -38,7 +38,7 @@ from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.store.tables import whole_rows
+from meshnode.store.tables import whole_files, whole_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.value_lookup import lookup_side
 
@@ -191,7 +191,7 @@ class ConflictService:
     ) -> dict[str, ConflictCard]:
         """Explain those of the conflicts that are about whole files, by the ID as given."""
         runtime = self._runtime
-        if not await runtime.storage.read(whole_conflicts.count_open):
+        if not await runtime.storage.read(whole_files.version_tables):
             return {}
         return await runtime.storage.read_isolated(
             lambda tx: whole_conflicts.cards(tx, runtime.membership(tx), conflict_ids, folder)

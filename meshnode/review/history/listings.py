@@ -21,7 +21,7 @@ from meshnode.api.views.history import (
     RowHistory,
     TransactionView,
 )
-from meshnode.app_files.whole_files.history import version_views
+from meshnode.app_files.whole_files.timeline import Timeline
 from meshnode.errors import UsageError
 from meshnode.merge.rows import RowMerge
 from meshnode.model.blobs import LargeValue
@@ -193,7 +193,8 @@ def activity(tx: Tx, membership: Membership, table: str | None, before: str | No
     """Return a page of the transactions and the versions of whole files, or of those in one table, newest first."""
     only = None if table is None else TableHistory(tx, table, membership).table
     table_nos = {no for no in usable_tables(tx) if only is None or no == only.no}
-    versions = [each for each in version_views(tx, membership) if only is None or only.text in each.tables]
+    timeline = Timeline(tx, membership)
+    versions = [each for each in timeline.lines() if only is None or only.text in each.tables]
     last_version = next((each for each in versions if each.id == before), None)
     last = None if before is None or last_version else transactions.find(tx, before)
     found = transactions.newest_first(tx, last) if table_nos else iter(())
@@ -206,7 +207,8 @@ def activity(tx: Tx, membership: Membership, table: str | None, before: str | No
     found = (each for each in found if not table_nos.isdisjoint(each.table_nos))
     views = filter(None, map(_Describer(tx, membership).view, found))
     page = list(islice(merge(versions, views, key=attrgetter("time_ms"), reverse=True), limit + 1))
-    return ActivityPage(transactions=page[:limit], more=len(page) > limit, warnings=file_warnings(tx, table_nos))
+    listed = timeline.with_details(page[:limit])
+    return ActivityPage(transactions=listed, more=len(page) > limit, warnings=file_warnings(tx, table_nos))
 
 
 class _Describer:

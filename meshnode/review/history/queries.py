@@ -10,8 +10,9 @@ from typing import Final
 from meshnode.api.interface import ACTIVITY_PER_PAGE, HISTORY_PER_PAGE, QUERY_S
 from meshnode.api.json_values import validate_value
 from meshnode.api.views.common import Key, Value
-from meshnode.api.views.history import ActivityPage, QueryResult, RevertReport, RowHistory, RowPage
-from meshnode.app_files.whole_files.history import save, with_reverts
+from meshnode.api.views.history import ActivityPage, FileChanges, QueryResult, RevertReport, RowHistory, RowPage
+from meshnode.app_files.whole_files.history import save, with_previews, with_reverts
+from meshnode.app_files.whole_files.timeline import Timeline
 from meshnode.errors import UsageError
 from meshnode.home.database_file import DatabaseFile, application_database
 from meshnode.limits import MIB
@@ -95,6 +96,13 @@ class HistoryQueries:
         files = [application_database(path) for each in paths if (path := runtime.home.path / each).exists()]
         return await limited_query([*files, runtime.storage.file], sql, params, timeout_s)
 
+    async def explain_version(self, version: str, *, since: str | None = None) -> FileChanges:
+        runtime = self._runtime
+        folder = runtime.home.path if runtime.storage.file.key is None else None  # if encrypted, no plain copies
+        return await runtime.storage.read_isolated(
+            lambda tx: Timeline(tx, runtime.membership(tx)).explain(version, since, folder)
+        )
+
     async def save_version(self, version: str, file: str | Path) -> list[str]:
         home, path = self._runtime.home, path_of(file, "file").absolute()
         return list(map(str, await self._runtime.storage.read_isolated(lambda tx: save(tx, home, version, path))))
@@ -117,7 +125,8 @@ class HistoryQueries:
                     tally.add(step.view)
                     orphans.add(step)
             tally.add_warnings(scope.warnings())
-            return with_reverts(tally.report(orphans.warnings()), scope.whole_files)
+            files = with_previews(tx, self._runtime.membership(tx), scope.whole_files)
+            return with_reverts(tally.report(orphans.warnings()), files)
 
         await self._runtime.files.flush()  # include recent SQL writes to adopted files
         await self._runtime.sync_whole_files(math.inf)

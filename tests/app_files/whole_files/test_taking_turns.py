@@ -159,7 +159,7 @@ async def test_history_and_revert(pair):
     assert (await a.node.revert(to_ms=between)).changed_text == "1 file"
     await sync(a, b)
     assert a.notes == b.notes == ["one"]
-    assert [each.rows[0].label.split(",")[0] for each in (await a.node.activity()).transactions[:3]] == [
+    assert [each.rows[0].label for each in (await a.node.activity()).transactions[:3]] == [
         "revert of app.db",
         "revert of app.db",
         "edit of app.db",

@@ -87,7 +87,7 @@ async def test_a_loss_after_an_edit_of_a_plain_file_names_the_version_before_bot
     good = (await a.file()).version
     a.paths[2].write_text("")
     await sync(a, b)
-    assert (await b.node.activity()).transactions[0].rows[0].label.startswith("edit of list.txt,")
+    assert (await b.node.activity()).transactions[0].rows[0].label == "edit of list.txt"
     a.do("DELETE FROM photo")
     await sync(a, b)
     assert f"revert {good}` also" in (await b.node.notices(kind="rows-removed"))[0].sample

@@ -66,6 +66,8 @@ async def test_stopped_nodes(homes):
     history, reverted = (await b.run("history")).out, (await b.run("revert", first["id"], "--yes")).out
     assert "Reverted 1 file" in reverted
     assert "decision on b.db" in history
+    assert "edit of b.db (lost a conflict)" in history
+    assert "note: added: unread" in history
     assert "meshnode-versions" not in history + reverted
     await b.send(a)
     assert notes(a.path) == notes(b.path) == []
@@ -90,6 +92,23 @@ async def test_a_terminal_asks_before_a_missing_file_is_created(homes):
         words, typed = ("adopt", str(b.path), "--whole"), [("version? [y/N]", answer)]
         code, shown = await asyncio.to_thread(at_terminal, *words, home=b.home, typed=typed)
         assert (code == 0, b.path.exists()) == (is_created, is_created), shown
+
+
+async def test_history_of_one_file_and_of_one_version(homes):
+    a, _ = homes
+    execute(a.path, f"{SCHEMA}; {BALLAST.format(600)}")
+    await a.run("adopt", a.path, "--whole")
+    a.add("Holiday\x1b plans")
+    listing = await a.run("history", a.path)
+    assert "At least 1 row added." in listing.out
+    assert "meshnode history ID" in listing.err
+    newest, first = (each["id"] for each in (await a.run("history", a.path, "--output", "json")).json)
+    explained = (await a.run("history", newest)).out
+    assert "note: added: Holiday" in explained
+    assert "\x1b" not in explained
+    preview = (await a.run("revert", first, "--dry-run")).out
+    assert "At least 1 row removed." in preview
+    assert newest in preview.partition("later edits")[2]
 
 
 @pytest.mark.needs("posix")

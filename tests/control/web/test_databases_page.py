@@ -1,6 +1,5 @@
 """Adopting a file, answering its questions and releasing it, with two real nodes and a real browser."""
 
-import os
 import re
 import sqlite3
 from contextlib import closing
@@ -194,7 +193,6 @@ def test_no_page_shows_an_internal_token(browser, desk, tmp_path):
 
 def test_a_whole_file_is_adopted_decided_and_brought_back(desk, lap, page, tmp_path):
     theirs, ours = write(tmp_path / "desk.db", MUSIC + BLUE), write(tmp_path / "lap.db", MUSIC + RED)
-    os.utime(theirs, (ours.stat().st_mtime - 1,) * 2)  # Activity sorts versions by mtime, and these can be equal
     share(desk, theirs, whole=True)
     page.goto(lap.origin + "/databases")
     expect(page.locator("#available")).to_contain_text("desk syncs the whole database")
@@ -212,7 +210,7 @@ def test_a_whole_file_is_adopted_decided_and_brought_back(desk, lap, page, tmp_p
     assert read(ours, SONGS) == [("Blue", "/music/blue")]
 
     page.goto(lap.origin + "/activity")
-    page.get_by_role("link", name="Bring back").nth(1).click()
+    page.locator("tr", has_text="lost a conflict").get_by_role("link", name="Bring back").click()
     page.get_by_role("button", name="Revert 1 file").click()
     expect(page.get_by_text("Reverted 1 file")).to_be_visible()
     assert read(ours, SONGS) == [("Red", "/music/red")]

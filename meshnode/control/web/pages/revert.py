@@ -28,7 +28,10 @@ async def _table_preview(web: Web, query: Query) -> Context:
 
 async def _undo_preview(web: Web, query: Query) -> Context:
     title = "Undo a change" if query.get("transaction") else "Undo everything since a time"
-    return {**await _preview(web, query), "title": title, "path": UNDO_PAGE.url}
+    context = await _preview(web, query)
+    if query.get("transaction") and context["whole_files"]:
+        title = "Go back to a version"
+    return {**context, "title": title, "path": UNDO_PAGE.url}
 
 
 async def _preview(web: Web, query: Query) -> Context:
@@ -41,6 +44,7 @@ async def _preview(web: Web, query: Query) -> Context:
             report = await web.operations.preview_revert(**scope, to_ms=to_ms)
         except (UsageError, BusyError) as error:
             problem = error
+    rows = report.rows if report else []
     return {
         "chosen": chosen,
         "back": _back(query),
@@ -48,11 +52,13 @@ async def _preview(web: Web, query: Query) -> Context:
         "files": status.files,
         "problem": problem,
         "report": report,
-        "summary": "" if report is None else _summary(report),
+        "summary": "" if report is None else _heading(report),
+        "whole_files": [(each.label or each.key["file"], each.file) for each in rows if each.file],
+        "more": report.changed + report.skipped - len(rows) if report else 0,
         "lines": [
             (each, [display_value(value) for value in each.key.values()], display_changes(each.changes),
              each.table and address("/tables/row", table=each.table, key=key_token(each.key)))
-            for each in (report.rows if report else ())
+            for each in rows if not each.file
         ],
     }  # fmt: skip
 
@@ -64,6 +70,11 @@ async def confirm(web: Web, request: Request, form: Form) -> Response:
     text = f"Reverted {report.changed_text}: {_summary(report)}."
     text += f" Note: {'; '.join(reasons)}." if reasons else ""
     return action_response(web, request, text, kind="info", back=_back(form))
+
+
+def _heading(report: RevertReport) -> str:
+    has_only_files = 0 < report.files == report.changed + report.skipped
+    return report.changed_text if has_only_files else _summary(report)
 
 
 def _summary(report: RevertReport) -> str:
