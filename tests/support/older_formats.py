@@ -11,7 +11,9 @@ from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.sqlite.formats import MIGRATIONS
 
 _DROPPED_IN_17 = "taken", "repeats", "old_members", "conflicts_possible"
+BACK_TO_FORMAT_17 = ("DROP TABLE meshnode_base_value_uses", "DROP TABLE meshnode_base_values")
 BACK_TO_FORMAT_16 = (
+    *BACK_TO_FORMAT_17,
     "DROP TABLE meshnode_moved_ids",
     *(
         each
@@ -65,7 +67,7 @@ def lengthen(path):
         tx = Tx(db, no_fault)
         layouts.read_all(tx)
         for table, column, full in (
-            ("base", "row", lambda stored: base_rows.pack(base_rows.read(tx, stored))),
+            ("base", "row", lambda stored: stored_bases.encode(base_rows.read(tx, stored))),
             ("rows", "state", lambda stored: stored_states.expand(tx, stored)),
             ("claims", "row_key", stored_keys.expand),
             ("changes", "change", lambda stored: stored_bases.encode(changes.unpack(stored))),

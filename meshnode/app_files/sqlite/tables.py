@@ -18,6 +18,7 @@ from meshnode.model.collations import BUILT_IN, Collation, Compare, comparable_t
 from meshnode.model.profiles import OnClash
 from meshnode.model.schema_records import Firing
 from meshnode.model.tokens import parent_name
+from meshnode.store.sqlite.stored_bases import StoredValue
 from meshnode.store.tables.affinity import Affinity, reads_as_number
 from meshnode.store.tables.definition import Column, quote
 from meshnode.store.tables.file_rows import KEY_CLAIMS
@@ -327,7 +328,7 @@ def table_number(name: str) -> int:
 
 def same_value(one: Any, other: Any) -> bool:
     """Return whether SQLite stores two values alike. In Python, 1 equals 1.0."""
-    return type(one) is type(other) and bool(one == other)
+    return (type(one) is type(other) or StoredValue in (type(one), type(other))) and bool(one == other)
 
 
 def same_after_conversion(one: Any, other: Any) -> bool:
@@ -347,8 +348,12 @@ def is_time_or_random(value: Any) -> bool:
 
 def differing(one: Mapping[str, Any], other: Mapping[str, Any], names: Iterable[str]) -> list[str]:
     """Return the columns among `names` in which two rows differ. A missing column counts as null."""
-    # `same_value`, without a call for each cell
-    return [name for name in names if (a := one.get(name)) != (b := other.get(name)) or type(a) is not type(b)]
+    changed = []
+    for name in names:
+        a, b = one.get(name), other.get(name)
+        if a != b or (type(a) is not type(b) and not same_value(a, b)):  # saves a call for most cells
+            changed.append(name)
+    return changed
 
 
 def _comparable(value: Any, collation: str) -> Any:

@@ -17,6 +17,7 @@ from meshnode.app_files.sqlite.tables import AppTable, Values
 from meshnode.app_files.sqlite.writer import Edit
 from meshnode.errors import StoreError
 from meshnode.merge.counts import is_number
+from meshnode.store.sqlite.stored_bases import all_loaded
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.table_writer import is_row_level
@@ -143,7 +144,7 @@ class _Replayer:
             if edit.row not in listed or edit.before is None or edit.after is None or _takes_key(edit):
                 continue
             columns = [each.column for each in listed[edit.row] if (edit.before.get(each.column) or 0) == each.shown]
-            yield _place(edit), Total(edit.table, edit.after, columns)
+            yield _place(edit), Total(edit.table, all_loaded(edit.after), columns)
 
     def _concerned(self, rows: Mapping[RowId, Edit | None], *, is_serious: bool) -> dict[_Place, Total]:
         """Return the totals that the triggers write for these rows alone. Only serious ones concern arriving totals."""

@@ -790,6 +790,26 @@ CREATE INDEX meshnode_moved_ids_token ON meshnode_moved_ids (table_no, token);
 CREATE INDEX meshnode_moved_ids_until ON meshnode_moved_ids (until_ms);
 """
 
+# Existing base rows keep their large values in their records until they are next written.
+_FORMAT_18 = """
+CREATE TABLE meshnode_base_values (   -- the large values of base rows and their undo records (base_values.py)
+    no INTEGER PRIMARY KEY,
+    digest BLOB NOT NULL UNIQUE,
+    content NOT NULL
+);
+
+CREATE TABLE meshnode_base_value_uses ( -- the rows that need each of them
+    table_no INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    digest BLOB NOT NULL,
+    PRIMARY KEY (table_no, key, digest)
+) WITHOUT ROWID;
+CREATE INDEX meshnode_base_value_users ON meshnode_base_value_uses (digest);
+CREATE TRIGGER meshnode_base_value_unused AFTER DELETE ON meshnode_base_value_uses
+    WHEN NOT EXISTS (SELECT 1 FROM meshnode_base_value_uses WHERE digest = old.digest) BEGIN
+    DELETE FROM meshnode_base_values WHERE digest = old.digest; END;
+"""
+
 MIGRATIONS: Final = (
     _FORMAT_1,
     _FORMAT_2,
@@ -808,4 +828,5 @@ MIGRATIONS: Final = (
     _FORMAT_15,
     _FORMAT_16,
     _FORMAT_17,
+    _FORMAT_18,
 )

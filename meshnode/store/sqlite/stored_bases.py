@@ -2,20 +2,28 @@
 
 The *full* form is the MessagePack array of those fields. A *settled* row, which the file shows as the store has it, has
 a short record instead (`layouts.py`): the reference, and a `_Short` array. A row with an unsigned change is never
-settled, so the only record of such a change depends on nothing else.
+settled, so the only record of such a change depends on no layout.
+
+In either form, a large value is replaced by its digest (`store/tables/base_values.py`).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
 
+from meshnode.codec.digest import DIGEST_BYTES, blake3_256, derive_key
 from meshnode.codec.encoders import msgpack_encoder
 from meshnode.store.sqlite import layouts
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.layouts import REFERENCE_BYTES, TAG
 
+type Content = str | bytes
+
+_UNREADABLE_TEXT, _STORED_VALUE = range(2)  # MessagePack extension types
+_STORED_VALUE_HEAD: Final = bytes([0xC7, DIGEST_BYTES, _STORED_VALUE])
+_TEXT_CONTEXT: Final = "meshnode 2027 base text v1"
 _HLC_BYTES: Final = 16  # a clock is an HLC and a site id
 # The fields of a settled row from `mapped` to `local`, and the defaults of all fields after `values`.
 _SETTLED: Final[list[Any]] = [{}, None, None, "", False, [], [], False, False, {}]
@@ -38,18 +46,65 @@ class _Short(msgspec.Struct, array_like=True):
     kept: dict[str, Any] = {}
 
 
-def _encode_text(value: Any) -> msgspec.msgpack.Ext:
-    """Encode text that is not UTF-8 as an extension type, so that it does not come back as a blob."""
-    return msgspec.msgpack.Ext(0, bytes(value))
+class StoredValue:
+    """Takes the place of a large value, and equals it. `read` returns the content that has a digest."""
+
+    # Not a dataclass or tuple, so that other encoders fail instead of writing it as if it were the value.
+    __slots__ = ("_read", "digest")
+
+    def __init__(self, digest: bytes, read: Callable[[bytes], Content] | None = None) -> None:
+        self.digest = digest
+        self._read = read
+
+    def load(self) -> Content:
+        assert self._read is not None
+        return self._read(self.digest)
+
+    def __conform__(self, _protocol: object) -> Content:
+        """Give SQLite the content, if a statement binds the value."""
+        return self.load()
+
+    def __eq__(self, other: object) -> bool:
+        if type(other) is StoredValue:
+            return self.digest == other.digest
+        return (type(other) is bytes or type(other) is str) and self.digest == digest_of(other)
+
+    def __hash__(self) -> int:
+        return hash(self.load())
 
 
-def decode_text(_code: int, data: memoryview) -> UnreadableText:
-    return UnreadableText(data)
+def digest_of(content: Content) -> bytes:
+    """Return a value's digest, which differs between a text and a blob of the same bytes."""
+    return derive_key(_TEXT_CONTEXT, content.encode()) if isinstance(content, str) else blake3_256(content)
 
 
-encode: Final = msgpack_encoder(enc_hook=_encode_text)
-_decode_full = msgspec.msgpack.Decoder(list[Any], ext_hook=decode_text).decode
-_decode_short = msgspec.msgpack.Decoder(_Short, ext_hook=decode_text).decode
+def loaded(value: Any) -> Any:
+    """Return the content of a `StoredValue`, and any other cell as it is."""
+    return value.load() if type(value) is StoredValue else value
+
+
+def all_loaded(cells: dict[str, Any]) -> dict[str, Any]:
+    return {name: loaded(value) for name, value in cells.items()}
+
+
+def may_have_stored_value(record: bytes) -> bool:
+    return _STORED_VALUE_HEAD in record
+
+
+def _encode_cell(value: Any) -> msgspec.msgpack.Ext:
+    """Encode a digest, or text that is not UTF-8, as an extension type, so that it does not come back as a blob."""
+    if type(value) is StoredValue:
+        return msgspec.msgpack.Ext(_STORED_VALUE, value.digest)
+    return msgspec.msgpack.Ext(_UNREADABLE_TEXT, bytes(value))
+
+
+def decode_cell(code: int, data: memoryview) -> UnreadableText | StoredValue:
+    return StoredValue(bytes(data)) if code == _STORED_VALUE else UnreadableText(data)
+
+
+encode: Final = msgpack_encoder(enc_hook=_encode_cell)
+_decode_full = msgspec.msgpack.Decoder(list[Any], ext_hook=decode_cell).decode
+_decode_short = msgspec.msgpack.Decoder(_Short, ext_hook=decode_cell).decode
 _decode_layout = lru_cache(maxsize=256)(msgspec.msgpack.Decoder(_Layout).decode)
 
 

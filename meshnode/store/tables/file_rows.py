@@ -20,6 +20,8 @@ KEPT_BINDING: Final = "kept_binding_{}"
 HOLDER: Final = 0
 """The role of the row that holds a claim."""
 
+_BASE_TABLES: Final = ("base", "undo", "base_value_uses")
+
 
 class _BaseRow(msgspec.Struct, array_like=True):
     """The start of a base row in its full form, which the adoption feature defines."""
@@ -43,12 +45,12 @@ class _Binding(msgspec.Struct):
 
 
 _decode = msgspec.msgpack.Decoder(_BaseRow).decode
-_decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=stored_bases.decode_text).decode
+_decode_values = msgspec.msgpack.Decoder(dict[str, Any], ext_hook=stored_bases.decode_cell).decode
 
 
 def remove_base(tx: Tx, table_no: int, key: bytes) -> None:
     """Forget what a file holds of one row."""
-    for name in ("base", "undo", "unsigned"):
+    for name in (*_BASE_TABLES, "unsigned"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ? AND key = ?", (table_no, key))  # noqa: S608
 
 
@@ -57,7 +59,7 @@ def clear_base(tx: Tx, *table_nos: int, keep_queue: bool = False) -> None:
     numbers = ", ".join(map(str, table_nos))
     for table_no in table_nos:
         meta.remove(tx, KEPT_BINDING.format(table_no))
-    for name in ("base", "undo") if keep_queue else ("base", "undo", "unsigned"):
+    for name in _BASE_TABLES if keep_queue else (*_BASE_TABLES, "unsigned"):
         tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no IN ({numbers})")  # noqa: S608
     tx.execute(f"DELETE FROM meshnode_claims WHERE row_table_no IN ({numbers})")  # noqa: S608
 

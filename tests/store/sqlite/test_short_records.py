@@ -107,7 +107,7 @@ def test_a_row_with_the_fields_of_any_release_is_shortened(tx, count):
     full = stored_bases.encode(astuple(SETTLED)[:count])
     short = stored_bases.shorten(layouts.References(tx), full)
     assert stored_bases.is_short(short)
-    assert base_rows.read(tx, short) == base_rows.unpack(full)
+    assert base_rows.read(tx, short) == base_rows.read(tx, full)
 
 
 def test_short_keys_expand_exactly_and_keep_their_order():

@@ -54,8 +54,9 @@ class SigningPage:
         with closing(workspace.tx.execute(sql, (workspace.file_no, queue.value, max_rows))) as found:
             for at_ms, table_no, key, packed in found:
                 self.rows[RowId(table_no, key)] = at_ms
-                self._bases[RowId(table_no, key)] = packed and base_rows.read(workspace.tx, packed)
-                if (size := size + len(packed or b"")) > max_bytes:
+                self._bases[RowId(table_no, key)] = base = packed and base_rows.read(workspace.tx, packed)
+                size += len(packed) + base.size if base else 0
+                if size > max_bytes:
                     break
         return size
 

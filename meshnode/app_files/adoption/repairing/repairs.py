@@ -123,9 +123,9 @@ class Repairs:
 
     def _restore_if_known(self, row: RowId) -> list[LocalChange]:
         """Return the changes that bring a row back, or none if this device may lack some of its values."""
-        table = self._workspace.tables[row.table_no]
+        table, before = self._workspace.tables[row.table_no], self._before.get(row)
         try:
-            changes = restore_row(self._workspace, table, row.key, self._before.get(row))
+            changes = restore_row(self._workspace, table, row.key, before and before.loaded())
         except MissingValuesError:
             return []
         # The row keeps the values that have outlived its delete. If a renamed column has one under each name, only
@@ -423,7 +423,8 @@ class Repairs:
         stored = store_rows.load(workspace.tx, table, row.key) if renamed and row not in self._repaired else None
         if stored is None or not stored.whole or row in self._changes or not may_write(workspace.context):
             return
-        site, ranks, before = workspace.context.site, stored.state.columns, self._before[row] or BaseRow({})
+        site, ranks = workspace.context.site, stored.state.columns
+        before = (self._before[row] or BaseRow({})).loaded()
         own = {name: old for name, old in renamed.items() if old in ranks and ranks[old][SITE_OF_RANK] == site}
         cells = store_rows.carry_over(workspace.tx, table, stored, own)
         # Where another device has written the new name, decide as signing would have if the file had shown the row.

@@ -23,6 +23,7 @@ from meshnode.app_files.sqlite import app_file, limits, writer
 from meshnode.app_files.sqlite.app_file import FileRow
 from meshnode.app_files.sqlite.tables import Values, differing
 from meshnode.app_files.sqlite.writer import Edit
+from meshnode.store.sqlite.stored_bases import all_loaded
 from meshnode.store.tables.queries import presentable
 
 
@@ -58,7 +59,7 @@ def keep(session: Session, db: sqlite3.Connection, edits: Sequence[Edit]) -> Non
         may_return = table.local and not (edit.after or edit.deleted)
         local = writer.read_local(db, edit.in_file(), table.local) if may_return else {}
         if unsyncable or local:
-            found.append((edit, unsyncable, local))
+            found.append((edit._replace(before=all_loaded(before)), unsyncable, local))
     if found:
         session.run(partial(_save, found))
 
@@ -66,7 +67,8 @@ def keep(session: Session, db: sqlite3.Connection, edits: Sequence[Edit]) -> Non
 def _save(found: list[tuple[Edit, list[str], Values]], workspace: Workspace) -> None:
     tx, now_ms = workspace.tx, workspace.now_ms
     for edit, unsyncable, local in found:
-        row, before = edit.row, {name: presentable(each) for name, each in {**(edit.before or {}), **local}.items()}
+        row, cells = edit.row, (edit.before or {}) | local
+        before = {name: presentable(each) for name, each in cells.items()}
         if local and (base := base_rows.get(tx, row)):
             base_rows.replace(tx, row, base, replace(base, local=local))
         stored = store_rows.load(tx, workspace.tables[row.table_no], row.key)

@@ -7,6 +7,7 @@ left pointing to nothing, or to another row. `app_files/sqlite/undeclared.py` fi
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable
+from itertools import chain
 from typing import Any
 
 from msgspec.structs import replace
@@ -21,6 +22,7 @@ from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.tables import AppTable, Values, differing
 from meshnode.app_files.sqlite.undeclared import KeyFinder, Suspects, ValueSets
 from meshnode.app_files.sqlite.writer import Edit
+from meshnode.store.sqlite.stored_bases import StoredValue, loaded
 from meshnode.store.tables import adopted_files
 from meshnode.store.tables.adopted_files import AdoptedFile
 from meshnode.store.tables.pending_rows import RowId
@@ -49,20 +51,21 @@ def check_references(session: Session, suspects: Suspects, keys: ValueSets) -> N
     raise questions.about_references(table, sorted(answerable))
 
 
-def check_checkout(session: Session, db: sqlite3.Connection, edits: Iterable[Edit], hidden: ValueSets) -> None:
-    """Raise QuestionError if a suspect would hold the key of a hidden row after these edits."""
-    check_references(session, Suspects(db, session.options.profile, _incoming(edits), hidden), hidden)
+def check_checkout(session: Session, db: sqlite3.Connection, incoming: ValueSets, hidden: ValueSets) -> None:
+    """Raise QuestionError if a suspect would hold the key of a hidden row, once it has its `incoming_values`."""
+    check_references(session, Suspects(db, session.options.profile, incoming, hidden), hidden)
 
 
 def hidden_keys(workspace: Workspace, plan: Plan) -> dict[str, set[Any]]:
     """Return the keys of the rows that a plan hides or moves, and of hidden rows that its new values may refer to."""
     rows = set(plan.hidden)
     if plan.edits and (conflict_rows := file_conflicts.active_rows(workspace.tx)):
-        written = {value for values in _incoming(plan.edits).values() for value in values}
         # Skip the rows of other files, and provisional ones, whose parents may arrive in the next batch.
         own = (each for each in conflict_rows if each.table_no in workspace.tables and each not in plan.provisional)
         hidden = {row: _referable_key(workspace.tables[row.table_no].app, key_of(row.key)) for row in own}
-        written |= {*KeyFinder(key for each in hidden.values() for key in each).inside(written)}
+        finder = KeyFinder(chain(*hidden.values()))
+        written = set().union(*incoming_values(plan.edits, finder).values())
+        written |= {*finder.inside(written)}
         rows.update(row for row, key in hidden.items() if not written.isdisjoint(key))
     keys: dict[str, set[Any]] = defaultdict(set)
     for row in rows - _unshown_starter_rows(workspace, rows, plan):
@@ -117,12 +120,18 @@ def _referable_key(table: AppTable, row: Values) -> tuple[Any, ...]:
     return table.key_in_file([row.get(table.key_names[0])]) if len(table.key) == 1 else ()
 
 
-def _incoming(edits: Iterable[Edit]) -> dict[str, set[Any]]:
-    """Return the values that edits write to the file outside foreign keys, by `table.column`."""
+def incoming_values(edits: Iterable[Edit], finder: KeyFinder) -> dict[str, set[Any]]:
+    """Return the values that edits write to the file outside foreign keys, by `table.column`.
+
+    A deferred value is left out, unless `finder` has a key that occurs in it.
+    """
     values = defaultdict(set)
     for edit in map(Edit.in_file, edits):
         table, after = edit.table, edit.after or {}  # a delete has no `after`, and an insert no `before`
         for name in differing(after, edit.before or {}, table.names) if after else ():
+            value = after.get(name)
+            if type(value) is StoredValue and not (finder.keys and [*finder.inside([value.load()])]):
+                continue
             if not any(name in each.columns for each in table.references):
-                values[f"{table.name}.{name}"].add(after.get(name))
+                values[f"{table.name}.{name}"].add(loaded(value))
     return values

@@ -28,7 +28,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -64,6 +64,7 @@ from meshnode.app_files.adoption.showing import checkout
 from meshnode.app_files.adoption.showing.arrivals import Arrivals
 from meshnode.app_files.adoption.showing.checkout import Plan
 from meshnode.app_files.adoption.showing.created_tables import TableWaits, waiting_problem
+from meshnode.app_files.adoption.showing.deferred_values import DeferredValues
 from meshnode.app_files.adoption.showing.old_changes import OldChanges
 from meshnode.app_files.adoption.showing.wrong_totals import TotalsCheck
 from meshnode.app_files.adoption.state import empty_file, moved_ids
@@ -85,6 +86,7 @@ from meshnode.app_files.sqlite.access import IN_USE, InUseError
 from meshnode.app_files.sqlite.app_file import FileRow, Note, Stamp
 from meshnode.app_files.sqlite.commits import Part
 from meshnode.app_files.sqlite.page_writer import PageWriter
+from meshnode.app_files.sqlite.undeclared import KeyFinder
 from meshnode.errors import REPAIR_ADVICE, BusyError, MeshError, StoreError
 from meshnode.home import application_setup
 from meshnode.limits import QUIET_WATERMARKS_MS
@@ -161,7 +163,9 @@ class _UncheckedReferencesError(Exception):
 
     def __init__(self, plan: Plan, hidden: dict[str, set[Any]]) -> None:
         super().__init__()
-        self.plan, self.hidden = plan, hidden
+        self.hidden = hidden
+        # Now, because the plan's deferred values are rolled back with it.
+        self.incoming = undeclared_references.incoming_values(plan.edits, KeyFinder(chain(*hidden.values())))
 
 
 class WorkingCopy:
@@ -572,12 +576,16 @@ class WorkingCopy:
             self._runtime_tables.verify(workspace, state)
             waits = TableWaits(workspace, session.options, session.present | self._runtime_tables.gone)
             old = self._old_changes = OldChanges.current(workspace, state, self._old_changes)
-            plan = checkout.plan(workspace, self._rejected, waits, old, state.gap, self._queue, self.arrivals)
+            values = DeferredValues(session)
+            with values.planning(workspace.tx):
+                plan = checkout.plan(
+                    workspace, self._rejected, waits, old, state.gap, self._queue, self.arrivals, values
+                )
+                hidden = undeclared_references.hidden_keys(workspace, plan)
+                if not all(keys <= checked.get(table, set()) for table, keys in hidden.items()):
+                    raise _UncheckedReferencesError(plan, hidden)
             state.awaits_upgrade = sorted(old.authors)
             state.waiting = sorted({*state.waiting, *plan.unmigrated})
-            hidden = undeclared_references.hidden_keys(workspace, plan)
-            if not all(keys <= checked.get(table, set()) for table, keys in hidden.items()):
-                raise _UncheckedReferencesError(plan, hidden)
             if not plan.edits and kind is not Checkout.ALWAYS:
                 return signed, plan, {}
             if state.former_mesh and (len(workspace.context.membership.by_site) > 1 or self._must_clear_notes()):
@@ -592,7 +600,7 @@ class WorkingCopy:
                 signed, plan, largest = session.update(job)
             except _UncheckedReferencesError as unchecked:
                 self._sign_all()  # a question must not hold up the file's own writes
-                undeclared_references.check_checkout(session, db, unchecked.plan.edits, unchecked.hidden)
+                undeclared_references.check_checkout(session, db, unchecked.incoming, unchecked.hidden)
                 checked.update(unchecked.hidden)
                 continue
             if signed is not None:

@@ -41,7 +41,11 @@ class Change(NamedTuple):
 
 
 class AffectedRows:
-    """Decides the rows of one checkout, in one or more steps, and stores their base."""
+    """Decides the rows of one checkout, in one or more steps, and stores their base.
+
+    Only a row without a conflict keeps its deferred values, because repairs and conflicts need their content.
+    The caller releases the large values that the rows no longer have.
+    """
 
     def __init__(self, workspace: Workspace) -> None:
         self.before: dict[RowId, BaseRow | None] = {}  # each decided row's base before this checkout
@@ -80,6 +84,8 @@ class AffectedRows:
         changed, decided = [], []
         for row, (old, _) in region.rows.items():
             verdict = region.verdicts.get(row)
+            if verdict and _may_have_conflict(verdict):
+                verdict = verdict._replace(base=verdict.base.loaded())
             new = verdict and verdict.base  # a deleted row has no verdict
             # `!=` alone would take 1 and 1.0 for the same value.
             differs = old != new or bool(old and new and differing(old.values, new.values, new.values))
@@ -96,8 +102,13 @@ class AffectedRows:
                     self.verdicts.pop(row, None)
                 else:
                     self.verdicts[row] = verdict
-        base_rows.replace_all(self._workspace.tx, changed)
+        base_rows.replace_all(self._workspace.tx, changed, releases_values=False)
         return decided
+
+
+def _may_have_conflict(verdict: Verdict) -> bool:
+    base = verdict.base
+    return bool(verdict.unmet or base.hidden or base.problem or base.outdated or base.unconverted)
 
 
 def missing_parents(workspace: Workspace, row: RowId, base: BaseRow) -> list[Reference]:

@@ -29,6 +29,7 @@ from meshnode.app_files.adoption.showing.affected_rows import AffectedRows
 from meshnode.app_files.adoption.showing.arrivals import Arrivals, awaiting_rows, end_wait
 from meshnode.app_files.adoption.showing.batches import next_batch, pages
 from meshnode.app_files.adoption.showing.created_tables import TableWaits
+from meshnode.app_files.adoption.showing.deferred_values import DeferredValues
 from meshnode.app_files.adoption.showing.doubtful_rows import Doubt
 from meshnode.app_files.adoption.showing.edits import EditPages, FileEdits
 from meshnode.app_files.adoption.showing.incoming import Incoming
@@ -52,7 +53,7 @@ from meshnode.store.log import changes
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
-from meshnode.store.tables import pending_rows, queries, whole_rows
+from meshnode.store.tables import base_values, pending_rows, queries, whole_rows
 from meshnode.store.tables.adopted_files import CaptureGap, FileState
 from meshnode.store.tables.pending_rows import OF_FILE, QueueReader, RowId
 
@@ -97,6 +98,7 @@ def plan(
     gap: CaptureGap | None,
     queue: QueueReader,
     arrivals: Arrivals,
+    deferred: DeferredValues,
 ) -> Plan:
     """Move the base to the store's state for the next batch of rows, and return the edits that the file needs."""
     tx = workspace.tx
@@ -108,7 +110,7 @@ def plan(
     arrivals.observe(workspace, batch)
     former_keys.correct_copies(workspace, batch.rows)
     moved_deletes.list_missed_deletes(workspace, batch.rows)
-    incoming = Incoming(workspace, rejected, old, VersionRows(workspace, tables.missing_elsewhere))
+    incoming = Incoming(workspace, rejected, old, VersionRows(workspace, tables.missing_elsewhere), deferred)
     postponed = [row for row in file_conflicts.awaiting_repair(tx) if row.table_no in workspace.tables]
     # A row that is hidden over its id can be renumbered once a neighboring id shows that the ids are a counter.
     others = (*postponed, *id_clashes.hidden_neighbors(workspace, batch.rows))
@@ -145,7 +147,7 @@ def _plan_page(
     result.awaits_repair |= bool(repairs.postponed)
     result.awaited_deletes |= repairs.awaited_deletes
     result.moved += repairs.moved
-    undo = [(*row, (base := affected.before[row]) and base_rows.pack(base)) for row in edits.rows]
+    undo = [(*row, (base := affected.before[row]) and base_rows.pack(tx, row, base)) for row in edits.rows]
     tx.executemany("INSERT OR IGNORE INTO meshnode_undo VALUES (?, ?, ?)", undo)  # an earlier page may have the row
     _record_hidden(workspace, affected, repairs, result)
     _report_visibility(workspace, ((row, affected.before[row], base) for row, base in affected.after.items()))
@@ -156,6 +158,8 @@ def _plan_page(
         # A row that now enters the file may be one that the application deleted during the gap.
         shown = (row for row, base in affected.after.items() if base is not None and not base.hidden)
         missed_deletes.record(workspace, gap, (row for row in shown if affected.before[row] is None))
+    base_values.release(tx, dict.fromkeys([*incoming.taken, *affected.after]))
+    incoming.taken.clear()
 
 
 def _record_hidden(workspace: Workspace, affected: AffectedRows, repairs: Repairs, result: Plan) -> None:
@@ -224,6 +228,7 @@ def resolve_plan(session: Session, *, committed: bool) -> None:
 
 def confirm(tx: Tx, file_no: int) -> None:
     """Drop the earlier base rows of a checkout that the file has committed."""
+    base_values.release_undo(tx, file_no)
     tx.execute(f"DELETE FROM meshnode_undo WHERE {OF_FILE}", (file_no,))  # noqa: S608
 
 
@@ -232,9 +237,10 @@ def undo(workspace: Workspace) -> None:
     tx, file_no, restored = workspace.tx, workspace.file_no, []
     for table_no, key, packed in tx.execute(f"SELECT * FROM meshnode_undo WHERE {OF_FILE}", (file_no,)).fetchall():  # noqa: S608
         row = RowId(table_no, key)
-        planned, earlier = base_rows.get(tx, row), packed and base_rows.unpack(packed)
+        planned, earlier = base_rows.get(tx, row), packed and base_rows.read(tx, packed)
         base_rows.replace(tx, row, planned, earlier)
-        restored.append((row, planned, earlier))
+        if _is_hidden(planned) != _is_hidden(earlier):  # the others need not stay in memory
+            restored.append((row, planned, earlier))
         pending_rows.add(tx, [row], _UNDONE)
     _report_visibility(workspace, restored)
     confirm(tx, file_no)  # only discards the saved base rows

@@ -4,6 +4,7 @@ A hidden row is *displaced* if another row has its id. Its *local children*, in 
 to that row, so they are *parked* under an unused negative id until it returns.
 """
 
+import io
 import pickle
 import zlib
 from collections.abc import Iterator, Mapping
@@ -18,6 +19,7 @@ from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.tables import AppTable, Values, differing
 from meshnode.app_files.sqlite.writer import Edit
 from meshnode.codec import cbor
+from meshnode.store.sqlite.stored_bases import StoredValue
 from meshnode.store.tables.pending_rows import RowId
 
 _UNUSED_IDS: Final = 2**61
@@ -29,6 +31,7 @@ class EditPages:
     def __init__(self) -> None:
         self.tables: dict[str, AppTable] = {}  # those that have edits, by name
         self._packed: list[bytes] = []
+        self._deferred: list[StoredValue] = []  # those in the packed pages, which refer to them by index
         self._last: list[Edit] = []
 
     def __bool__(self) -> bool:
@@ -40,15 +43,32 @@ class EditPages:
     def add(self, page: list[Edit]) -> None:
         if self._last:
             edits = [(row, table.name, rest) for row, table, *rest in self._last]
-            self._packed.append(zlib.compress(pickle.dumps(edits), level=1))
+            self._packed.append(self._pack(edits))
         self.tables.update((edit.table.name, edit.table) for edit in page)
         self._last = page
 
     def pages(self) -> Iterator[list[Edit]]:
         for packed in self._packed:
-            edits = pickle.loads(zlib.decompress(packed))  # noqa: S301  # these bytes never leave the object
-            yield [Edit(row, self.tables[name], *rest) for row, name, rest in edits]
+            yield [Edit(row, self.tables[name], *rest) for row, name, rest in self._unpack(packed)]
         yield self._last
+
+    def _pack(self, edits: object) -> bytes:
+        data = io.BytesIO()
+        pickler = pickle.Pickler(data)
+        pickler.persistent_id = self._set_aside  # type: ignore[method-assign, assignment]
+        pickler.dump(edits)
+        return zlib.compress(data.getbuffer(), level=1)
+
+    def _set_aside(self, value: object) -> int | None:
+        if type(value) is not StoredValue:
+            return None
+        self._deferred.append(value)
+        return len(self._deferred) - 1
+
+    def _unpack(self, packed: bytes) -> Any:
+        unpickler = pickle.Unpickler(io.BytesIO(zlib.decompress(packed)))  # noqa: S301  # made by `_pack`
+        unpickler.persistent_load = self._deferred.__getitem__  # type: ignore[method-assign, assignment]
+        return unpickler.load()
 
 
 class FileEdits:

@@ -9,6 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.showing.affected_rows import Change
+from meshnode.app_files.adoption.showing.deferred_values import DeferredValues
 from meshnode.app_files.adoption.showing.old_changes import OldChanges
 from meshnode.app_files.adoption.showing.version_rows import VersionRows
 from meshnode.app_files.adoption.state import base_rows, references, store_rows
@@ -32,13 +33,20 @@ class Incoming:
     """
 
     def __init__(
-        self, workspace: Workspace, rejected: Mapping[RowId, str], old: OldChanges, versions: VersionRows
+        self,
+        workspace: Workspace,
+        rejected: Mapping[RowId, str],
+        old: OldChanges,
+        versions: VersionRows,
+        deferred: DeferredValues,
     ) -> None:
         self.unmigrated: set[int] = set()  # the tables with rows that wait until the file is migrated
+        self.taken: list[RowId] = []  # the rows for which large values may have been stored
         self._workspace = workspace
         self._rejected = rejected
         self._old = old
         self._versions = versions
+        self._deferred = deferred
         self._conversions = old.conversions
 
     def take(self, rows: Iterable[RowId], absent: Container[RowId] = ()) -> dict[RowId, Change]:
@@ -48,9 +56,10 @@ class Incoming:
         """
         workspace, changes = self._workspace, {}
         for table_no, keys in by_table(rows).items():
-            table = workspace.tables[table_no]
-            bases = base_rows.load(workspace.tx, table_no, keys)
-            versions = store_rows.load_all(workspace.tx, table, keys)
+            table, defer = workspace.tables[table_no], self._deferred.in_table(workspace, table_no)
+            bases = base_rows.load_deferred(workspace.tx, table_no, keys, defer)
+            versions = store_rows.load_all(workspace.tx, table, keys, defer)
+            self.taken += (RowId(table_no, key) for key in keys)
             for key in keys:
                 base, stored = bases.get(key), None if (table_no, key) in absent else versions.get(key)
                 if self._old.may_exist:

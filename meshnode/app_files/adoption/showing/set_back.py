@@ -18,6 +18,7 @@ from meshnode.app_files.sqlite.tables import differing, same_value
 from meshnode.model.conflict import Version
 from meshnode.model.hlc import Rank
 from meshnode.store.log import event_log
+from meshnode.store.sqlite.stored_bases import loaded
 from meshnode.store.tables import migration_marks, whole_rows
 from meshnode.store.tables.migration_marks import Mark
 from meshnode.store.tables.pending_rows import RowId, by_table
@@ -32,7 +33,8 @@ def record(workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: 
         for row in (RowId(table_no, key) for key in keys):
             if (new := after[row]) and (old := before[row]) and not old.hidden:
                 for name, shown in _cells_in_doubt(workspace, row, old, new):
-                    ours = Version.local(workspace.context.site, store_rows.written_ms(shown), old.mesh_row.get(name))
+                    value = loaded(old.mesh_row.get(name))
+                    ours = Version.local(workspace.context.site, store_rows.written_ms(shown), value)
                     _keep(workspace, row, name, ours)
 
 

@@ -3,10 +3,13 @@
 A local change is the difference between the file and its base, never between the file and the store.
 
 Base rows are indexed by claim, which finds its holder, the hidden rows that want it, and the rows that refer to it.
+
+Large values are stored apart from the records (`base_values`), and reading a row puts them back.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum, StrEnum
+from operator import length_hint
 from typing import Final, NamedTuple
 
 import msgspec
@@ -17,7 +20,8 @@ from meshnode.app_files.sqlite.tables import Reference, Values, differing
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.store.sqlite import layouts, stored_bases, stored_keys
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables import file_rows
+from meshnode.store.sqlite.stored_bases import StoredValue
+from meshnode.store.tables import base_values, file_rows
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_states import chunks
 
@@ -142,6 +146,15 @@ class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
         return {name: each for name, each in self.kept.items() if name not in written}
 
     @property
+    def size(self) -> int:
+        """The length of its texts and blobs."""
+        return sum(map(length_hint, (*self.values.values(), *self.kept.values())))  # 0 for a number or a null
+
+    def loaded(self) -> BaseRow:
+        """Return the row with the content of its deferred values (`showing/deferred_values.py`)."""
+        return msgspec.structs.replace(self, values=stored_bases.all_loaded(self.values))
+
+    @property
     def mesh_row(self) -> Values:
         """The row as the mesh should have it."""
         return {**self.values, **self.kept} if self.kept else self.values
@@ -164,26 +177,54 @@ class Verdict(NamedTuple):
         return [each for each in self.unmet if None not in each.parent_values(self.base.file_row)]
 
 
-_decode = msgspec.msgpack.Decoder(BaseRow, ext_hook=stored_bases.decode_text).decode
+_decode = msgspec.msgpack.Decoder(BaseRow, ext_hook=stored_bases.decode_cell).decode
 
 
-def pack(row: BaseRow) -> bytes:
-    """Return a row's full form, which depends on no other record."""
-    return stored_bases.encode(row)
+def pack(tx: Tx, row: RowId, base: BaseRow) -> bytes:
+    """Return a row's full form, and store its large values."""
+    return stored_bases.encode(_with_digests(tx, row, base))
 
 
-def unpack(data: bytes) -> BaseRow:
-    """Decode what `pack` returned. For a value of `meshnode_base.row`, use `read`."""
+def _with_digests(tx: Tx, row: RowId, base: BaseRow) -> BaseRow:
+    """Store a row's large values, and return the base that has their digests instead."""
+    if base.problem:  # queries read its last valid version from the record alone (`file_rows`)
+        return base.loaded()
+    if base.size <= base_values.LARGE:
+        return base
+    values, kept = dict(base.values), dict(base.kept)
+    for cells in (values, kept):
+        for name, value in cells.items():
+            if base_values.is_large(value):
+                cells[name] = StoredValue(stored_bases.digest_of(value))
+                base_values.add(tx, row, cells[name].digest, value)
+    return msgspec.structs.replace(base, values=values, kept=kept)
+
+
+def _read_values(tx: Tx, cells: Values) -> None:
+    for name, value in cells.items():
+        if type(value) is StoredValue:
+            cells[name] = base_values.read(tx, value.digest)
+
+
+def read(tx: Tx, stored: bytes) -> BaseRow:
+    """Decode a row in either stored form, with its large values."""
+    base = _read_record(tx, stored)
+    if stored_bases.may_have_stored_value(stored):
+        _read_values(tx, base.values)
+        _read_values(tx, base.kept)
+    return base
+
+
+def _read_full(data: bytes) -> BaseRow:
     try:
         return _decode(data)
     except (msgspec.DecodeError, TypeError) as error:
         raise _corrupt(error) from error
 
 
-def read(tx: Tx, stored: bytes) -> BaseRow:
-    """Decode a row in either stored form."""
+def _read_record(tx: Tx, stored: bytes) -> BaseRow:
     if type(stored) is not bytes or stored[:1] != layouts.TAG:
-        return unpack(stored)
+        return _read_full(stored)
     try:
         values, short, other_clocks, usual = stored_bases.settled_fields(tx, stored)
     except (msgspec.DecodeError, ValueError) as error:
@@ -209,9 +250,25 @@ def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, BaseRow]:
 
 def stream(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes, BaseRow]]:
     """Yield what `load` returns, without holding it all in memory."""
+    return ((key, read(tx, stored)) for key, stored in _records(tx, table_no, keys))
+
+
+def load_deferred(
+    tx: Tx, table_no: int, keys: Sequence[bytes], defer: Callable[[bytes, Values], None]
+) -> dict[bytes, BaseRow]:
+    """Like `load`, but leave it to `defer` to replace each `StoredValue` in a row's `values`."""
+    bases = {}
+    for key, stored in _records(tx, table_no, keys):
+        bases[key] = base = _read_record(tx, stored)
+        defer(key, base.values)
+        _read_values(tx, base.kept)
+    return bases
+
+
+def _records(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
     for chunk in chunks(keys):
         sql = f"SELECT key, row FROM meshnode_base WHERE table_no = ? AND key IN ({','.join('?' * len(chunk))})"  # noqa: S608
-        yield from ((key, read(tx, row)) for key, row in tx.execute(sql, (table_no, *chunk)))
+        yield from tx.execute(sql, (table_no, *chunk))
 
 
 def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, BaseRow]]:
@@ -236,9 +293,15 @@ def replace(tx: Tx, row: RowId, before: BaseRow | None, after: BaseRow | None) -
     replace_all(tx, [(row, before, after)])
 
 
-def replace_all(tx: Tx, changes: Iterable[tuple[RowId, BaseRow | None, BaseRow | None]]) -> None:
-    """Store or remove base rows and index them. Each change is a distinct row, its stored base and its new one."""
+def replace_all(
+    tx: Tx, changes: Iterable[tuple[RowId, BaseRow | None, BaseRow | None]], *, releases_values: bool = True
+) -> None:
+    """Store or remove base rows and index them. Each change is a distinct row, its stored base and its new one.
+
+    Without `releases_values`, the large values that the rows had are kept until the caller releases them.
+    """
     references = layouts.References(tx)
+    replaced = []
     removed = []
     stored = []
     stale_entries = list[tuple[object, ...]]()
@@ -248,7 +311,10 @@ def replace_all(tx: Tx, changes: Iterable[tuple[RowId, BaseRow | None, BaseRow |
         if after is None or (before is not None and before.unsigned and not after.unsigned):
             removed.append(row)
         if after is not None:
-            stored.append((*row, stored_bases.short_form(references, astuple(after)) or pack(after)))
+            record = _with_digests(tx, row, after)
+            stored.append((*row, stored_bases.short_form(references, astuple(record)) or stored_bases.encode(record)))
+        if before is not None and releases_values:
+            replaced.append(row)
         if before is None:
             new_entries += _index_entries(row, after)
         elif after is None or _indexed_fields(before) != _indexed_fields(after):
@@ -266,6 +332,8 @@ def replace_all(tx: Tx, changes: Iterable[tuple[RowId, BaseRow | None, BaseRow |
     ):
         if rows:
             tx.executemany(sql, rows)
+    if replaced:
+        base_values.release(tx, replaced)
 
 
 def linked(tx: Tx, table_no: int, claim: bytes, role: Role) -> list[RowId]:

@@ -16,6 +16,7 @@ from meshnode.engine.conflicts.records import Effect, RowConflict
 from meshnode.model.conflict import ID_BYTES, VALUE, Detail, Kind, Status, Version
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.stored_bases import all_loaded
 from meshnode.store.tables.pending_rows import OF_FILE, RowId, row_ids
 
 __all__ = ["VALUE", "Detail", "Version"]
@@ -75,9 +76,8 @@ def keep_deleted_row(tx: Tx, row: RowId, values: dict[str, Any]) -> None:
     """Copy a row that leaves the file into its open conflicts. The log may not have all of it when one is resolved."""
     for each in conflict_store.of_file_row(tx, row):
         if each.is_open and not each.active:
-            conflict_store.put(
-                tx, replace(each, stored_detail=msgspec.structs.replace(each.detail, deleted_row=values))
-            )
+            detail = msgspec.structs.replace(each.detail, deleted_row=all_loaded(values))
+            conflict_store.put(tx, replace(each, stored_detail=detail))
 
 
 def keep_hidden_rows(tx: Tx, table_no: int, successor_no: int, now_ms: int) -> None:

@@ -1,6 +1,6 @@
 """Read the store's version of a row."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any
@@ -140,8 +140,13 @@ def load(tx: Tx, table: BoundTable, key: bytes) -> StoreRow | None:
     return load_all(tx, table, [key]).get(key)
 
 
-def load_all(tx: Tx, table: BoundTable, keys: Sequence[bytes]) -> dict[bytes, StoreRow]:
-    """Return those of these rows for which the store has an event. A deleted row has only its key for values."""
+def load_all(
+    tx: Tx, table: BoundTable, keys: Sequence[bytes], defer: Callable[[bytes, Values], None] | None = None
+) -> dict[bytes, StoreRow]:
+    """Return those of these rows for which the store has an event. A deleted row has only its key for values.
+
+    `defer` gets each row's key and values as soon as they are read, and may replace the large ones.
+    """
     rows, key_names = {}, set(table.key_names)
     for encoded, (state, _) in row_states.load(tx, table.no, keys).items():
         key: Any = cbor.load_untrusted(encoded)  # validated when it was stored
@@ -152,6 +157,8 @@ def load_all(tx: Tx, table: BoundTable, keys: Sequence[bytes]) -> dict[bytes, St
         for encoded, *cells in tx.execute(_select_all(table.text, table.cells, table.key_names, clause), parameters):
             state, values = rows[encoded].state, rows[encoded].values
             values.update({name: cell for name, cell in zip(table.cells, cells, strict=True) if name in state.columns})
+            if defer is not None:
+                defer(encoded, values)
             _match_reference_cells(tx, table, encoded, state, values)
             # After a delete, a row is whole again if it was inserted, or every column was written. But a late edit
             # to a renumbered row's old key does not count, or the row would exist under both keys.
