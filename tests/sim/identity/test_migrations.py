@@ -68,3 +68,17 @@ def test_a_column_whose_rename_is_unproven_gets_its_values_once_their_author_has
         assert [row["note"] for row in mesh.rows(b)["lists"]] == [None, None]
 
     assert play(history, schema=Schema(migrations=(("rebuild", "lists"), ("rename", "lists")))).findings == []
+
+
+@pytest.mark.parametrize("others", [0, 3])
+def test_a_cell_that_is_cleared_just_after_its_column_is_renamed_conflicts_with_a_delete(others):
+    async def history(mesh):
+        insert = "INSERT INTO lists (tag, note) VALUES ({}, 'May')"
+        a, b = await apart(mesh, *(insert.format(101 + each) for each in range(1 + others)))
+        await mesh.execute(a, "DELETE FROM lists WHERE id = 1")
+        await actions.migrate(mesh, b, None)
+        await mesh.execute(b, "UPDATE lists SET remark = NULL WHERE id = 1")
+        await asyncio.sleep(0.1)
+        await send_bundle(mesh, a, b)
+
+    assert play(history, schema=Schema(migrations=(("rename", "lists"),))).findings == []

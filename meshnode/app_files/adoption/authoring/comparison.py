@@ -545,8 +545,9 @@ class Comparison:
             # the delete. But a value that it has moved here from another row has none.
             if self.declared_migration and not self.declared_migration.moves:
                 return Source.GENERATED
-        shown = self._base.values
-        filled_or_cleared = (name for name in unsigned.unproven if (row.get(name), shown.get(name)) != (None, None))
+        shown = {name: self._base.values.get(self._binding.renamed.get(name, name)) for name in unsigned.unproven}
+        filled_or_cleared = {name for name in shown if (row.get(name), shown[name]) != (None, None)}
+        filled_or_cleared.update(shown.keys() & unsigned.cleared)
         is_migrated = any(self._our_source(unsigned, x, row.get(x)) is Source.MIGRATED for x in filled_or_cleared)
         return Source.MIGRATED if is_migrated else Source.GENERATED
 
