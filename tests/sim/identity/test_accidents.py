@@ -197,3 +197,14 @@ def test_a_backup_that_is_migrated_again_does_not_bring_back_a_replaced_value():
         await mesh.wait()
 
     assert play(history, schema=Schema(migrations=(("rename", "lists"), ("add", "lists")))).findings == []
+
+
+def test_a_child_follows_a_key_change_that_is_found_after_the_store_is_lost():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('red', 301)")
+        await mesh.execute(a, "INSERT INTO items (tag, label) VALUES (201, 'red')")
+        await b.stop()
+        await mesh.execute(b, "UPDATE labels SET name = 'pink'")
+        await b.rebuild()
+
+    assert play(history, schema=Schema(on_delete=("", "ON DELETE SET NULL", ""))).findings == []

@@ -431,7 +431,8 @@ class FileReader:
         state = replace(session.state, existing=Existing.MERGE) if table.no in self._starters else session.state
         pairing = self._pair(table, root_id) if state.existing is Existing.MERGE else None
         matcher = Matcher(table, state, stamp.at_ms if stamp else 0, captured, new_ids, pairing)
-        moved = {each.key for each in app_file.key_changes(db, table.app, 0, until)}
+        changes = app_file.key_changes(db, table.app, 0, until)
+        moved = {each.key for each in changes}
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0, until)}
 
         def rows() -> Iterator[FileRow]:
@@ -443,6 +444,8 @@ class FileReader:
             yield from notes.values()  # the deleted rows
 
         self._read_with(matcher, table, rows())
+        if changes:
+            session.run(partial(key_changes.record, table=table, changes=changes))
         # A delete cannot be signed while the store lacks its row. Record that deletes may have been missed, so that
         # it becomes a conflict once that row arrives.
         if matcher.lacks_deleted_row and stamp is not None:

@@ -57,7 +57,7 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
             continue
         is_insert = new.unsigned is not None and new.unsigned.action in (Action.INSERT, Action.RECREATE)
         # If another row had the new key, a DELETE and an unrelated UPDATE look the same. A move brings its values.
-        if (change.was_taken or not is_insert) and differing(old.file_row, new.file_row, table.app.columns):
+        if (change.was_taken or not is_insert) and not _has_values_of(workspace, table, new, old_key, old):
             continue
         base_rows.replace(tx, RowId(table.no, old_key), old, replace(old, unsigned=replace(old.unsigned, new_key=key)))
         if old.mapped:
@@ -66,6 +66,12 @@ def record(workspace: Workspace, table: BoundTable, changes: Iterable[KeyChange]
         for (at_ms,) in tx.execute(sql, (table.no, key)).fetchall():
             workspace.enqueue(RowId(table.no, old_key), Queue.WRITTEN, at_ms)
             workspace.enqueue(RowId(table.no, key), Queue.WRITTEN, at_ms)
+
+
+def _has_values_of(workspace: Workspace, table: BoundTable, new: BaseRow, old_key: bytes, old: BaseRow) -> bool:
+    is_matched = new.unsigned is not None and new.unsigned.action is Action.FOUND  # then `old` has only the key
+    stored = store_rows.load(workspace.tx, table, old_key) if is_matched else None
+    return not differing(stored.values if stored else old.file_row, new.file_row, table.app.columns)
 
 
 def _with_hidden_references(workspace: Workspace, table: BoundTable, old: BaseRow, new: BaseRow) -> BaseRow:
