@@ -454,14 +454,15 @@ class Operations:
         limit: int | None = None,
         offset: int = 0,
         hidden: bool = True,
+        count: bool = False,
         timeout_s: float = QUERY_S,
     ) -> AsyncIterator[RowPage]:
         """Yield one or more pages of the rows that match the SQL condition `where`, now or at the Unix time `at_ms`.
 
         `params` are the values of the condition's `?` placeholders. Rows are sorted by the columns in `order_by`, where
         a leading `-` means descending and `+` ascending, and then by key. With `hidden=False`, the current rows that an
-        adopted file hides are left out. Raises UsageError if the condition is invalid, or if filtering and sorting take
-        longer than `timeout_s` seconds.
+        adopted file hides are left out. With `count`, each page has the number of all matches. Raises UsageError if the
+        condition is invalid, or if filtering and sorting take longer than `timeout_s` seconds.
         """
 
     @operation("history_queries", waits=True)

@@ -502,7 +502,7 @@ class RowExplanation(View, frozen=True, kw_only=True):
     withheld: bool  # the merged row exists but violates the table's constraints (protocol §5)
     reason: str = ""  # why the table differs from the merged state
     existence: ClockView | None = None  # the write that determines existence (SSP/1 §13.2)
-    tombstone: ClockView | None = None  # the newest delete, even if superseded (SSP/1 §13.3)
+    tombstone: ClockView | None = None  # the newest delete, even one that only precedes an insert (SSP/1 §13.3)
     horizon: tuple[int, int] | None = None  # the table's horizon; older state is not rebuilt
     columns: list[CellView] = []
 

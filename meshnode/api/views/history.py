@@ -1,14 +1,10 @@
 """Result types of the history, revert and query operations."""
 
-from typing import Final
-
 from msgspec import Struct
 
 from meshnode.api.views.common import RowView, Value, Values
 from meshnode.api.views.conflicts import CardField
 from meshnode.model.formatting import pluralize
-
-ROWS_COUNTED: Final = 500
 
 
 class CellChange(Struct, frozen=True, kw_only=True):
@@ -83,7 +79,7 @@ class TransactionView(Struct, frozen=True, kw_only=True):
     name: str = ""  # the author's device name
     tables: list[str]
     rows: list[ChangedRow]  # the first few
-    count: int  # of all its rows; it stops at 500
+    count: int  # of all its rows
     version: FileVersionView | None = None  # only for a whole file
 
     @property
@@ -91,8 +87,7 @@ class TransactionView(Struct, frozen=True, kw_only=True):
         """A line about the rows that are not listed, or an empty string."""
         if self.count == len(self.rows):
             return ""
-        more = pluralize(self.count - len(self.rows), "more row")
-        return f"and at least {more}" if self.count == ROWS_COUNTED else f"and {more}"  # counting stops at that limit
+        return f"and {pluralize(self.count - len(self.rows), 'more row')}"
 
 
 class ActivityPage(Struct, frozen=True, kw_only=True):
@@ -109,6 +104,7 @@ class RowPage(Struct, frozen=True, kw_only=True):
     rows: list[RowView]
     uncertain: list[int] = []  # indexes of the past rows that may be wrong because history is missing
     warnings: list[str] = []  # why past rows may be wrong or missing; the same on every page
+    total: int | None = None  # with `count`, the number of matching rows, whatever the limit and offset
 
 
 class FileRevertView(Struct, frozen=True, kw_only=True):

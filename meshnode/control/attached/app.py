@@ -314,6 +314,7 @@ class Attached(TableAccess):
         limit: int | None = None,
         offset: int = 0,
         hidden: bool = True,
+        count: bool = False,
         timeout_s: float = QUERY_S,
     ) -> AsyncIterator[RowPage]:
         """Yield pages of a table's current or past rows, as `Node.find_rows` does."""
@@ -326,6 +327,7 @@ class Attached(TableAccess):
             limit=limit,
             offset=offset,
             hidden=hidden,
+            count=count,
             timeout_s=timeout_s,
         ):
             yield page

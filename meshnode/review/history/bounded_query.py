@@ -38,7 +38,8 @@ _GROWING: Final = re.compile(r"\|\||->|--|\bselect\b")  # a comment could hide a
 _BEFORE_PARENTHESIS: Final = re.compile(r"(\b\w++|[^\w\s(,<=>])\s*+\(")
 # Keywords, and functions whose result is no larger than an argument.
 _NOT_GROWING: Final = frozenset(
-    {"and", "or", "not", "in", "abs", "coalesce", "ifnull", "instr", "length", "lower", "upper", "substr", "typeof"}
+    {"and", "or", "not", "in", "cast"}
+    | {"abs", "coalesce", "ifnull", "instr", "length", "lower", "upper", "substr", "typeof"}
 )
 
 Result = tuple[list[str], list[Any]]

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from meshnode.api.interface import PAGE_BYTES, values_size
 from meshnode.api.views.common import Key
 from meshnode.api.views.history import (
-    ROWS_COUNTED,
     ActivityPage,
     CellChange,
     ChangedRow,
@@ -234,8 +233,8 @@ class _Describer:
             name=self._names.get(transaction.site, ""),
             tables=[self._tables[no] for no in table_nos],
             rows=listed,
-            # `rows` continues after the listed ones. The rest are only counted, up to a limit.
-            count=len(listed) + sum(1 for _ in islice(rows, ROWS_COUNTED - len(listed))),
+            # `rows` continues after the listed ones. The rest are only counted.
+            count=len(listed) + sum(1 for _ in rows),
         )
 
     def _changed_row(self, transaction: LoggedTransaction, table_no: int, key: bytes) -> Iterator[ChangedRow]:

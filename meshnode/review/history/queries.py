@@ -67,13 +67,16 @@ class HistoryQueries:
         limit: int | None = None,
         offset: int = 0,
         hidden: bool = True,
+        count: bool = False,
         timeout_s: float = QUERY_S,
     ) -> AsyncIterator[RowPage]:
         async def stream() -> AsyncIterator[RowPage]:
             runtime = self._runtime
             runtime.check_open()
             search = search_of(table, where, params, order_by)
-            search = search._replace(limit=limit, offset=offset, timeout_s=_time_limit(timeout_s), hidden=hidden)
+            search = search._replace(
+                limit=limit, offset=offset, timeout_s=_time_limit(timeout_s), hidden=hidden, counts=count
+            )
             await runtime.files.flush()  # include recent SQL writes to adopted files
             pages = find_pages(runtime, search, at_ms)
             # The pages share a SQLite connection, so they must all be read and closed on one thread.

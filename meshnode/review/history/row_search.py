@@ -36,6 +36,7 @@ class Search(NamedTuple):
     offset: int
     timeout_s: float
     hidden: bool = True  # include the rows that an adopted file leaves out
+    counts: bool = False  # give each page the number of all matches
 
     def pages(self) -> RowPages:
         """Return the pager of current rows. Raises UsageError for an invalid order, limit or offset."""
@@ -69,6 +70,10 @@ def _current_pages(source: RowSource, search: Search) -> Generator[RowPage]:
     """Yield the matching rows. No snapshot stays open between pages."""
     warnings: list[str] = []
 
+    def count() -> int:
+        with reader.snapshot() as tx, time_limit(tx, search.timeout_s):
+            return search.pages().count(tx, ReadCache.of(tx))
+
     def rows() -> Iterator[tuple[RowView, bool]]:
         pages = search.pages()
         while not pages.done:
@@ -83,7 +88,7 @@ def _current_pages(source: RowSource, search: Search) -> Generator[RowPage]:
             yield from ((row, True) for row in page)  # a current row is always certain
 
     with closing(source.open_reader()) as reader:
-        yield from _paged(rows(), warnings)
+        yield from _paged(rows(), warnings, count() if search.counts else None)
 
 
 def _past_pages(source: RowSource, search: Search, at_ms: int) -> Generator[RowPage]:
@@ -107,9 +112,10 @@ def _past_pages(source: RowSource, search: Search, at_ms: int) -> Generator[RowP
             copy.executemany(
                 "INSERT INTO meshnode_order VALUES (?)", _matching_numbers(copy, history.table, search, order)
             )
+            total = _count_matching(copy, history.table, search) if search.counts else None
         joined = f"meshnode_order CROSS JOIN {quote(history.table.text)} AS t ON meshnode_no = meshnode_order.no"
         found = copy.execute(f"SELECT t.* FROM {joined} ORDER BY meshnode_order.rowid")  # noqa: S608
-        yield from _paged((_decode_copied_row(history.table, values) for values in found), warnings)
+        yield from _paged((_decode_copied_row(history.table, values) for values in found), warnings, total)
 
 
 def _create_copy(copy: Tx, table: ReplicatedTable) -> None:
@@ -151,14 +157,23 @@ def _fill_copy(copy: Tx, history: TableHistory, cutoff: Cutoff) -> int:
 
 
 def _matching_numbers(copy: Tx, table: ReplicatedTable, search: Search, order: Sequence[tuple[str, bool]]) -> Any:
-    """Return the numbers of the copy's matching rows, in order. The newline ends a comment in the condition."""
+    """Return the numbers of the copy's matching rows, in order."""
     terms = [quote(name) + (" DESC" if descending else "") for name, descending in order]
     terms += [quote(each.name) for each in table.key]
     return copy.execute(
-        f"SELECT meshnode_no FROM {quote(table.text)} WHERE ({search.condition.sql or 1}\n)"  # noqa: S608
+        f"SELECT meshnode_no {_matching(table, search)}"
         f" ORDER BY {', '.join(terms)} LIMIT {-1 if search.limit is None else search.limit} OFFSET {search.offset}",
         search.condition.parameters,
     ).fetchall()
+
+
+def _count_matching(copy: Tx, table: ReplicatedTable, search: Search) -> int:
+    return int(copy.execute(f"SELECT count(*) {_matching(table, search)}", search.condition.parameters).fetchone()[0])
+
+
+def _matching(table: ReplicatedTable, search: Search) -> str:
+    """Return the FROM and WHERE clauses. The newline ends a comment in the condition."""
+    return f"FROM {quote(table.text)} WHERE ({search.condition.sql or 1}\n)"
 
 
 def _decode_copied_row(table: ReplicatedTable, values: Sequence[Any]) -> tuple[RowView, bool]:
@@ -181,13 +196,13 @@ def _decode_copied_row(table: ReplicatedTable, values: Sequence[Any]) -> tuple[R
     return row_view(row), certain == "y"
 
 
-def _paged(rows: Iterable[tuple[RowView, bool]], warnings: list[str]) -> Iterator[RowPage]:
+def _paged(rows: Iterable[tuple[RowView, bool]], warnings: list[str], total: int | None) -> Iterator[RowPage]:
     """Split rows, each paired with whether its history is certain, into pages of bounded count and size."""
-    page, room = RowPage(rows=[], warnings=warnings), PAGE_BYTES
+    page, room = RowPage(rows=[], warnings=warnings, total=total), PAGE_BYTES
     for row, certain in rows:
         if len(page.rows) == ROWS_PER_PAGE or room <= 0:
             yield page
-            page, room = RowPage(rows=[], warnings=warnings), PAGE_BYTES
+            page, room = RowPage(rows=[], warnings=warnings, total=total), PAGE_BYTES
         if not certain:
             page.uncertain.append(len(page.rows))
         page.rows.append(row)

@@ -124,7 +124,7 @@ def _parse_key_field(text: str, column: ColumnView) -> int | str | bytes:
     return text
 
 
-def address(path: str, **query: str) -> str:
+def address(path: str, /, **query: str) -> str:
     """Build a URL from the non-empty parameters, or return an empty string if it would be too long."""
     url = f"{path}?{urlencode({name: value for name, value in query.items() if value})}"
     return url if len(url) <= ADDRESS else ""

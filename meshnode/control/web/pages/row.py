@@ -24,7 +24,7 @@ from meshnode.control.web.display.values import (
 )
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Fragment, Page, Query, Web
-from meshnode.control.web.pages.rows import hidden_rows
+from meshnode.control.web.pages.rows import hidden_rows, link_back
 from meshnode.errors import NotFoundError
 from meshnode.model.tokens import is_internal, without_internal
 from meshnode.review.conflicts.versions import content_id_of
@@ -38,6 +38,7 @@ HISTORY_ENTRIES: Final = 20  # per page
 async def _history(web: Web, query: Query) -> Context:
     """Return a page of the row's history. Each entry links to a revert to the millisecond before it."""
     row = {"table": query.get("table", ""), "key": query.get("key", "")}
+    here = row | {"listing": query.get("listing", "")}
     before = query.get("before") or None
     history = await web.operations.history(row["table"], key_of(row["key"]), before=before, limit=HISTORY_ENTRIES)
     labels = SiteLabels(await web.reads.status())
@@ -48,8 +49,8 @@ async def _history(web: Web, query: Query) -> Context:
             for each in history.entries
         ],
         "history_warnings": history.warnings,
-        "newest": address("/tables/row", **row) if before else "",
-        "older": address("/tables/row", **row, before=history.entries[-1].event) if history.more else "",
+        "newest": address("/tables/row", **here) if before else "",
+        "older": address("/tables/row", **here, before=history.entries[-1].event) if history.more else "",
     }  # fmt: skip
 
 
@@ -96,10 +97,24 @@ async def _row(web: Web, query: Query) -> Context:
             if not is_internal(each.name)
         ],
         "existence": _authorship(explanation.existence, labels),  # the write that decides whether it exists
-        "tombstone": _authorship(explanation.tombstone, labels),  # its latest delete
+        "last_delete": await _last_delete(web, explanation, labels),
         "conflicts": conflicts[:CONFLICTS],
         "people": labels,
     }
+
+
+async def _last_delete(web: Web, row: RowExplanation, labels: SiteLabels) -> Authorship | None:
+    """Return the latest delete that a user has made, or None if the recent history does not prove one.
+
+    The tombstone of a row that is back may be the delete that a device signs before it inserts a key again.
+    """
+    if row.tombstone is None or not (row.exists or row.withheld):
+        return _authorship(row.tombstone, labels)
+    history = await web.operations.history(row.table, row.key)
+    delete = next((each for each in history.entries if each.action == "delete"), None)
+    if delete is None or not delete.certain:
+        return None
+    return Authorship(labels.of(delete.site), delete.time_ms, 0, delete.event)
 
 
 def _badge(found: RowExplanation) -> tuple[str, str]:
@@ -151,7 +166,7 @@ def download(data: bytes, name: str) -> Response:
 async def _title(_web: Web, query: Query) -> Context:
     key = key_of(query.get("key", ""))
     named = ", ".join(shown(value.hex() if isinstance(value, bytes) else value, 40) for value in key.values())
-    back = address("/tables/rows", table=query.get("table", ""))
+    back = link_back(query)
     return {"title": named or "Row", "back": back, "table_name": shown(query.get("table", "")), "key": key_token(key)}
 
 

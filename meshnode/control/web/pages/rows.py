@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qsl, urlencode
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.times import parse_time
@@ -20,19 +21,14 @@ from meshnode.control.web.display.values import (
 )
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import OVERVIEW, Context, Fragment, Page, Query, Web
+from meshnode.control.web.row_filter import IS_EMPTY, TESTS, condition
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.model.formatting import pluralize
 from meshnode.review.conflicts.versions import content_id_of
 from meshnode.review.table_files.formats import EXPORT_FORMATS
 from meshnode.store.tables.definition import quote
 
 PARAMETERS: Final = ("column", "test", "text", "sort", "descending", "at")
-TESTS: Final = {  # SQLite converts the text to the column's type for a comparison
-    "contains": "instr(lower({}), lower(?))",
-    "equals": "{} = ?",
-    "is at least": "{} >= ?",
-    "is at most": "{} <= ?",
-    "is empty": "coalesce({}, '') = ?",
-}
 
 ROWS: Final = 50  # per page
 COLUMNS: Final = 10  # non-key columns shown; the row's page shows all
@@ -82,17 +78,14 @@ def selection_of(table: TableView, query: Query, now_ms: int) -> RowSelection | 
             raise UsageError(f"table {shown(table.table)} has no column {shown(name)!r}")
     if test not in TESTS:
         raise UsageError(f"unknown filter {shown(test)!r}; choose from {', '.join(TESTS)}")
-    # "is empty" compares with "". Other tests filter only if text is given, in every column unless one is named.
-    text = "" if test == "is empty" else query.get("text", "")
-    searched = ([column] if column else names) if text or test == "is empty" else []
-    at = query.get("at", "").strip()
-    if not (searched or sort or at):
+    text, at = query.get("text", ""), query.get("at", "").strip()
+    is_filtered = bool(text) or test == IS_EMPTY
+    if not (is_filtered or sort or at):
         return None
-    # A list, unlike a chain of ORs, stays within SQLite's expression depth on wide tables.
-    conditions = ", ".join(f"({TESTS[test].format(quote(name))}) > 0" for name in searched)
+    where, params = condition([column] if column else names, test, text) if is_filtered else ("", [])
     return RowSelection(
-        where=f"1 IN ({conditions})" if searched else "",
-        params=[text] * len(searched),
+        where=where,
+        params=params,
         order_by=[("-" if query.get("descending") else "+") + sort] if sort else [],
         at_ms=parse_time(at, now_ms) if at else None,
     )
@@ -115,6 +108,7 @@ class Listing:
     next: str = ""
     uncertain: Collection[int] = ()  # indexes into `rows`
     warnings: Sequence[str] = ()
+    matches: str = ""  # how many rows pass the filter, if there is one
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +150,7 @@ async def _rows(web: Web, query: Query) -> Context:
         "columns_more": len(table.columns) - len(shown_columns),
         "keys": len(table.key),
         "lines": [
-            _line(table.table, names, row, hidden.reasons, uncertain=at in listing.uncertain)
+            _line(query, names, row, hidden.reasons, uncertain=at in listing.uncertain)
             for at, row in enumerate(listing.rows)
         ],
         "marks_missing": hidden.is_partial and table.hidden_rows > 0,
@@ -171,6 +165,12 @@ def _link(query: Query, **changes: str) -> str:
     return address(PATH, **{name: query.get(name, "") for name in ("table", *PARAMETERS)} | changes)
 
 
+def link_back(row_query: Query) -> str:
+    """Return the URL of the page from which a row was opened, with its filter, order and position."""
+    parameters = dict(parse_qsl(row_query.get("listing", "")))
+    return address(PATH, **parameters | {"table": row_query.get("table", "")})
+
+
 def _heading(name: str, query: Query) -> Heading:
     order = "" if query.get("sort") != name else "descending" if query.get("descending") else "ascending"
     return Heading(shown(name, 40), _link(query, sort=name, descending="1" if order == "ascending" else ""), order)
@@ -182,12 +182,13 @@ async def _list_selection(web: Web, table: TableView, selection: RowSelection, q
     rows: list[RowView] = []
     uncertain: set[int] = set()  # indexes of past rows that may be wrong because history is missing
     warnings: list[str] = []
+    total = None
     async for part in web.operations.find_rows(
-        table.table, **asdict(selection), limit=ROWS + 1, offset=(number - 1) * ROWS
+        table.table, **asdict(selection), limit=ROWS + 1, offset=(number - 1) * ROWS, count=bool(selection.where)
     ):
         uncertain.update(len(rows) + at for at in part.uncertain)
         rows += part.rows
-        warnings = part.warnings
+        warnings, total = part.warnings, part.total
     return Listing(
         rows[:ROWS],
         first=_link(query) if number > 1 else "",
@@ -195,6 +196,7 @@ async def _list_selection(web: Web, table: TableView, selection: RowSelection, q
         next=_link(query, page=str(number + 1)) if len(rows) > ROWS else "",
         uncertain=uncertain,
         warnings=warnings,
+        matches=f"{pluralize(total, 'row')} {'matches' if total == 1 else 'match'}" if total else "",
     )
 
 
@@ -235,10 +237,14 @@ async def _list_by_key(web: Web, table: TableView, query: Query) -> Listing:
 
 
 def _line(
-    table: str, names: Sequence[str], row: RowView, hidden: Mapping[str, str], *, uncertain: bool
+    query: Query, names: Sequence[str], row: RowView, hidden: Mapping[str, str], *, uncertain: bool
 ) -> DisplayedRow:
-    token = key_token(row.key)
-    href = address("/tables/row", table=table, key=token)
+    table, token = query["table"], key_token(row.key)
+    listing = urlencode({name: value for name, value in query.items() if value and name != "table"})
+    # A long filter gives way to the key.
+    href = address("/tables/row", table=table, key=token, listing=listing) or address(
+        "/tables/row", table=table, key=token
+    )
     return DisplayedRow(
         element_id(token), href, cells_of(names, row.flat(), row.cleared), hidden.get(token, ""), uncertain
     )
@@ -256,7 +262,6 @@ async def _controls(web: Web, query: Query) -> Context:
     return {
         "title": shown(table.table),
         "typed": typed,
-        "classes": list(CLASS_DESCRIPTIONS.items()),
         "retired": (await web.reads.status()).retired,
         "chosen": {name: query.get(name, "") for name in PARAMETERS},
         "tests": list(TESTS),
@@ -265,7 +270,7 @@ async def _controls(web: Web, query: Query) -> Context:
 
 
 async def _about(web: Web, query: Query) -> Context:
-    return {"table": await table_named(web, query)}
+    return {"table": await table_named(web, query), "classes": list(CLASS_DESCRIPTIONS.items())}
 
 
 PAGE: Final = Page(
@@ -275,6 +280,7 @@ PAGE: Final = Page(
     path=PATH,
     fragments=(
         Fragment("about-table", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _about),
+        Fragment("table-class", frozenset({RefreshTrigger.TICK}), _about),
         Fragment("rows", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _rows, _is_current),
     ),
     context=_controls,
