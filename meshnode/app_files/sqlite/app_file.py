@@ -75,6 +75,7 @@ class Stamp(NamedTuple):
     mesh_id: bytes
     position: Position
     at_ms: int  # the time of the last checkout
+    signed: bytes | None = None  # the clock of its device's last event then; None if some write may have had none yet
 
 
 @contextmanager
@@ -219,17 +220,17 @@ def rows_if_present(db: sqlite3.Connection, query: str, parameters: Sequence[Any
 
 def read_stamp(db: sqlite3.Connection) -> Stamp | None:
     """Return the file's position, or None if it lacks one of the node's tables."""
-    sql = "SELECT mesh_id, file_id, count, random, at_ms FROM meshnode_position LEFT JOIN meshnode_notes ON seq = 0"
+    sql = "SELECT meshnode_position.* FROM meshnode_position LEFT JOIN meshnode_notes ON seq = 0"
     rows = rows_if_present(db, sql)  # the join is only there to fail if that table is missing
-    return Stamp(rows[0][0], Position(*rows[0][1:4]), rows[0][4]) if rows else None
+    return Stamp(rows[0][0], Position(*rows[0][1:4]), *rows[0][4:]) if rows else None
 
 
 def write_stamp(db: sqlite3.Connection, stamp: Stamp) -> None:
     position = stamp.position
     db.execute("DELETE FROM meshnode_position")
     db.execute(
-        "INSERT INTO meshnode_position VALUES (?, ?, ?, ?, ?)",
-        (stamp.mesh_id, position.file_id, position.count, position.random, stamp.at_ms),
+        "INSERT INTO meshnode_position VALUES (?, ?, ?, ?, ?, ?)",
+        (stamp.mesh_id, position.file_id, position.count, position.random, stamp.at_ms, stamp.signed),
     )
 
 

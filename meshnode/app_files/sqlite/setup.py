@@ -33,6 +33,7 @@ _OWN_TABLES: Final = {
     app_file.NOTES: "(seq INTEGER PRIMARY KEY, tbl INTEGER, kind INTEGER, at REAL, k0)",
     app_file.POSITION: "(mesh_id BLOB, file_id BLOB, count INTEGER, random BLOB, at_ms INTEGER)",
 }
+_SIGNED: Final = "signed"  # a column of the position that files from before 0.6.0 lack
 _TRACE: Final = "meshnode_capture_0"  # named like a capture trigger, so that it is removed with them
 _KEY_INDEX: Final = re.compile("meshnode_key_[0-9]+")
 _FIRST_MARK: Final = 2**29
@@ -55,7 +56,7 @@ def check_names_free(catalog: Catalog) -> None:
     """Raise StoreError if the application uses the name of one of the node's tables."""
     for (_, name), sql in catalog.items():
         folded = fold_case(name) if isinstance(name, str) else ""
-        # Without the closing parenthesis, because the table of notes gains key columns.
+        # Without the closing parenthesis, because both tables gain columns.
         if folded in _OWN_TABLES and not (isinstance(sql, str) and sql.startswith(_create(folded)[:-1])):
             raise StoreError(f"the name {name!r} is reserved for the node: rename or drop it first")
 
@@ -93,6 +94,7 @@ def is_installed(catalog: Catalog, tables: Sequence[AppTable], numbered: Collect
     present = {name for _, name in catalog if is_capture_trigger(name)}
     return (
         all(("table", name) in catalog for name in _OWN_TABLES)
+        and _SIGNED in catalog["table", app_file.POSITION]
         and present == _current_triggers(catalog, tables) == _wanted_triggers(tables).keys()
         and _key_indexes(catalog) == _wanted_indexes(tables)
         and not any(map(lacks_autoincrement, numbered))
@@ -162,10 +164,15 @@ def create_own_tables(db: sqlite3.Connection, key_columns: int) -> None:
     for name in _OWN_TABLES:
         if not app_file.has_table(db, name):
             db.execute(_create(name))
-    existing = {row[1] for row in db.execute("PRAGMA main.table_info(meshnode_notes)")}
-    for column in (f"k{at}" for at in range(key_columns)):
+    _add_columns(db, app_file.NOTES, [f"k{at}" for at in range(key_columns)])
+    _add_columns(db, app_file.POSITION, [_SIGNED])
+
+
+def _add_columns(db: sqlite3.Connection, table: str, columns: Sequence[str]) -> None:
+    existing = {row[1] for row in db.execute(f"PRAGMA main.table_info({table})")}
+    for column in columns:
         if column not in existing:
-            db.execute(f"ALTER TABLE meshnode_notes ADD COLUMN {column}")
+            db.execute(f"ALTER TABLE {table} ADD COLUMN {column}")
 
 
 def drop_triggers(db: sqlite3.Connection) -> None:

@@ -208,3 +208,34 @@ def test_a_child_follows_a_key_change_that_is_found_after_the_store_is_lost():
         await b.rebuild()
 
     assert play(history, schema=Schema(on_delete=("", "ON DELETE SET NULL", ""))).findings == []
+
+
+def test_an_edited_row_whose_insert_was_lost_stays_apart_from_an_older_one_with_its_id():
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 101, "first"), INSERT.format(2, 102, "March"))
+        await mesh.execute(b, "DELETE FROM lists WHERE id = 2", INSERT.format(2, 103, "April"))
+        await mesh.execute(a, "INSERT INTO labels (name, tag) VALUES ('red', 301)")
+        await a.flush()
+        await send_bundle(mesh, a, b)  # its checkout clears the notes
+        await b.flush()
+        await b.stop()
+        await mesh.execute(b, "UPDATE lists SET extra = 'Paid' WHERE id = 2")
+        await mesh.execute(a, "INSERT INTO items (tag, list) VALUES (201, 2)")
+        await actions.rebuild(mesh, b, Chance(0, "device"))
+
+    assert play(history).findings == []
+
+
+def test_an_edit_stays_with_its_row_if_the_mesh_has_every_write_from_before_the_last_checkout():
+    async def history(mesh):
+        a, b = await paired(mesh)
+        await mesh.execute(b, INSERT.format(1, 101, "March"))
+        await mesh.execute(a, "INSERT INTO labels (name, tag) VALUES ('red', 301)")
+        await actions.sync(mesh, a)
+        await b.stop()
+        await mesh.execute(b, "UPDATE lists SET extra = 'Paid'")
+        await actions.rebuild(mesh, b, Chance(0, "device"))
+        await actions.sync(mesh, a)
+        assert [row["extra"] for row in mesh.rows(a)["lists"]] == ["Paid"]
+
+    assert play(history).findings == []

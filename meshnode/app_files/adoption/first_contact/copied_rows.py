@@ -5,8 +5,8 @@ A row of the file and a row of the store with its key are one row if:
 1. They are equal, or the store's has had all of the file's values, or the file has the note of its insert.
 2. No insert is noted, no other row has ever had that key, and the store's is older than the file's last checkout.
 
-The second test needs the notes. If the file lacked its triggers, it holds only for a row from before adoption. So it
-does for a row without any note in a file that is ahead of its store, whose insert may be among the lost events.
+The second test needs a record of every insert. It holds only for a row from before adoption if the file lacked its
+triggers, or if the store has lost writes whose notes are cleared (`lost_writes`).
 
 Any other row is new. In arguments, `own` is the file's row with its foreign keys as the mesh has them.
 """
@@ -32,10 +32,11 @@ from meshnode.store.tables.token_keys import born_ms
 class CopiedRows:
     """Gives the rows of one table their keys in the mesh, for a `Matcher`. `new_ids` has unused ids."""
 
-    def __init__(self, table: BoundTable, state: FileState, synced_ms: int, new_ids: Iterator[int]) -> None:
+    def __init__(
+        self, table: BoundTable, state: FileState, synced_ms: int, new_ids: Iterator[int], *, has_lost_writes: bool
+    ) -> None:
         lacked_triggers = state.pristine or (state.gap is not None and table.app.name in state.gap.tables)
-        self._has_all_notes = state.existing is Existing.COPY and not lacked_triggers
-        self._is_ahead = state.was_ahead
+        self._has_all_notes = state.existing is Existing.COPY and not (lacked_triggers or has_lost_writes)
         self._may_be_separate = state.existing is Existing.ASK
         self._table = table
         self._synced_ms = synced_ms
@@ -67,8 +68,7 @@ class CopiedRows:
             return None
         # Where each device counts keys such as invoice numbers, two may have used one before they adopted the table.
         is_counted = table.app.renumbers_key and not table.is_numbered
-        is_watched = self._has_all_notes and (note is not None or not self._is_ahead)
-        is_same = births[0] <= self._synced_ms if is_watched else not (births[0] or is_counted)
+        is_same = births[0] <= self._synced_ms if self._has_all_notes else not (births[0] or is_counted)
         return keys[0] if is_same else None
 
     def new_key(

@@ -23,7 +23,7 @@ trace of an adoption.
 | `CURRENT`      | Has shown all that the store has, so each noted difference is a new write   |
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from meshnode.app_files.adoption.first_contact import former_keys, missed_deletes, partners
@@ -55,7 +55,7 @@ class Matcher:
     """Matches the rows of one table, over several transactions.
 
     `synced_ms` is the time of the file's last checkout, and `captured` the number of the last note that was captured
-    before the base was discarded. `new_ids` has unused ids, and `pairing` identifies a separate database's rows.
+    before the base was discarded. `copied` identifies a copy's rows, and `pairing` a separate database's.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class Matcher:
         state: FileState,
         synced_ms: int,
         captured: int,
-        new_ids: Iterator[int],
+        copied: CopiedRows,
         pairing: Pairing | None,
     ) -> None:
         self.moved: set[Any] = set()  # the keys of the rows that get another
@@ -73,7 +73,7 @@ class Matcher:
         self._state = state
         self._synced_ms = synced_ms
         self._captured = captured
-        self._copied = CopiedRows(table, state, synced_ms, new_ids)
+        self._copied = copied
         self._pairing = pairing
         self._store_is_empty = False  # the store has no row of the table, so there is nothing to look up
         self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []

@@ -203,9 +203,8 @@ class Preparation:
             self._prepared = (catalog, session.options)
             self._just_raised_sequences = False
             return
-        new_stamp = Stamp(
-            session.stamped_mesh, session.state.position, stamp.at_ms if stamp else session.state.released_ms
-        )
+        synced_ms, signed = (stamp.at_ms, stamp.signed) if stamp else (session.state.released_ms, b"")
+        new_stamp = Stamp(session.stamped_mesh, session.state.position, synced_ms, signed)
         self._install(db, catalog, numbered, None if has_base else new_stamp)
         raise FileChangedError  # describe the tables again, as installed
 

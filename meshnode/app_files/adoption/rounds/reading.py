@@ -24,7 +24,8 @@ from msgspec.structs import replace
 from meshnode.app_files.adoption.adopting import backups
 from meshnode.app_files.adoption.capturing import path_spellings
 from meshnode.app_files.adoption.capturing.capture import Capture, Seeds, VersionChanged
-from meshnode.app_files.adoption.first_contact import dangling, former_births, missed_deletes
+from meshnode.app_files.adoption.first_contact import dangling, former_births, lost_writes, missed_deletes
+from meshnode.app_files.adoption.first_contact.copied_rows import CopiedRows
 from meshnode.app_files.adoption.first_contact.matching import Matcher
 from meshnode.app_files.adoption.first_contact.paired_ids import PairedIds
 from meshnode.app_files.adoption.first_contact.pairing import Pairing
@@ -430,7 +431,10 @@ class FileReader:
         captured = last[0] if last and app_file.last_note(db, last[0]) == last else 0  # a copy may reuse the number
         state = replace(session.state, existing=Existing.MERGE) if table.no in self._starters else session.state
         pairing = self._pair(table, root_id) if state.existing is Existing.MERGE else None
-        matcher = Matcher(table, state, stamp.at_ms if stamp else 0, captured, new_ids, pairing)
+        synced_ms, signed = (stamp.at_ms, stamp.signed) if stamp else (0, None)
+        has_lost_writes = state.was_ahead and session.run(partial(lost_writes.may_exist, signed))
+        copied = CopiedRows(table, state, synced_ms, new_ids, has_lost_writes=has_lost_writes)
+        matcher = Matcher(table, state, synced_ms, captured, copied, pairing)
         changes = app_file.key_changes(db, table.app, 0, until)
         moved = {each.key for each in changes}
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0, until)}

@@ -35,6 +35,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from meshnode.app_files.adoption.authoring.signing import Signed
+from meshnode.app_files.adoption.first_contact import lost_writes
 from meshnode.app_files.adoption.migrations import announce, blocks, follow_up, late_versions, renames
 from meshnode.app_files.adoption.migrations.migration import RECENT_MS, version_delay_s
 from meshnode.app_files.adoption.profiles import companion
@@ -593,6 +594,7 @@ class WorkingCopy:
             if session.options.profile.access is not Access.WHEN_CLOSED:  # a closed application holds no ids
                 moved_ids.record(workspace, plan.id_moves, sees_restarts=session.options.own)
             state.planned = session.next_position(workspace, state.position)
+            plan.signed = lost_writes.last_signed(workspace)
             return signed, plan, session.largest_ids(workspace)
 
         while True:
@@ -634,9 +636,9 @@ class WorkingCopy:
             if largest[table.no] == id_blocks.LAST_ID:
                 setup.remove_autoincrement(db, table.app)  # or every insert would fail
         if session.state.former_mesh and (stamp := app_file.read_stamp(db)):
-            synced_ms = stamp.at_ms
+            synced_ms, signed = stamp.at_ms, stamp.signed
         else:
-            synced_ms = session.now_ms
+            synced_ms, signed = session.now_ms, plan.signed
             db.execute("DELETE FROM meshnode_notes")
             if session.has_boundaries:
                 db.execute("DELETE FROM meshnode_commits")
@@ -646,7 +648,7 @@ class WorkingCopy:
             plan.more |= repeated_keys.note_successors(db, page, session.now_ms)
             unsynced.examine_edits(page)
         unsynced.save({table.no for table in session.tables})
-        app_file.write_stamp(db, Stamp(session.stamped_mesh, session.state.planned, synced_ms))
+        app_file.write_stamp(db, Stamp(session.stamped_mesh, session.state.planned, synced_ms, signed))
         return True
 
     def _write_page(self, db: sqlite3.Connection, page: list[writer.Edit]) -> bool:

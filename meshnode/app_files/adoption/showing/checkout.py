@@ -88,6 +88,7 @@ class Plan(msgspec.Struct):
     provisional: set[RowId] = set()  # hidden rows whose parents may be in a later batch
     doubts: dict[RowId, Doubt] = {}  # the rows whose totals have to be checked
     wrong_totals: list[KnownError] = []  # from earlier checkouts
+    signed: bytes | None = None  # for the file's `Stamp`
 
 
 def plan(

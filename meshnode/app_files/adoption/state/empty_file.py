@@ -68,7 +68,7 @@ def _create_tables(session: Session, db: sqlite3.Connection) -> None:
     state = session.state
     setup.create_own_tables(db, key_columns=1)
     db.execute(commits.CREATE)
-    app_file.write_stamp(db, Stamp(session.stamped_mesh, state.position, state.released_ms))
+    app_file.write_stamp(db, Stamp(session.stamped_mesh, state.position, state.released_ms, b""))
     if state.empty_record and not migration_record.read_text(db):
         migration_record.write_text(db, state.empty_record)
 
