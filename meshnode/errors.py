@@ -40,6 +40,7 @@ class ErrorText(StrEnum):
     DENIED = "The other device did not accept this one. To try again, start again on both devices."
     NOT_APPROVED = "This device has not been accepted yet. Accept it on the other device, and try again."
     OUT_OF_REACH = "The other device is off or out of reach. Check that it is ready to pair, and try again."
+    NOT_SYNCING = "This device is not syncing, so no other can reach it. Resume syncing, and try again."
     PAIRING_BUSY = "The other device is pairing with another one. Try again in a moment."
     SEVERAL_NEARBY = "Several devices nearby are ready to pair. Cancel on the others, or use an invite."
     ALREADY_PAIRED = "This device is already paired with others. If it joins, it will no longer sync with them."

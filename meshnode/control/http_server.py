@@ -81,7 +81,7 @@ def loopback_listener(port: int = 0, setting: str = "") -> socket.socket:
         why = f"cannot listen on {where} of the loopback interface: {error.strerror or error}"
         if setting:
             why += f"; stop the program using it, or choose another port with `meshnode config set {setting} N`"
-        raise ConfigError(f"{setting}: {why}" if setting else why) from error
+        raise ConfigError(f"`{setting}`: {why}" if setting else why) from error
     listener.listen(BACKLOG)
     listener.setblocking(False)
     return listener

@@ -80,10 +80,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         list[str], _reloadable("interface names or patterns to use for discovery; empty uses all physical ones")
     ] = []
     deny_interfaces: Annotated[
-        list[str], _reloadable("interfaces excluded from discovery; overrides allow_interfaces")
+        list[str], _reloadable("interfaces excluded from discovery; overrides `allow_interfaces`")
     ] = []
     announce_on_untrusted_wifi: Annotated[  # NEOTH
-        bool, _reloadable("use discovery on any Wi-Fi network; false limits it to trusted_ssids")
+        bool, _reloadable("use discovery on any Wi-Fi network; false limits it to `trusted_ssids`")
     ] = True
     trusted_ssids: Annotated[list[str], _reloadable("exact names of trusted Wi-Fi networks")] = []  # NEOTH
     announce_on_unknown_networks: Annotated[
@@ -179,13 +179,14 @@ def setting_error(name: str, value: Any) -> str | None:
     try:
         config = msgspec.convert({name: value}, Config)
     except msgspec.ValidationError:
-        return f"{name} must be {SETTINGS[name].takes}, not {_short_repr(value)}"
+        return f"`{name}` must be {SETTINGS[name].takes}, not {_short_repr(value)}"
     return next(_errors(config), None)  # all other settings have valid defaults
 
 
 def with_overrides(config: Config, **overrides: Any) -> Config:
     """Return the config with command-line overrides applied, ignoring those that are None."""
     changed = {name: value for name, value in overrides.items() if value is not None}
+    _check_new_name(changed)
     return validate_config(msgspec.structs.replace(config, **changed), "command line")
 
 
@@ -195,7 +196,14 @@ def with_settings(config: Config, values: Mapping[str, Any]) -> Config:
         fault = setting_error(name, value)
         if fault is not None:
             raise ConfigError(fault)
+    _check_new_name(values)
     return msgspec.structs.replace(config, **values)
+
+
+def _check_new_name(values: Mapping[str, Any]) -> None:
+    """Refuse a blank name when it is set. One that is already in config.toml must not keep the node from starting."""
+    if values.get("name", "").isspace():
+        raise ConfigError("`name` must not be only spaces")
 
 
 def require_enabled(config: Config) -> None:
@@ -234,36 +242,36 @@ def validate_config(config: Config, source: str) -> Config:
 
 def _errors(config: Config) -> Iterator[str]:
     if len(config.name.encode("utf-8", "replace")) > LABEL_BYTES:
-        yield f"name is longer than {LABEL_BYTES} bytes"
+        yield f"`name` is longer than {LABEL_BYTES} bytes"
     if not is_printable_name(config.name):
-        yield "name contains an unprintable character"
+        yield "`name` contains an unprintable character"
     for setting in ("port", "metrics_port", "dashboard_port"):
         if not 0 <= getattr(config, setting) <= PORT_MAX:
-            yield f"{setting} must be a number from 0 to {PORT_MAX}, not {getattr(config, setting)}"
+            yield f"`{setting}` must be a number from 0 to {PORT_MAX}, not {getattr(config, setting)}"
     for setting, values in _texts(config):
         if any(not text.isprintable() for text in values):
-            yield f"{setting} contains an unprintable character"
+            yield f"`{setting}` contains an unprintable character"
         if setting.endswith("_interfaces") and "" in values:
-            yield f"{setting} contains an empty name; use an interface name or a pattern such as 'eth*'"
+            yield f"`{setting}` contains an empty name; use an interface name or a pattern such as 'eth*'"
     for setting, path in (("database", config.database), ("sync_folder", config.sync_folder)):
         if "\0" in path or not _is_valid_unicode(path):
-            yield f"{setting} contains a character that is not allowed in a path"
+            yield f"`{setting}` contains a character that is not allowed in a path"
     if not 1 <= config.max_links <= LIVE_CONNECTIONS:
-        yield f"max_links must be a number from 1 to {LIVE_CONNECTIONS}, not {config.max_links}"
+        yield f"`max_links` must be a number from 1 to {LIVE_CONNECTIONS}, not {config.max_links}"
     if not 0 <= config.replay_budget_days <= REPLAY_BUDGET_DAYS:
-        yield f"replay_budget_days must be 1 to {REPLAY_BUDGET_DAYS} or 0 (no limit), not {config.replay_budget_days}"
+        yield f"`replay_budget_days` must be 1 to {REPLAY_BUDGET_DAYS} or 0 (no limit), not {config.replay_budget_days}"
     yield from _transport_errors(config)
     if not 0 <= config.history_days <= HISTORY_DAYS:
-        yield f"history_days must be a number from 0 to {HISTORY_DAYS}, not {config.history_days}"
+        yield f"`history_days` must be a number from 0 to {HISTORY_DAYS}, not {config.history_days}"
     yield from _ssid_errors(config.trusted_ssids)
     for setting in ("scope", "attachments_on_demand"):
         for pattern in getattr(config, setting):
             if (fault := _pattern_error(pattern)) is not None:
-                yield f"{setting}: {_short_repr(pattern)} matches no table: {fault}, such as main.notes or !main.*"
+                yield f"`{setting}`: {_short_repr(pattern)} matches no table: {fault}, such as main.notes or !main.*"
     try:
         ipaddress.ip_address(config.listen)
     except ValueError:
-        yield f"listen must be an IP address of this device, not {_short_repr(config.listen)}"
+        yield f"`listen` must be an IP address of this device, not {_short_repr(config.listen)}"
     if config.peers:
         yield from _peer_errors(config.peers)
 
@@ -271,20 +279,20 @@ def _errors(config: Config) -> Iterator[str]:
 def _transport_errors(config: Config) -> Iterator[str]:
     names = config.transports
     if not names or len(set(names)) < len(names) or not set(names) <= set(TRANSPORTS):
-        yield f'transports must list one or more of "quic", "hyperswarm" and "iroh", not {_short_repr(names)}'
+        yield f'`transports` must list one or more of "quic", "hyperswarm" and "iroh", not {_short_repr(names)}'
     for node in config.hyperswarm_bootstrap:
         if not _is_bootstrap_node(node):
-            yield f'hyperswarm_bootstrap: {_short_repr(node)} is not "host:port" with a host name or an IPv4 address'
+            yield f'`hyperswarm_bootstrap`: {_short_repr(node)} is not "host:port" with a host name or an IPv4 address'
     if len(config.hyperswarm_bootstrap) > BOOTSTRAP_NODES:
-        yield f"hyperswarm_bootstrap: at most {BOOTSTRAP_NODES} nodes, not {len(config.hyperswarm_bootstrap)}"
+        yield f"`hyperswarm_bootstrap`: at most {BOOTSTRAP_NODES} nodes, not {len(config.hyperswarm_bootstrap)}"
     if len(config.iroh_relays) > IROH_RELAYS:
-        yield f"iroh_relays: at most {IROH_RELAYS} relays, not {len(config.iroh_relays)}"
+        yield f"`iroh_relays`: at most {IROH_RELAYS} relays, not {len(config.iroh_relays)}"
     if any(url != PUBLIC_RELAYS and not is_relay_url(url) for url in config.iroh_relays):
         # The value is not quoted, because it may contain a password.
-        yield 'iroh_relays: each entry must be "public" or a URL such as "https://relay.example.org", without a login'
+        yield '`iroh_relays`: each entry must be "public" or a URL such as "https://relay.example.org", without a login'
     path = config.iroh_relay_token_file
     if path and not (path.isprintable() and Path(path).is_absolute()):
-        yield "iroh_relay_token_file must be the absolute path of a file that holds the token"
+        yield "`iroh_relay_token_file` must be the absolute path of a file that holds the token"
 
 
 def _is_bootstrap_node(text: str) -> bool:
@@ -319,17 +327,17 @@ def _peer_errors(peers: list[str]) -> Iterator[str]:
         try:
             parse_peer(peer)
         except MeshError as error:
-            yield f"peers: {error}"
+            yield f"`peers`: {error}"
 
 
 def _ssid_errors(ssids: list[str]) -> Iterator[str]:
     if len(ssids) > TRUSTED_SSIDS:
-        yield f"trusted_ssids: at most {TRUSTED_SSIDS} names, not {len(ssids)}"
+        yield f"`trusted_ssids`: at most {TRUSTED_SSIDS} names, not {len(ssids)}"
     for name in ssids:
         if not 1 <= len(name.encode("utf-8", "surrogatepass")) <= SSID_BYTES:
-            yield f"trusted_ssids: a Wi-Fi network name must have 1 to {SSID_BYTES} bytes, got {_short_repr(name)}"
+            yield f"`trusted_ssids`: a Wi-Fi network name must have 1 to {SSID_BYTES} bytes, got {_short_repr(name)}"
         if not _is_valid_unicode(name):
-            yield f"trusted_ssids: {name!r} is not valid Unicode"
+            yield f"`trusted_ssids`: {name!r} is not valid Unicode"
 
 
 def _is_valid_unicode(text: str) -> bool:

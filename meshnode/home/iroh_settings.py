@@ -39,11 +39,11 @@ def read_relay_token(config: Config) -> str:
     try:
         data = read_private(Path(path), _TOKEN_BYTES + 1)
     except MeshError as error:
-        raise ConfigError(f"iroh_relay_token_file: {error}") from error
+        raise ConfigError(f"`iroh_relay_token_file`: {error}") from error
     token = data.decode("utf-8-sig", "replace").strip()
     if len(data) > _TOKEN_BYTES or not re.fullmatch(r"[!-~]+", token):
         raise ConfigError(
-            f"iroh_relay_token_file: {path} must hold one token of up to {_TOKEN_BYTES} visible ASCII characters"
+            f"`iroh_relay_token_file`: {path} must hold one token of up to {_TOKEN_BYTES} visible ASCII characters"
         )
     return token
 

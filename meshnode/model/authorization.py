@@ -22,7 +22,8 @@ RETIRED_HERE: Final = (
 )
 NO_MEMBER_HERE: Final = (
     "this device is no longer a member of the mesh because the device that admitted it was retired, so its "
-    "writes are ignored; run `meshnode vouch DEVICE` on an authority to readmit it, or join again (`node.join`)"
+    "writes are ignored; run `meshnode vouch DEVICE` on an authority to readmit it, or rejoin with "
+    "`meshnode join --merge INVITE` (`node.join`)"
 )
 READER_HERE: Final = "this device is a reader of the mesh: it receives changes but cannot write"
 

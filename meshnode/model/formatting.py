@@ -25,6 +25,11 @@ def is_printable_name(name: str) -> bool:
     return name.isprintable() or re.sub(_SEQUENCE_PARTS, "", name).isprintable()
 
 
+def as_code(names: Iterable[str]) -> str:
+    """List names in backquotes, as messages write those of settings."""
+    return ", ".join(f"`{name}`" for name in names)
+
+
 def value_text(value: Any) -> str:
     """Format a key value: text as a JSON string, bytes as an SQL literal."""
     if isinstance(value, bytes):

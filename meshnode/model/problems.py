@@ -11,6 +11,8 @@ from msgspec import Struct
 LACKS_ROWS: Final = "lacks-rows"  # it has lost a table, and its other tables still sync
 WRONG_ORDER: Final = "wrong-order"  # a profile's stand-in for a collation does not fit an index
 
+LEAVES_MEMBERS: Final = "leaves-members"  # a join needs the confirmation `leave_members`
+
 
 class Remedy(Struct, frozen=True):
     """The command that ends a problem, and the words around it in a terminal."""

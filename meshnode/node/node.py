@@ -542,7 +542,7 @@ class Node(LocalNode):
     async def _disconnect(self) -> None:
         """Stop nearby pairing and close the peer connections, unless the node is already offline."""
         if self._network is not None:
-            await self._services.pairing.stop_nearby("the node stopped")
+            await self._services.pairing.stop_nearby("this device stopped syncing")
         if (network := self._mesh.detach()) is not None:
             await network.stop(CloseCode.SHUTTING_DOWN, "shutting down")
 

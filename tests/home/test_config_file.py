@@ -46,7 +46,7 @@ def test_a_snapshot_replaces_an_invalid_file(path: Path) -> None:
 
 
 def test_a_bad_snapshot_changes_nothing(path: Path) -> None:
-    with pytest.raises(ConfigError, match="line 1: port"):
+    with pytest.raises(ConfigError, match="line 1: `port`"):
         replace_settings(path, "port = -1")
     assert path.read_text() == "# mine\nport = 1\n"
 

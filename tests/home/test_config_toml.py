@@ -62,14 +62,14 @@ def test_duplicate_and_invalid_settings_are_named() -> None:
         "port",
         "port is set twice; remove one of the lines",
     )
-    with pytest.raises(ConfigError, match=r"line 1: port .*; line 2: there is no setting 'prt'"):
+    with pytest.raises(ConfigError, match=r"line 1: `port` .*; line 2: there is no setting 'prt'"):
         parse_config("port = -1\nprt = 1")
 
 
 @pytest.mark.parametrize("pattern", ["a..b", "a.b.c", "nix", ".a"])
 def test_a_scope_that_matches_no_table_is_refused_with_a_reason(pattern: str) -> None:
     (fault,) = find_config_errors(f'scope = ["main.a", "{pattern}"]')
-    assert f"scope: '{pattern}' matches no table" in fault.reason
+    assert f"`scope`: '{pattern}' matches no table" in fault.reason
     assert "schema.table" in fault.reason
 
 

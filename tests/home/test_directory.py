@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from meshnode.errors import BusyError, ConfigError, IdentityError, NotFoundError, UsageError
 from meshnode.home.app_home import default_home
 from meshnode.home.config import Config, with_overrides
-from meshnode.home.config_file import load_config
+from meshnode.home.config_file import change_settings, load_config
 from meshnode.home.config_toml import config_text, parse_config
 from meshnode.home.directory import Home
 from meshnode.home.lock import acquire_lock_or, holder_of, try_lock
@@ -143,7 +143,7 @@ def test_a_new_device_keeps_its_name_if_the_config_file_came_first(tmp_path: Pat
         ("name = '" + "x" * 129 + "'", "128 bytes"),
         ('name = "a\\u0007"', "unprintable"),
         ("port = ", "invalid TOML"),
-        ("listen = '256.0.0.1'", "listen must be an IP address"),
+        ("listen = '256.0.0.1'", "`listen` must be an IP address"),
         ("peers = ['nonsense']", "nonsense"),
         ("a = " + "[" * 5000, "invalid TOML"),
         ("scope = ['notes']", "scope"),
@@ -171,7 +171,7 @@ def test_a_binary_settings_file_is_reported(home: Home) -> None:
 
 
 def test_the_command_line_overrides_the_file() -> None:
-    with pytest.raises(ConfigError, match="port must be a number"):
+    with pytest.raises(ConfigError, match="`port` must be a number"):
         with_overrides(Config(), port=65536)
     assert with_overrides(Config(port=1, name="a"), port=2, name=None) == Config(port=2, name="a")
 
@@ -224,7 +224,7 @@ def test_a_policy_in_a_home_without_settings_gets_a_file(home: Home) -> None:
         ("replicate_raw_ingress", "yes", "replicate_raw_ingress"),
         ("replay_budget_days", 91, "replay_budget_days"),
         ("replay_budget_days", True, "replay_budget_days"),
-        ("trusted_ssids", ["\udcff"], "trusted_ssids: '.udcff' is not valid Unicode"),
+        ("trusted_ssids", ["\udcff"], "`trusted_ssids`: '.udcff' is not valid Unicode"),
     ],
 )
 def test_an_invalid_policy_changes_nothing(home: Home, setting: str, value: object, says: str) -> None:
@@ -292,3 +292,11 @@ async def test_the_lock_of_a_killed_process_is_free(home: Home) -> None:
 def test_a_corrupt_lock_file_is_reported_as_another_process(home: Home) -> None:
     home.lock_path.write_bytes(b"\xff" * 10_000)
     assert holder_of(home.lock_path) is None
+
+
+def test_a_blank_name_is_refused_but_one_in_the_file_still_loads(tmp_path):
+    path = tmp_path / "config.toml"
+    with pytest.raises(ConfigError, match="only spaces"):
+        change_settings(path, {"name": "  "})
+    path.write_text('name = "  "\n')
+    assert change_settings(path, {"max_links": 3}).after.config.name == "  "

@@ -6,6 +6,7 @@ import shlex
 from pathlib import Path
 
 import pytest
+from support.source_texts import strings
 
 import meshnode
 from meshnode.cli.main import parsed
@@ -16,18 +17,6 @@ pytestmark = pytest.mark.slow
 PACKAGE = Path(meshnode.__file__).parent
 QUOTED = re.compile(r"(?:`|<code>)meshnode ([^`<]+)(?:`|</code>)")
 PLACEHOLDER = re.compile(r"\{\{.*?\}\}|\{\w*\}|\b[A-Z][A-Z_]*\b|…")
-
-
-def strings(node):
-    if isinstance(node, ast.JoinedStr):
-        yield "".join(part.value if isinstance(part, ast.Constant) else "{}" for part in node.values)
-    elif isinstance(node, ast.Constant) and isinstance(node.value, str):
-        yield node.value
-    else:
-        if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Remedy":
-            yield from (f"`meshnode {command}`" for command in strings(node.args[0]))
-        for child in ast.iter_child_nodes(node):
-            yield from strings(child)
 
 
 def quoted_commands():

@@ -117,7 +117,7 @@ async def test_overrides_are_validated_and_last_for_one_run(tmp_path: Path) -> N
         assert config["max_links"] == (3, "command line")
     with pytest.raises(ConfigError, match="did you mean 'max_links'"):
         Node.open(tmp_path / "n", max_link=3)  # type: ignore[call-arg]
-    with pytest.raises(ConfigError, match="max_links must be a number from 1 to 64, not 0"):
+    with pytest.raises(ConfigError, match="`max_links` must be a number from 1 to 64, not 0"):
         Node.open(tmp_path / "n", max_links=0)
 
 

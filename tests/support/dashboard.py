@@ -227,14 +227,14 @@ def chromium_program() -> str:
     return "chromium-headless-shell" if shutil.which("chromium-headless-shell") else "chromium"
 
 
-def chromium(playwright: Playwright) -> Browser:
-    """Launch the Chromium on PATH. Its sandbox does not work as root."""
+def chromium(playwright: Playwright, launcher: Path | None = None) -> Browser:
+    """Launch the Chromium on PATH, through a script if one is given. Its sandbox does not work as root."""
     from playwright.sync_api import expect
 
     expect.set_options(timeout=TIMEOUT_MS)
     root = hasattr(os, "geteuid") and os.geteuid() == 0
     return playwright.chromium.launch(
-        executable_path=shutil.which(chromium_program()), args=["--no-sandbox"] if root else []
+        executable_path=launcher or shutil.which(chromium_program()), args=["--no-sandbox"] if root else []
     )
 
 

@@ -10,7 +10,7 @@ from support.nodes import PATIENCE_S, TABLE, Process, add_notes, note
 from support.transport import ROUTE, settings
 
 from meshnode import Node, join
-from meshnode.errors import PairingError
+from meshnode.errors import PairingError, UsageError
 from meshnode.home.config_file import change_settings
 
 pytestmark = [pytest.mark.every_transport, pytest.mark.slow]
@@ -79,11 +79,13 @@ async def test_a_retired_member_is_told_and_cannot_sync(open_node):
     assert await a.get(TABLE, {"id": "late"}) is None
 
 
-async def test_a_running_node_moves_with_its_rows_on_an_invite_made_offline(open_node):
+async def test_a_running_node_moves_with_its_rows_on_an_invite_made_before_a_pause(open_node):
     a, b = await open_node("a"), await open_node("b")
     await b.put(TABLE, {"id": "from b"}, {"title": "b"})
-    await a.set_online(False)
     invite = (await a.invite()).invite
+    await a.set_online(False)
+    with pytest.raises(UsageError, match="sync is paused"):
+        await a.invite()
     await a.set_online(True)
     await b.join(invite)
     await row_at(a, "from b")

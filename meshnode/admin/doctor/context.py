@@ -42,7 +42,7 @@ class DiagnosticContext:
     def require_node(self) -> Operations:
         """The node to query. Raises CheckSkippedError if the store cannot be opened."""
         if self.node is None:
-            raise CheckSkippedError("the database cannot be opened (see the `database` and `key` checks)")
+            raise CheckSkippedError("the database cannot be opened (see the database and key checks)")
         return self.node
 
     def database(self) -> DatabaseFile:

@@ -118,7 +118,7 @@ def _problems(interface: InterfaceFacts) -> Iterator[FindingView]:
 async def check_mdns(context: DiagnosticContext) -> list[FindingView]:
     """Check that peers can discover this device. If the node is stopped, this tests multicast."""
     if not context.config.mdns_enabled:
-        return passed("mdns", "disabled by `mdns_enabled = false`; only known addresses are dialed")
+        return passed("mdns", "disabled by the setting `mdns_enabled`; only known addresses are dialed")
     state = (await context.status()).discovery if context.running else await _test_multicast(context)
     if state == "on":
         return passed("mdns", "announcing and browsing" if context.running else "available when the node starts")

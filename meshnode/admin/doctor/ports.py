@@ -16,7 +16,7 @@ from meshnode.home.lock import live_holder
 from meshnode.net.udp.datagram_socket import open_socket
 
 _PORT_TAKEN = (
-    "stop that program, or set another `port` in config.toml; until then, others can find this device by mDNS but not "
+    "stop that program, or change the setting `port`; until then, others can find this device by mDNS but not "
     "at its usual address"
 )
 
@@ -94,7 +94,7 @@ def _try_udp_port(port: int, listen: str, node_pid: int | None) -> list[FindingV
             return passed("port", f"UDP port {port} is free; the node binds it when it runs")
     except OSError as error:
         if error.errno != errno.EADDRINUSE:
-            todo = "set `listen` in config.toml to an address of this device, or leave it out"
+            todo = 'set `listen` to an address of this device, or to "::"'
             return [failed("port", f"UDP port {port} at {listen} cannot be bound: {reason_of(error)}", todo)]
     if _is_node(pid := process_at(port), node_pid):
         return passed("port", f"UDP port {port} is bound by the process that is using the home")

@@ -135,10 +135,10 @@ async def check_notices(context: DiagnosticContext) -> list[FindingView]:
 def check_adopted(context: DiagnosticContext) -> list[FindingView]:
     """Report the files that are not current, and the tables that should sync and do not."""
     if not context.home.database_path.exists():
-        raise CheckSkippedError("the database is missing (see the `database` check)")
+        raise CheckSkippedError("the database is missing (see the database check)")
     with closing(context.database().reader()) as reader, reader.snapshot() as tx:
         if migrations.format_of(tx) != migrations.FORMAT:
-            raise CheckSkippedError("the database has a different format version (see the `database` check)")
+            raise CheckSkippedError("the database has a different format version (see the database check)")
         home, membership = context.home.path, stored_membership(tx)
         views = files.file_views(tx, home, membership)
         # A running node catches up by itself, so pending work is a problem only while it is stopped.

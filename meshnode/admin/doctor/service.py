@@ -130,7 +130,7 @@ def with_verdicts(check: str, own: list[FindingView], trouble: Sequence[Verdict]
 
 
 def _with_damage(findings: list[FindingView], error: DamagedError) -> list[FindingView]:
-    """Fail the `database` check for damage that another check found and `quick_check` missed."""
+    """Fail the database check for damage that another check found and `quick_check` missed."""
     if any(each.check == "database" and each.verdict == FAIL for each in findings):
         return findings
     place = next((index for index, each in enumerate(findings) if each.check == "database"), 0)
@@ -139,13 +139,13 @@ def _with_damage(findings: list[FindingView], error: DamagedError) -> list[Findi
 
 
 async def _run(check: Check, context: DiagnosticContext, damage: list[DamagedError]) -> list[FindingView]:
-    """Run one check, collecting corruption errors in `damage` for the `database` check to report."""
+    """Run one check, collecting corruption errors in `damage` for the database check to report."""
     try:
         return await check.run(context)
     except DamagedError as error:
         damage.append(error)
         found = "skipped because part of the database cannot be read"
-        return [warned(check.name, found, "follow the advice of the `database` check, then run doctor again")]
+        return [warned(check.name, found, "follow the advice of the database check, then run doctor again")]
     except CheckSkippedError as error:
         return [warned(check.name, f"skipped because {error}", "fix that first, then run doctor again")]
     except (MeshError, OSError) as error:

@@ -163,7 +163,7 @@ def check_paths(home: Home, before: Config, after: Config) -> None:
         except OSError as error:
             fault = reason_of(error)
         if fault:
-            raise ConfigError(f"sync_folder cannot be {folder}: {fault}")
+            raise ConfigError(f"`sync_folder` cannot be {folder}: {fault}")
 
 
 def _folder_fault(folder: Path, home: Path) -> str:

@@ -240,7 +240,7 @@ _WORDS: Mapping[DialState, Callable[[DialReason, PeerState], str]] = {
     DialState.YIELDING: lambda reason, _: f"waiting {reason.in_s:.1f} s: the lower id dials first",
     DialState.QUEUED: lambda _reason, _peer: "queued behind other connection attempts",
     DialState.NO_ADDRESS: lambda _reason, _peer: "no address is known: not discovered, and never reached before",
-    DialState.NO_PLACE: lambda _reason, _peer: "connection limit (max_links) reached: waiting for a free slot",
+    DialState.NO_PLACE: lambda _reason, _peer: "connection limit (`max_links`) reached: waiting for a free slot",
     DialState.DOUBLED: lambda _reason, _peer: "one of its addresses is being dialed already",
     DialState.OWN: lambda _reason, _peer: "this device's own address: harmless, and can be removed from peers",
     DialState.NO_TARGET: lambda _reason, _peer: "not dialed yet: the device has just joined",

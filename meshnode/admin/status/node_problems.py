@@ -6,7 +6,7 @@ from typing import Final
 from meshnode.api.views.common import Status
 from meshnode.api.views.schema import MismatchView
 from meshnode.home.config import DISABLED, ENABLE_HINT
-from meshnode.model.formatting import first_names, pluralize, quoted, size_text
+from meshnode.model.formatting import as_code, first_names, pluralize, quoted, size_text
 from meshnode.model.notice_kinds import DISK_FULL, DISK_FULL_TEXT
 from meshnode.model.problems import Problem, Remedy
 
@@ -29,7 +29,7 @@ def node_problems(status: Status) -> Iterator[Problem]:
         text = f"{pluralize(count, 'conflict')} to decide"
         yield Problem("conflict", text, Remedy("conflicts", "see"), {"count": count})
     if status.restart_required:
-        yield Problem("restart-needed", "Restart to apply the new settings", detail=", ".join(status.restart_required))
+        yield Problem("restart-needed", "Restart to apply the new settings", detail=as_code(status.restart_required))
     if status.blobs.missing and status.blobs.problem:
         yield Problem("download-stalled", f"{download_text(status)} cannot be downloaded", detail=status.blobs.problem)
     elif status.blobs.missing:

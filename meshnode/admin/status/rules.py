@@ -84,7 +84,7 @@ RULES: Final[dict[str, Rule]] = {
         states.NOT_SYNCING,
         outlook="Changes will be sent when you resume it",
         check="links",
-        advice="call `set_online(True)` or restart the node",
+        advice="resume with `set_online(True)`, or restart the node",
     ),
     # The user must act.
     Condition.NEEDS_UPGRADE: Rule(

@@ -16,7 +16,11 @@ from meshnode.model.problems import Problem
 
 _JUST_NOW_MS: Final = 60_000  # counting seconds would change the sentence at every reading
 _NAMED_DEVICES: Final = 3
-_LABELS: Final = {"retired": "this device is retired", "not-a-member": "this device is not a member"}
+_LABELS: Final = {
+    "retired": "this device is retired",
+    "not-a-member": "this device is not a member",
+    "offline": "sync is paused",
+}
 _CALLS: Final = {  # by the code of a problem, or of its cause
     "retired": "node.join(invite)",
     "not-a-member": "node.join(invite)",

@@ -10,7 +10,7 @@ from meshnode.model.unsynced import Cause
 _OF_ROWS: Final = frozenset(Cause)
 _UNSYNCED: Final = {
     "no-key": "does not sync, because it has no primary key: add one, or list it in `local`",
-    "name-taken": "does not sync, because another file has a table with that name: give each file its own `name`",
+    "name-taken": "does not sync, because another file has a table with that name: give each file its own name",
     "was-local": "does not sync, because it was local in an earlier release: list it in `local` or in `synced`",
     "renamed-local": "does not sync, because it may be the local {detail!r} under a new name: list it in `local` or in "
     "`synced`, or correct the profile",

@@ -310,9 +310,7 @@ class WholeFileService:
         taken += [each.path for each in adopted_files.read_all(tx) if each.options.schema == schema]
         if taken:
             is_there = (runtime.home.path / taken[0]).exists()
-            fix = (
-                ": choose another with --schema" if is_there else ", and is missing: if it has moved, release it first"
-            )
+            fix = ": choose another `--schema`" if is_there else ", and is missing: if it has moved, release it first"
             raise RegistrationError(f"{taken[0]} has the name {quoted(schema)} in the mesh{fix}")
         if mixed := status.mixed_modes(tx, membership, schema):
             raise RegistrationError(mixed)

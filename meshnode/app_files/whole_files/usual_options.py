@@ -42,7 +42,7 @@ def of_application(ours: FoundDatabase, schema: str, status: Status) -> UsualOpt
     if len({each.schema for each in same}) > 1:
         raise UsageError(
             f"your other devices have several {application.title} databases: choose Add here beside one, or name it "
-            "with --schema"
+            "with `--schema`"
         )
     if same:
         theirs = same[0]

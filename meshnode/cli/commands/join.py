@@ -117,11 +117,11 @@ def run_pair(options: argparse.Namespace) -> None:
     async def confirm(comparison: CodeComparison) -> bool:
         return await _ask_about_code(comparison.name, comparison.code)
 
-    print_note(f"Looking for {printable(options.device)!r} on this network …")
     home = connect.resolve_home(options)
     if home.founded:  # it already belongs to a mesh
         _merge_home(options, "pair", lambda node, **choices: node.pair(options.device, **choices))
     else:
+        print_note(f"Looking for {printable(options.device)!r} on this network …")
         pairing = pair_nearby(home, options.device, ask=confirm, name=options.name, timeout_s=options.timeout)
         _print_joined(connect.run(pairing), options.output)
 
@@ -171,14 +171,15 @@ async def _ask_about_code(name: str, code: str) -> bool:
 def _agrees_to_leave(options: argparse.Namespace) -> bool:
     """Return whether the user agrees to leave the mesh's other members behind. Raises UsageError if they decline.
 
-    Returns False without asking if there is no --merge, no terminal or no other member. The node then refuses the join
-    if it would leave members behind.
+    Returns False without asking if there is no --merge, no terminal or no other member, or if this device is no longer
+    one. The node then refuses the join if it would leave members behind.
     """
     if not (options.merge and sys.stdin.isatty()):
         return False
     members = connect.read(options, lambda node: node.members(), with_engine=True)
     names = [each.name for each in members if not (each.own or each.retired)]
-    if not names:
+    is_member = any(each.own and not each.retired for each in members)
+    if not (names and is_member):
         return False
     print_note(printable(f"Warning: {leaving_text(names)}"))
     if not ask("Leave them behind?"):

@@ -28,6 +28,7 @@ from meshnode.home.config import Config, with_overrides
 from meshnode.home.config_file import change_settings
 from meshnode.home.directory import Home
 from meshnode.home.lock import HomeLock, acquire_lock, acquire_lock_or, busy_text
+from meshnode.model.formatting import as_code
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import cancel_and_wait, racing
 
@@ -113,7 +114,7 @@ async def _up(options: argparse.Namespace) -> None:
             if not restart.previous:
                 raise
             # Without a running node, the user would have no dashboard in which to correct the setting.
-            restart.problem = f"the node could not start, so it has set {', '.join(restart.previous)} back: {error}"
+            restart.problem = f"the node could not start, so it has set {as_code(restart.previous)} back: {error}"
             log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=restart.problem)
             change_settings(home.config_path, restart.previous)
             restart.previous = {}

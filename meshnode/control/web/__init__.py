@@ -13,8 +13,9 @@ To add or extend a page:
 3. List each action in `Page.actions`. It calls one operation and `action_response`. A MeshError is displayed
    automatically. Use the macro `form`, or `confirmed` for irreversible actions; both work without JavaScript.
 4. Pass untrusted text through the filter `shown` inside `<bdi>`, or the macros `long` and `site`. Pass the node's
-   messages through `message`. Never use `| safe`. The Content Security Policy in `guard.py` blocks `style=`, `on…=`
-   and inline scripts.
+   messages through `message`, which replaces the commands, flags and settings in backquotes with the controls in
+   `display/controls.py`. Never use `| safe`. The Content Security Policy in `guard.py` blocks `style=`, `on…=` and
+   inline scripts.
 5. Give each row, `details` and input a stable `id`, so that updates preserve focus and expansion. Add `data-keeps` to
    elements that updates must skip, such as forms. If an action removes list items, give the list an `id` and
    `data-list` and its items `tabindex="-1"`, so that focus moves to the next item.

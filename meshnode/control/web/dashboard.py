@@ -5,7 +5,7 @@ import logging
 import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from urllib.parse import urlencode
@@ -28,7 +28,9 @@ from meshnode.control.restart import Restart
 from meshnode.control.web.display.badges import State, badge_of
 from meshnode.control.web.doctor_runner import DoctorRunner
 from meshnode.control.web.guard import ALIVE, ENTER, TICKET_S, Guard, SessionStore, new_secret
+from meshnode.control.web.join_runner import JoinRunner
 from meshnode.control.web.live import Hub, LiveFragment, LiveResponse, RefreshTrigger
+from meshnode.control.web.moved import forwarding
 from meshnode.control.web.page_context import (
     ADVANCED,
     Action,
@@ -60,8 +62,10 @@ class Dashboard:
 
     def grant_access(self) -> tuple[DashboardView, float]:
         """Return a single-use login URL and its lifetime in seconds."""
-        url = f"http://127.0.0.1:{self.port}{ENTER}?{urlencode({'token': self._sessions.ticket()})}"
-        return DashboardView(url=url, expires_ms=wall_ms() + int(TICKET_S * 1000)), TICKET_S
+        return DashboardView(url=self.login_url(), expires_ms=wall_ms() + int(TICKET_S * 1000)), TICKET_S
+
+    def login_url(self) -> str:
+        return f"http://127.0.0.1:{self.port}{ENTER}?{urlencode({'token': self._sessions.ticket()})}"
 
 
 @asynccontextmanager
@@ -82,8 +86,11 @@ async def serve_dashboard(
     stopping = asyncio.Event()
     home = named_home((await operations.status()).home, str(platform_home()))
     app = dashboard_app(operations, sessions, port, stopping, home, restart)
-    async with serve_http(app, listener, stopping):
-        yield Dashboard(sessions, port)
+    dashboard = Dashboard(sessions, port)
+    async with serve_http(app, listener, stopping), AsyncExitStack() as stack:
+        if restart and restart.requested.is_set() and last not in (0, port):  # the page that asked is still at `last`
+            await stack.enter_async_context(forwarding(last, sessions, dashboard.login_url))
+        yield dashboard
 
 
 def _free_listener(last: int) -> socket.socket:
@@ -105,7 +112,8 @@ def dashboard_app(
     renderer = Renderer(assets, home, sessions.root)
     reads = SharedReads(operations, time.monotonic)
     hub = Hub(operations, stopping)
-    web = Web(operations, reads, renderer, hub, wall_ms, DoctorRunner(operations, hub, wall_ms), restart)
+    doctor, join = DoctorRunner(operations, hub, wall_ms), JoinRunner(operations, hub, wall_ms)
+    web = Web(operations, reads, renderer, hub, wall_ms, doctor, join, restart)
 
     async def live(request: Request) -> Response:
         page = next((page for page in PAGES if page.name == request.path_params["page"]), None)

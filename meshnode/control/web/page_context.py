@@ -16,6 +16,7 @@ from meshnode.api.views.common import Status, TableView
 from meshnode.api.views.pairing import InvitedView, InviteView
 from meshnode.control.restart import Restart
 from meshnode.control.web.doctor_runner import DoctorRunner
+from meshnode.control.web.join_runner import JoinRunner
 from meshnode.control.web.live import Hub, RefreshTrigger
 from meshnode.control.web.rendering import Renderer
 from meshnode.control.web.throughput import EventCounter, SyncProgress, Throughput
@@ -140,6 +141,7 @@ class Web:
     hub: Hub
     now_ms: Callable[[], int]
     doctor: DoctorRunner
+    join: JoinRunner
     restart: Restart | None = None  # only `meshnode up` can restart its node
     invites: Invites = field(default_factory=Invites)
     backup: BackupState = field(default_factory=BackupState)

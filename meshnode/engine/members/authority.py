@@ -211,7 +211,7 @@ def _check_no_cascade(context: Context, tx: Tx, data: bytes) -> None:
         raise MembershipError(
             f"retiring this device would also remove {who}{more} and revert their writes on every device, because "
             "only this device vouched for them, after the cutoff. To keep one, run `meshnode vouch DEVICE` on another "
-            "authority or with --recovery FILE; pass --and-whom-it-let-in to remove them too",
+            "authority (or here with --recovery FILE). To remove them too, choose `--and-whom-it-let-in`",
             cascades=True,
         )
 

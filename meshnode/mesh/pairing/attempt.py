@@ -45,18 +45,12 @@ class Attempt:
 
     async def join(self, start: Callable[[], Awaitable[JoinView]]) -> PairingState:
         self._show(PairingState("waiting", "Waiting for the other device…"))
-        before = await self._node.status()
         following = asyncio.create_task(dialogue.follow_join(self._node, self._show_progress, self._compare))
         try:
-            async with racing(start(), self.cancelled.wait()) as (joining, _):
-                if joining.done():
-                    return _paired(joining.result().inviter_name)
+            joined = await dialogue.join_unless_cancelled(self._node, start, self.cancelled)
         finally:
             await cancel_and_wait(following)
-        after = await self._node.status()
-        if (after.site, after.mesh_tag) != (before.site, before.mesh_tag):  # a merge cannot be cancelled
-            return _paired(next(each.by for each in await self._node.members() if each.own))
-        return ended(PairingError("cancelled on this device", outcome="cancelled"))
+        return _paired(joined.inviter_name)
 
     def answer(self, question: PairingState, yes: bool) -> None:
         """Answer a question, unless it is no longer the pending one."""

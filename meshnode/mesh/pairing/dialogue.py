@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.members import MemberView
-from meshnode.api.views.pairing import CandidateView, InvitedView, JoinStatus, NearbyView
-from meshnode.errors import NotFoundError
+from meshnode.api.views.pairing import CandidateView, InvitedView, JoinStatus, JoinView, NearbyView
+from meshnode.errors import NotFoundError, PairingError
 from meshnode.util.tasks import racing
 
 _WAIT_S: Final = 3600.0  # timeout of one long poll
@@ -63,6 +63,29 @@ async def follow_join(
         elif status != before:
             show(status)
         before = status
+
+
+async def join_unless_cancelled(
+    node: Operations, join: Callable[[], Awaitable[JoinView]], cancelled: asyncio.Event
+) -> JoinView:
+    """Run `join` or `pair`. Raises PairingError if it is cancelled before the merge, which always runs to its end."""
+    before = await node.status()
+    async with racing(join(), cancelled.wait()) as (joining, _):
+        if joining.done():
+            return joining.result()
+    after = await node.status()
+    if (after.site, after.mesh_tag) == (before.site, before.mesh_tag):
+        raise PairingError("pairing was cancelled on this device", outcome="cancelled")
+    own = next(each for each in await node.members() if each.own)
+    return JoinView(
+        site=after.site,
+        short=after.short,
+        name=after.name,
+        mesh_tag=after.mesh_tag,
+        home=after.home,
+        inviter=own.by_site,
+        inviter_name=own.by,
+    )
 
 
 class Namesakes(NamedTuple):

@@ -48,6 +48,7 @@ ProgressCallback = Callable[[str], None]
 
 ROUND_S = 1.0  # interval between attempts on one address
 DIAL_S = 4.0  # timeout per address
+_CHECK_INVITER = "check that meshnode is running there, and that its sync is not paused"
 
 
 @public
@@ -124,7 +125,7 @@ async def pair(
     `app` is the application that this device belongs to. It may be left out to rejoin the device's own mesh.
     """
     require_enabled(config)
-    search, last_error = InviterSearch(invite, key, config), ""
+    search, last_error = InviterSearch(invite, key, config, tell), ""
     who = f"this device is {name!r} ({short_text(key.site)})"
     has_waited, timeout_text = False, ErrorText.OUT_OF_REACH
 
@@ -184,8 +185,9 @@ def _handshake(
 
 
 class InviterSearch:
-    def __init__(self, invite: Invite, key: SiteKey, config: Config) -> None:
+    def __init__(self, invite: Invite, key: SiteKey, config: Config, tell: ProgressCallback) -> None:
         self._invite = invite
+        self._tell = tell
         self._config = config
         self._transports = Transports(
             EndpointIdentity.create(invite.mesh_id, key, wall_ms()),
@@ -225,11 +227,15 @@ class InviterSearch:
             await self._transports.close(CloseCode.DONE, "")
 
     async def reach(self) -> Link:
+        has_told = False
         while True:
             change = self._found.listen()
             link = await race(self._addresses, lambda address, _: self._try_dial(address), stagger_s=0)
             if link is not None:
                 return link
+            if not has_told:
+                has_told = True
+                self._tell(f"the other device does not answer yet: {_CHECK_INVITER}")
             await self._found.wait(change, ROUND_S)
 
     async def _try_dial(self, address: DialAddress) -> Link | None:
@@ -258,9 +264,12 @@ class InviterSearch:
 
     def unreachable(self) -> str:
         tried = "; ".join(self._failures.get(address, f"{address.label}: no answer") for address in self._addresses)
-        hint = "is `meshnode up` running there" + ("?" if self._uses_iroh else ", on the same network?")
+        hint = f"{_CHECK_INVITER}."
         if not self._uses_iroh:
-            hint += " Over a VPN, add its interface to `allow_interfaces` there, and create a new invite."
+            hint += (
+                " It must be on the same network. Over a VPN, add its interface to `allow_interfaces` there, and "
+                "create a new invite."
+            )
         if self._invite.iroh is not None and not self._uses_iroh:
-            hint += " To join from another network, enable iroh with `meshnode join --iroh`"
+            hint += " To join from another network, add iroh to `transports` (`meshnode join --iroh` in a new home)"
         return f"the inviter {short_text(self._invite.site)} cannot be reached (tried {tried or 'nothing'}): {hint}"

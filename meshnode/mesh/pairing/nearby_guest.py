@@ -23,6 +23,7 @@ from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
 from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.quic.error_messages import OTHER_PROTOCOL
 from meshnode.net.transport.config import ALPN_NEARBY, Admission
 from meshnode.net.transport.link import Link
 from meshnode.runtime.bootstrap import JoinedMesh
@@ -31,6 +32,7 @@ from meshnode.util.tasks import ChangeNotifier
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
 SETTLE_S = 1.0  # how long to keep browsing after a match, in case another device has the same name
+_OPEN_IT = "run `meshnode nearby --open` on it"
 
 
 class Nearby:
@@ -38,7 +40,7 @@ class Nearby:
 
     def __init__(self, config: Config | None = None) -> None:
         settings = Config() if config is None else config
-        self._disabled_reason = "" if settings.mdns_enabled else "mdns_enabled is false in config.toml"
+        self._disabled_reason = "" if settings.mdns_enabled else "`mdns_enabled` is false"
         self._seen: dict[bytes, DiscoveredSite] = {}
         self._changed = ChangeNotifier()
         self._discovery = Discovery(
@@ -112,10 +114,7 @@ class Nearby:
     def _not_found_message(self, named: str) -> str:
         open_now = ", ".join(repr(each.name) for each in self.devices())
         seen = f" (open: {open_now})" if open_now else f" ({self.problem})" if self.problem else ""
-        return (
-            f"no device named {quoted(named)} is open to pairing on this network{seen}: run `meshnode nearby --open` "
-            "on it"
-        )
+        return f"no device named {quoted(named)} is open to pairing on this network{seen}: {_OPEN_IT}"
 
 
 async def nearby_devices(config: Config, seconds: float) -> tuple[list[NearbyDeviceView], str]:
@@ -191,10 +190,14 @@ async def _reach(endpoint: Endpoint, addresses: Sequence[Address], expected: byt
                 raise PairingError(
                     "the other device is busy pairing with another one: try again", text=ErrorText.PAIRING_BUSY
                 ) from error
+            if error.reason == OTHER_PROTOCOL:  # a node accepts guests only while it is open to pairing
+                raise PairingError(
+                    f"the device at {address.text()} is not open to pairing: {_OPEN_IT}", text=ErrorText.OUT_OF_REACH
+                ) from error
             failures.append(str(error))
     tried = "; ".join(failures) or "nothing"
     raise PairingError(
-        f"the other device cannot be reached (tried {tried}): is it still open to pairing?",
+        f"the other device cannot be reached (tried {tried}): check that it is running and open to pairing",
         outcome="timed out",
         text=ErrorText.OUT_OF_REACH,
     )

@@ -48,6 +48,8 @@ class PairingService:
         self._runtime.check_open()
         require_enabled(self._mesh.config)
         require_pairing_transport(self._mesh.config)
+        if self._runtime.running and not self._mesh.is_online:  # a stopped node is expected to start soon
+            self._mesh.require_network()
         addresses = self._mesh.addresses() if TRANSPORT_QUIC in self._mesh.config.transports else []
         iroh = await self._iroh_address()
         create = partial(create_invite, addrs=addresses, ttl_ms=ttl_ms, confirm=confirm, role=role)
@@ -65,7 +67,7 @@ class PairingService:
         )
 
     async def _iroh_address(self) -> IrohAddress | None:
-        """Return the iroh address for an invite: the live one, the stored one if offline, or None without iroh."""
+        """Return the iroh address for an invite: the live one, the stored one if stopped, or None without iroh."""
         config = self._mesh.config
         if self._mesh.network is not None:
             return await self._mesh.network.iroh_address()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from meshnode.errors import UsageError
+from meshnode.errors import ErrorText, UsageError
 from meshnode.home.config import Config, require_enabled
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.mesh.replication.peer_status import MeshSnapshot, PeerState
@@ -62,8 +62,10 @@ class Mesh:
     def require_network(self) -> Network:
         if self.network is None:
             require_enabled(self.config)  # raises a more specific error if a setting is the cause
-            cause = f" ({self.network_problem})" if self.network_problem else ""
-            raise UsageError(f"the node is offline{cause}: call set_online(True) first")
+            cause = f"the network did not start ({self.network_problem})" if self.network_problem else "sync is paused"
+            raise UsageError(
+                f"{cause}: resume with `set_online(True)`, or restart the node", text=ErrorText.NOT_SYNCING
+            )
         return self.network
 
     @property

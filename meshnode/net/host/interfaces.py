@@ -130,7 +130,7 @@ class Selection(msgspec.Struct, frozen=True):
         """Describe a setting's patterns that match no interface, or return an empty string."""
         names = ", ".join(pattern for pattern_setting, pattern in self.unmatched if pattern_setting == setting)
         available = ", ".join(interface.name for interface in self.every) or "none"
-        return f"no interface matches {names} in {setting} (available: {available})" if names else ""
+        return f"no interface matches {names} in `{setting}` (available: {available})" if names else ""
 
     @property
     def networks(self) -> frozenset[str]:
@@ -184,13 +184,13 @@ def _skip_reason(interface: Interface, rules: Rules) -> str:
     """Return why an interface is skipped, or an empty string. Loopback is the fallback, so need not be allowed."""
     name = interface.name
     if _matches(name, rules.deny):
-        return "listed in deny_interfaces"
+        return "listed in `deny_interfaces`"
     if interface.loopback or _matches(name, rules.allow):
         return ""
     if rules.allow:
-        return "not listed in allow_interfaces"
+        return "not listed in `allow_interfaces`"
     what = virtual_reason(name, interface.device)
-    return f"{what}; add it to allow_interfaces to use it" if what else ""
+    return f"{what}; add it to `allow_interfaces` to use it" if what else ""
 
 
 def _matches(name: str, patterns: Iterable[str]) -> bool:

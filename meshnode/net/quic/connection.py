@@ -32,7 +32,12 @@ from meshnode.errors import CloseCode
 from meshnode.limits import LABEL_BYTES, LINK_MOVE_S
 from meshnode.net.quic.aioquic_private import MutualConnection, is_side_stream
 from meshnode.net.quic.driver import Driver, Keepalive
-from meshnode.net.quic.error_messages import APPLICATION_ERROR, describe_quic_error
+from meshnode.net.quic.error_messages import (
+    APPLICATION_ERROR,
+    NO_APPLICATION_PROTOCOL,
+    OTHER_PROTOCOL,
+    describe_quic_error,
+)
 from meshnode.net.quic.side_streams import SideStreams, StreamEvent
 from meshnode.net.transport.interface import CloseInfo, SideStream, Sink, close_code_of
 from meshnode.net.udp.datagram_socket import Address, address_text, host_of
@@ -304,6 +309,8 @@ class Connection:
         is_quic_error = event.frame_type is not None  # only a transport-level close names a frame type
         if not is_quic_error:
             code = close_code_of(event.error_code)
+        elif event.error_code == NO_APPLICATION_PROTOCOL:
+            reason = OTHER_PROTOCOL
         if code is None and not reason:
             unknown = f"the peer closed with unknown code {event.error_code}"
             reason = describe_quic_error(event.error_code) if is_quic_error else unknown

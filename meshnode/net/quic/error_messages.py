@@ -5,6 +5,7 @@ from typing import Final
 
 APPLICATION_ERROR: Final = 0xC  # replaces an application close code during the handshake
 _TLS: Final = 0x100  # added to a TLS alert number
+NO_APPLICATION_PROTOCOL: Final = _TLS + 120  # the acceptor does not offer the ALPN
 
 _SAME_RELEASE: Final = "upgrade both devices to the same release of meshnode"
 _ERRORS: Final[Mapping[int, str]] = {
@@ -37,3 +38,7 @@ def describe_quic_error(error: int) -> str:
     if description is None:
         return f"connection aborted ({kind}); if the peer is yours, {_SAME_RELEASE}"
     return f"{description} ({kind})"
+
+
+OTHER_PROTOCOL: Final = describe_quic_error(NO_APPLICATION_PROTOCOL)
+"""The reason of a `TransportError` after that alert, whatever the peer's own words."""

@@ -27,8 +27,8 @@ class CloseInfo(msgspec.Struct, frozen=True):
 
 
 TOO_MANY_PEERS = "too many peers"
-PEER_FULL = "the peer has reached its connection limit (max_links)"
-FULL_HERE = "this node has reached its connection limit (max_links)"
+PEER_FULL = "the peer has reached its connection limit (`max_links`)"
+FULL_HERE = "this node has reached its connection limit (`max_links`)"
 
 
 def describe_close(ending: CloseInfo) -> str:

@@ -73,7 +73,7 @@ class LinkRegistry:
     def allow(self, most: int) -> None:
         self._limit = most
         for site in excess_links(self._own_site, self._live, most):
-            self._evict(site, "the connection limit (max_links) was lowered")
+            self._evict(site, "the connection limit (`max_links`) was lowered")
 
     def stop(self) -> None:
         """Cancel pending decisions and stop activating standby links."""

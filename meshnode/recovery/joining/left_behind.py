@@ -19,6 +19,7 @@ from meshnode.model.conflict import Status
 from meshnode.model.event import Cell
 from meshnode.model.formatting import pluralize
 from meshnode.model.origin_keys import may_sign
+from meshnode.model.problems import LEAVES_MEMBERS, Problem
 from meshnode.store.blobs import content
 from meshnode.store.log import changes, changesets, event_log
 from meshnode.store.sqlite.database import Tx
@@ -82,10 +83,16 @@ def _carried_cells(context: Context, tx: Tx, table_no: int, key: bytes) -> Itera
 
 def check_no_foreign_rows(site: bytes, context: Context, tx: Tx) -> None:
     for entry, _, _, _ in _foreign_rows(context, tx, site):
-        raise UsageError(
+        loss = (
             f"table {entry.text!r} has rows that only their origin can bring into another mesh, so they would remain "
-            "only in this device's backup. To confirm, pass --leave-members (`leave_members=True`)"
+            "only in this device's backup."
         )
+        raise UsageError(unconfirmed(loss))
+
+
+def unconfirmed(loss: str) -> Problem:
+    """Return the problem of a join that leaves devices or their rows behind, as the sentences in `loss` describe."""
+    return Problem(LEAVES_MEMBERS, "", detail=f"{loss} To confirm, choose `--leave-members` (`leave_members=True`)")
 
 
 def remove_foreign_rows(context: Context, tx: Tx) -> None:

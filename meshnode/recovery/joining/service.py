@@ -25,8 +25,8 @@ from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.mesh.pairing import mesh_app
 from meshnode.mesh.pairing.invite_format import parse_invite_untrusted
 from meshnode.mesh.replication.mesh import Mesh
+from meshnode.model.formatting import quoted
 from meshnode.model.membership import Member
-from meshnode.model.problems import Problem
 from meshnode.model.site import SiteKey, mesh_tag
 from meshnode.recovery.identity.renewal import switch_identity
 from meshnode.recovery.joining import deleted_rows, left_behind, new_mesh
@@ -129,6 +129,7 @@ class JoinService:
             raise UsageError("`device` must be a name, an id or an address; `meshnode nearby` lists the open devices")
 
         async def handshake(key: SiteKey, config: Config, device_name: str) -> tuple[JoinedMesh, str]:
+            self._progress.tell(f"looking for {quoted(device)}, which must be open to pairing")
             return await pair_as_guest(config, key, device_name, device, self._ask, timeout_s, app=await self._app())
 
         confirmed = _Confirmed(merge, leave_members, leave_content)
@@ -170,6 +171,8 @@ class JoinService:
             raise NotFoundError("this device is not waiting for a comparison of these digits")
         self._answer.set_result(yes)
         self._progress.begin("pairing")
+        if yes:
+            self._progress.tell("waiting for the other device to confirm the digits")
         return self._progress.status
 
     async def _ask(self, comparison: CodeComparison) -> bool:
@@ -258,11 +261,7 @@ class JoinService:
         others = await storage.read(lambda tx: named_sites(tx, self._mesh.others(tx, None)))
         names = [each.name for each in others if each.current]
         if names and self._is_member and not confirmed.leave_members:
-            confirm = "to confirm, pass --leave-members (`leave_members=True`)"
-            raise UsageError(
-                Problem("leaves-members", leaving_text(names).removesuffix("."), detail=confirm),
-                text=ErrorText.ALREADY_PAIRED,
-            )
+            raise UsageError(left_behind.unconfirmed(leaving_text(names)), text=ErrorText.ALREADY_PAIRED)
         if not confirmed.leave_members:
             await storage.transact(partial(left_behind.check_no_foreign_rows, site))
         if self._needs_content(confirmed, mesh_id):

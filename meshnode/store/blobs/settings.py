@@ -61,5 +61,5 @@ def check_quota(tx: Tx, size: int) -> None:
     if quota and (used := used_bytes(tx)) + size > quota:
         raise NoRoomError(
             f"{size:,} more bytes would exceed the blob quota of {quota // MIB:,} MiB, of which {used:,} bytes are "
-            "used: raise the setting blob_quota_mib, or delete rows and run `meshnode compact`"
+            "used: raise the setting `blob_quota_mib`, or delete rows and run `meshnode compact`"
         )

@@ -495,5 +495,5 @@ def test_each_interface_is_described() -> None:
 )
 def test_an_untrusted_network_is_answered_with_the_setting_that_allows_it(network, setting) -> None:
     reasons = blocked_reasons({"net0": network}, WifiPolicy(False, False, False))
-    skipped = (InterfaceFacts("docker0", "add it to allow_interfaces"), InterfaceFacts("net0", reasons["net0"]))
+    skipped = (InterfaceFacts("docker0", "add it to `allow_interfaces`"), InterfaceFacts("net0", reasons["net0"]))
     assert setting in evaluate_interfaces(skipped)[-1].todo

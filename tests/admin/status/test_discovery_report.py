@@ -57,7 +57,7 @@ LINKED = PeerState(linked=True, address="10.0.0.1:4747", opened_by_us=True)
         (
             DialReason(DialState.NO_PLACE),
             PeerState(),
-            "connection limit (max_links) reached: waiting for a free slot",
+            "connection limit (`max_links`) reached: waiting for a free slot",
         ),
         (DialReason(DialState.DOUBLED), PeerState(), "one of its addresses is being dialed already"),
         (

@@ -92,4 +92,4 @@ async def test_summary_and_table_agree_without_a_network(tmp_path: Path) -> None
         assert eth0(found) == (False, OFF_LINE)
         assert found["discovery"] == found["deaf"] == NO_NETWORK
     assert misnamed["deaf"] == misnamed["discovery"]
-    assert misnamed["discovery"].startswith("no interface matches nosuch in allow_interfaces (available: eth0")
+    assert misnamed["discovery"].startswith("no interface matches nosuch in `allow_interfaces` (available: eth0")

@@ -71,7 +71,7 @@ def test_missing_database_is_accepted_with_a_warning(home: Path, capsys: pytest.
         (["set", "port"], "no value"),
         (["set", "port", "70000"], "a number from 0 to 65535, not 70000"),
         (["set", "scope", "a..b"], "matches no table"),
-        (["set", "name", "a", "port", "x"], "port must be a number"),
+        (["set", "name", "a", "port", "x"], "`port` must be a number"),
         (["show", "prot"], "did you mean 'port'"),
         (["apply", "."], "cannot read ."),
         (["check", "."], "cannot read ."),

@@ -252,7 +252,7 @@ def test_a_file_without_a_profile_offers_the_choice(browser, desk, tmp_path, mod
         page.goto(desk.origin + "/databases")
         preview(page, path)
         expect(page.get_by_label("The whole file (recommended)")).to_be_checked()
-        for text in ("<i>log stays on this device", "'words' does not sync", "keep ids small (--id-block 1024)"):
+        for text in ("<i>log stays on this device", "'words' does not sync", "use “Keep ids small”"):
             expect(page.locator("#mode")).to_contain_text(text)
         check_layout(page)
         page.get_by_role("radio", name=re.compile(f"^{mode}")).check()

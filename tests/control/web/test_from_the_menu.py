@@ -14,6 +14,7 @@ from playwright.sync_api import expect
 from support.command import environment
 from support.dashboard import TIMEOUT_MS, look, violations
 from support.desktop import Desktop
+from support.nodes import free_port
 from support.waiting import wait_until
 from support.whole_files import execute, query
 
@@ -187,7 +188,7 @@ def test_restarting_and_restoring(new_user, tmp_path):
     desk.open("Settings")
     desk.page.get_by_label("Device name").fill("study")
     desk.press("Save")
-    desk.shows("to apply: name", "#restart")
+    desk.shows("to apply: “Device name”", "#restart")
     look(desk.page, "menu-restart")
     desk.press("Restart now")
     desk.shows("study", ".node-name")  # the page has reloaded, and is still signed in
@@ -198,7 +199,7 @@ def test_restarting_and_restoring(new_user, tmp_path):
         desk.page.get_by_label("dashboard_port").fill(str(taken.getsockname()[1]))
         desk.press("Save")
         desk.press("Restart now")
-        desk.shows("could not start, so it has set dashboard_port back")
+        desk.shows("could not start, so it has set “Dashboard port” back")
     expect(desk.page.locator("#said")).to_be_empty()
     look(desk.page, "menu-restart-failed")
     assert (load_config(desk.desktop.config).dashboard_port, desk.desktop.pid) == (0, pid)
@@ -216,4 +217,16 @@ def test_restarting_and_restoring(new_user, tmp_path):
         subprocess.run([sys.executable, "-m", *words], env=environment(desk.desktop.variables), check=True)
     desk.open_from_menu()
     desk.shows("study", ".node-name")
+    assert desk.errors == []
+
+
+def test_the_page_follows_the_dashboard_to_a_new_port(new_user):
+    desk, port = new_user("desk"), free_port()
+    desk.open("Settings")
+    desk.follow("All settings")
+    desk.page.get_by_label("dashboard_port").fill(str(port))
+    desk.press("Save")
+    desk.press("Restart now")
+    desk.page.wait_for_url(f"http://127.0.0.1:{port}/~*/")
+    desk.shows("desk", ".node-name")
     assert desk.errors == []

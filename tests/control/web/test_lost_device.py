@@ -72,6 +72,7 @@ def test_two_devices_go_on_without_the_lost_first_one(browser, tmp_path):
                 other_page.get_by_role("link", name="join that mesh").click()
                 card = other_page.get_by_role("region", name="Use an invite")
                 card.get_by_label("Invite").fill(text)
+                card.get_by_role("button", name="Join").click()
                 card.get_by_label("Leave the other devices behind").check()
                 card.get_by_role("button", name="Join").click()
                 expect(other_page.get_by_text("has joined the mesh of lap")).to_be_visible(timeout=30_000)

@@ -100,7 +100,7 @@ async def test_badge_shows_the_most_important_condition() -> None:
     assert await said(MeshInMemory([peer(0, linked=False)])) == ("idle", "0 of 1 connected")
     assert await said(MeshInMemory([peer(0, stuck=True)])) == ("bad", "stalled")
     assert await said(MeshInMemory([peer(0, linked=False, needs_upgrade=True)])) == ("warn", "device needs upgrade")
-    assert await said(MeshInMemory([peer(0)], online=False)) == ("warn", "offline")
+    assert await said(MeshInMemory([peer(0)], online=False)) == ("warn", "sync is paused")
     assert await said(MeshInMemory([peer(0)], retired=True)) == ("bad", "this device is retired")
     assert (await said(MeshInMemory([peer(0, retired=True)])))[0] == "idle"
 

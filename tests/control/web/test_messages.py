@@ -13,17 +13,15 @@ def test_backquotes_make_code_and_never_markup():
         format_message("run `meshnode up <x>` & `y`") == "run <code>meshnode up &lt;x&gt;</code> &amp; <code>y</code>"
     )
     assert format_message("one ` <b>") == "one ` &lt;b&gt;"
-    assert (
-        format_message("<i> `meshnode doctor <b>` <u>") == "&lt;i&gt; <code>meshnode doctor &lt;b&gt;</code> &lt;u&gt;"
-    )
+    assert format_message("<i> `meshnode check <b>` <u>") == "&lt;i&gt; <code>meshnode check &lt;b&gt;</code> &lt;u&gt;"
 
 
 def test_commands_include_a_non_default_home():
     assert format_message("`meshnode up` & `id`", home="/srv/a b") == (
         "<code>meshnode --home &#39;/srv/a b&#39; up</code> &amp; <code>id</code>"
     )
-    assert format_message("`meshnode check` here, `meshnode join` there", home="/x") == (
-        "<code>meshnode --home /x check</code> here, <code>meshnode join</code> there"
+    assert format_message("`meshnode check` here, `meshnode join --iroh` there", home="/x") == (
+        "<code>meshnode --home /x check</code> here, <code>meshnode join --iroh</code> there"
     )
     assert (named_home("/x", "/x"), named_home("/x", "/y")) == ("", "/x")
 
@@ -47,6 +45,26 @@ def test_a_command_links_to_its_page_and_the_words_stay():
 )
 def test_a_command_stays_if_no_page_can_replace_it(text):
     assert "<code>meshnode " in format_message(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("choose `--whole` (`whole=True`), or `--key`", "choose “Sync the whole file”, or <code>--key</code>"),
+        (
+            "pass `--own-numbers` (`own_numbers=True`)",
+            "pass <code>--own-numbers</code> (<code>own_numbers=True</code>)",
+        ),
+        ("raise `max_links`", 'raise “<a href="/settings/all#setting-max_links">Connection limit</a>”'),
+        ("table 'max_links' is in /sync_folder", "table &#39;max_links&#39; is in /sync_folder"),
+        (
+            "Run `meshnode adopt FILE --schema <b> --whole`",
+            'Use the <a href="/databases">Databases</a> page with “Schema name: &lt;b&gt;”, “Sync the whole file”',
+        ),
+    ],
+)
+def test_code_is_replaced_by_the_control_that_does_the_same(text, shown):
+    assert format_message(text) == shown
 
 
 def test_a_question_leads_to_its_form():

@@ -17,7 +17,7 @@ from support.nodes import PATIENCE_S, TABLE, Process, changes_until, free_port, 
 pytestmark = pytest.mark.needs("root", "ip", "tc")
 
 HOME, CAFE = "Home: \\ Wi-Fi", "Cafe"
-QUIET = f'disabled on {DEVICE}: connected to "{{}}", which is not in trusted_ssids'
+QUIET = f'disabled on {DEVICE}: connected to "{{}}", which is not in `trusted_ssids`'
 MARK = "import socket; s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM); s.sendto(b'mark', ('10.47.0.2', 5353))"
 
 

@@ -46,8 +46,8 @@ def test_real_interfaces_are_used_and_virtual_ones_are_skipped_with_the_reason()
     selected = select(ALL)
     assert used(selected) == ["eth0", "wlan0"]
     assert dict(selected.skipped) == {
-        "docker0": "a container network, judging by its name; add it to allow_interfaces to use it",
-        "wg0": "a tunnel, judging by its name; add it to allow_interfaces to use it",
+        "docker0": "a container network, judging by its name; add it to `allow_interfaces` to use it",
+        "wg0": "a tunnel, judging by its name; add it to `allow_interfaces` to use it",
     }
     assert selected.spare == (LO,)
 
@@ -75,8 +75,8 @@ def test_rules_select_interfaces_and_deny_wins(rules: Rules, expected: list[str]
 
 def test_reasons_name_the_setting() -> None:
     skipped = dict(select(ALL, Rules(("eth0",), ("wlan0",))).skipped)
-    assert skipped["wlan0"] == "listed in deny_interfaces"
-    assert skipped["docker0"] == "not listed in allow_interfaces"
+    assert skipped["wlan0"] == "listed in `deny_interfaces`"
+    assert skipped["docker0"] == "not listed in `allow_interfaces`"
 
 
 def test_an_extra_exclusion_overrides_allow() -> None:
@@ -96,11 +96,11 @@ def test_an_unmatched_pattern_is_reported_with_the_available_interfaces() -> Non
     selected = select(ALL, Rules(allow=("nosuch", "eth?"), deny=("wlan9",)))
     assert used(selected) == ["eth0"]
     there = "(available: eth0, wlan0, docker0, wg0, lo)"
-    assert selected.describe_unmatched(ALLOW) == f"no interface matches nosuch in allow_interfaces {there}"
+    assert selected.describe_unmatched(ALLOW) == f"no interface matches nosuch in `allow_interfaces` {there}"
     assert (
         selected.without({"eth0": "x"})
         .describe_unmatched(DENY)
-        .startswith("no interface matches wlan9 in deny_interfaces")
+        .startswith("no interface matches wlan9 in `deny_interfaces`")
     )
     assert select(ALL, Rules(allow=("eth0",))).describe_unmatched(ALLOW) == ""
 

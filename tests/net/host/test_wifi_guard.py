@@ -18,7 +18,7 @@ LOOPBACK = Interface("lo", 1, (IPv4Interface("127.0.0.1/8"),))
 CABLE = Interface("eth0", 2, (IPv4Interface("10.0.0.1/24"),))
 RADIO = Interface("wlan0", 3, (IPv4Interface("10.1.0.1/24"),))
 ALL = (CABLE, RADIO, LOOPBACK)
-NOT_TRUSTED = {"wlan0": 'connected to "Cafe", which is not in trusted_ssids'}
+NOT_TRUSTED = {"wlan0": 'connected to "Cafe", which is not in `trusted_ssids`'}
 
 
 class Platform:

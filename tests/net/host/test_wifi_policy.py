@@ -18,10 +18,10 @@ CABLE_OFF = WifiPolicy(announce_on_wired_networks=False)
 HOME, CAFE, NAMELESS = Wifi(b"Home Wi-Fi"), Wifi(b"Cafe"), Wifi(None, "nmcli is not installed")
 CABLE, ODD = Wired(), Unknown("netsh exited with code 1")
 
-NOT_TRUSTED = 'connected to "Cafe", which is not in trusted_ssids'
-NO_NAME = "the Wi-Fi name is unknown (nmcli is not installed), and announce_on_unknown_networks is false"
-NO_CABLE = "not a Wi-Fi network, and announce_on_wired_networks is false"
-NO_KIND = "the network type is unknown (netsh exited with code 1), and announce_on_unknown_networks is false"
+NOT_TRUSTED = 'connected to "Cafe", which is not in `trusted_ssids`'
+NO_NAME = "the Wi-Fi name is unknown (nmcli is not installed), and `announce_on_unknown_networks` is false"
+NO_CABLE = "not a Wi-Fi network, and `announce_on_wired_networks` is false"
+NO_KIND = "the network type is unknown (netsh exited with code 1), and `announce_on_unknown_networks` is false"
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def test_each_interface_is_judged_by_its_own_network(policy: WifiPolicy, quiet: 
 )
 def test_ssids_are_compared_byte_for_byte(ssid: bytes) -> None:
     assert blocked_reasons({"a": Wifi(ssid), "b": Wifi("Büro".encode())}, CAREFUL) == {
-        "a": f"connected to {quote_ssid(ssid)}, which is not in trusted_ssids"
+        "a": f"connected to {quote_ssid(ssid)}, which is not in `trusted_ssids`"
     }
 
 

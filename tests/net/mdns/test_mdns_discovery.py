@@ -435,7 +435,7 @@ def test_loopback_is_used_if_no_other_interface_can_multicast() -> None:
 async def test_rules_excluding_all_interfaces_are_reported_until_changed() -> None:
     async with running() as rig:
         rig.rules = Rules(deny=("lo",))
-        text = "every network interface is skipped: lo: listed in deny_interfaces"
+        text = "every network interface is skipped: lo: listed in `deny_interfaces`"
         assert await rig.notices.get() == ("discovery", text)
         rig.rules = Rules()
         await rig.until(lambda: rig.discovery.state.working)
@@ -459,7 +459,7 @@ async def test_a_skipped_interface_does_not_affect_the_announcement() -> None:
 # An interface that tests can multicast on, but that is not treated as loopback-only.
 WLAN = Interface("wlan0", LOOPBACK.index, (IPv4Interface("127.0.0.3/8"), IPv4Interface("10.1.1.1/24")))
 CAREFUL = WifiPolicy(announce_on_untrusted_wifi=False, trusted_ssids=frozenset({b"Home"}))
-QUIET = 'disabled on wlan0: connected to "Cafe", which is not in trusted_ssids'
+QUIET = 'disabled on wlan0: connected to "Cafe", which is not in `trusted_ssids`'
 
 
 @pytest.mark.needs("127.0.0.2")
@@ -564,7 +564,7 @@ async def test_an_attestation_too_large_for_a_txt_record_is_refused() -> None:
 async def test_a_cleared_problem_ends_its_notice() -> None:
     async with running() as rig:
         rig.rules = Rules(deny=("lo",))
-        while (await rig.notices.get())[1] != "every network interface is skipped: lo: listed in deny_interfaces":
+        while (await rig.notices.get())[1] != "every network interface is skipped: lo: listed in `deny_interfaces`":
             pass
         rig.interfaces, rig.rules = (LOOPBACK, WLAN), Rules()
         while await rig.notices.get() != ("discovery", ""):

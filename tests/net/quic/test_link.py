@@ -232,8 +232,8 @@ async def test_a_port_in_use_gives_a_clear_error() -> None:
 @pytest.mark.parametrize(
     ("ending", "says"),
     [
-        (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, True), "this node has reached its connection limit (max_links)"),
-        (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, False), "the peer has reached its connection limit (max_links)"),
+        (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, True), "this node has reached its connection limit (`max_links`)"),
+        (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, False), "the peer has reached its connection limit (`max_links`)"),
         (CloseInfo(CloseCode.LIMIT, "too many handshakes", False), "refused: too many handshakes"),
         (CloseInfo(CloseCode.SHUTTING_DOWN, "", False), "refused: shutting down"),
     ],

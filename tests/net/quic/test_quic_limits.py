@@ -185,7 +185,7 @@ async def test_live_links_are_bounded_and_the_next_peer_is_told() -> None:
                 await here.endpoint.dial("127.0.0.1", bob.endpoint.port)
             assert refusal.value.code is CloseCode.LIMIT
             assert refusal.value.ours
-            assert "this node has reached its connection limit (max_links)" in str(refusal.value)
+            assert "this node has reached its connection limit (`max_links`)" in str(refusal.value)
 
 
 async def test_the_farthest_link_is_evicted_for_a_neighbour() -> None:

@@ -105,7 +105,7 @@ def test_a_second_file_is_told_to_take_a_name_and_then_syncs(mesh, desk):
     for node, memo in zip(mesh, ("Bus", "Tea"), strict=True):
         commit(node.database(node.home.path / "home.db"), ENTRIES)
         db = node.database(node.home.path / "work.db")
-        with pytest.warns(SyncWarning, match="its own `name`"):
+        with pytest.warns(SyncWarning, match="its own name"):
             commit(db, ENTRIES)
         commit(db, insert(memo))
         assert warned(node) == [("name-taken", "entries")]

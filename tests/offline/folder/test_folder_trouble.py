@@ -44,7 +44,7 @@ async def test_the_setting_is_checked_and_applied_at_once(two, folder, tmp_path)
     async with Node.open(a.home, **LOOPBACK) as node:
         await node.put("notes", {"id": "n1"}, {"body": "Milk"})
         for wrong in tmp_path, a.home, a.home / "site.key", a.home / "site.key" / "below":
-            with pytest.raises(ConfigError, match="sync_folder cannot be"):
+            with pytest.raises(ConfigError, match="`sync_folder` cannot be"):
                 await node.set_config({"sync_folder": str(wrong)})
         receipt = await node.set_config({"sync_folder": str(tmp_path / "typo")})
         assert "does not exist" in path_warning(receipt, a.home)

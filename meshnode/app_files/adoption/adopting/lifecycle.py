@@ -484,7 +484,7 @@ def _check_clashes(
                 f"nothing was adopted: the node has a table {name!r} too; adopt the file's as well, or rename one"
             )
     if found := [f"table {name!r}: {why}" for name, why in clashes.items() if why]:
-        option = "another `name`" if options.own else "`--schema NAME`"
+        option = "another name" if options.own else "`--schema NAME`"
         raise RegistrationError(f"nothing was adopted; {'; '.join(found)}. Use {option} for this file, on every device")
 
 

@@ -86,7 +86,7 @@ def _risks(db: sqlite3.Connection, proposal: Proposal, tables: Sequence[AppTable
     if small and profile.id_block is None and profile.name not in catalog.shipped():
         yield (
             f"ids in {first_names(small)} will pass 32 bits within 20 inserts on alternating devices: if the "
-            "application cannot hold such ids, keep ids small (`--id-block 1024`) on every device"
+            "application cannot hold such ids, use `--id-block 1024` on every device"
         )
     if not dry_run:
         return

@@ -75,7 +75,7 @@ def select(
     is_replaceable = shipped is not None and (not chosen.by_user or chosen.profile.name == shipped.name)
     if shipped is not None and is_replaceable and wanted is None and shipped != chosen.profile:
         warnings.append(
-            f"the file does not use this release's profile for it: add `--profile {shipped.name}` to use that on "
+            f"the file does not use this release's profile for it: choose `--profile {shipped.name}` to use that on "
             "every device"
         )
     if untested := catalog.untested_tables(db, replace(options, chosen=chosen)):

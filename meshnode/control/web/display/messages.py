@@ -1,58 +1,75 @@
-"""Render messages and remedies as HTML. A remedy is a button if a page can replace its command."""
+"""Render messages and remedies as HTML.
 
+The node words each message once, for a terminal, with commands, flags, Python calls and settings in backquotes. A page
+shows its own control in their place, if it has one.
+"""
+
+import re
 import shlex
 from typing import Final
 
 from markupsafe import Markup
 
 from meshnode.control.web.display import texts
+from meshnode.control.web.display.controls import BUTTONS, Control, fields_for, page_for, setting_control
 from meshnode.model.problems import Remedy, addressed, as_problem
 
-_PAGES: Final = {  # the title and URL of the page that replaces each command
-    "conflicts": ("Conflicts", "/conflicts"),
-    "history": ("Activity", "/activity"),
-    **dict.fromkeys(("members", "invite", "role DEVICE authority"), ("Devices", "/members")),
-    "table list": ("Tables", "/tables"),
-    "notices": ("Notices", "/notices"),
-    "config show": ("All settings", "/settings/all"),
-}
-# In a mere sentence these stay commands, since it may go on to name more flags, or another device.
-_BUTTONS: Final = _PAGES | {
-    **dict.fromkeys(("adopt", "release"), ("Databases", "/databases")),
-    **dict.fromkeys(("retire", "invite approve", "nearby --open"), _PAGES["members"]),
-    **dict.fromkeys(("status", "wait"), ("Overview", "/")),
-    "request-sync": ("Connections", "/connections"),
-    "revert": _PAGES["history"],
-    "doctor": ("Doctor", "/doctor"),
-}
+# Code, with the verb that suits only a command, and with parentheses that give another way to type the same.
+_CODE: Final = re.compile(r"(?P<verb>\b[Rr]un )?`(?P<code>[^`]*)`(?P<other_way> \(`[^`]+`[^`()]*\))?")
+_VERBS: Final = {"run ": "use ", "Run ": "Use ", None: ""}
+_FLAGS: Final = re.compile(r"`(--[^`]*)`")
 
 
 def format_remedy(remedy: Remedy | None, *, home: str = "") -> Markup:
-    # The last word may be an argument, such as a device, which the page lets the user choose.
-    if remedy and (page := _BUTTONS.get(remedy.command) or _BUTTONS.get(remedy.command.rpartition(" ")[0])):
+    """Format a remedy as a button if a page can replace its command, and otherwise as a sentence."""
+    if remedy is None:
+        return Markup()
+    if page := page_for(remedy.command):
         return Markup(' <a class="button remedy" href="{1}">Open {0}</a>').format(*page)
-    return format_message(f" {texts.sentence(str(remedy))}" if remedy else "", 1000, home=home)
+    return format_message(f" {texts.sentence(str(remedy))}", 1000, home=home)
 
 
 def format_message(text: object, most: int = texts.SHOWN, *, home: str = "") -> Markup:
-    """Format a message or error as one truncated line, with backquoted text as code.
-
-    `home` is empty for the default home.
-    """
+    """Format a message or error as one truncated line. `home` is empty for the default home."""
     if isinstance(text, Exception) and (problem := as_problem(text)).remedy:
         return format_message(f"{problem.description}.", most, home=home) + format_remedy(problem.remedy, home=home)
     html, rest = Markup(), texts.shown(text, most)
-    while rest.count("`") > 1:
-        words, code, rest = rest.split("`", 2)
-        html += words + _code(code, home)
+    while found := _CODE.search(rest):
+        html += rest[: found.start()]
+        if control := _control(found["code"], rest[found.end() :]):
+            html += _VERBS[found["verb"]] + control
+            rest = rest[found.end() :]
+        else:
+            html += (found["verb"] or "") + _code(found["code"], home)
+            rest = rest[found.end("code") + 1 :]
     return html + rest
 
 
-def _code(code: str, home: str) -> Markup:
-    """Format code. A command becomes a link to the page that replaces it, or gets the `--home` that it needs."""
+def _control(code: str, following: str) -> Markup | None:
+    """Name what a page has in place of some code, or return None if only a terminal or a program can do that."""
+    if control := BUTTONS.get(code) or setting_control(code):
+        return _named([control])
+    if code.startswith("--"):
+        return _named(fields_for(code) or [])
     program, _, command = code.partition(" ")
-    if program == "meshnode" and command in _PAGES:
-        return Markup('the <a href="{1}">{0}</a> page').format(*_PAGES[command])
-    if home and not command.startswith(("join", "pair")):  # those run on the new device
+    page, fields = page_for(command), fields_for(command)
+    if program != "meshnode" or page is None or fields is None:
+        return None
+    if any(fields_for(flags) is None for flags in _FLAGS.findall(following)):  # they belong to this command
+        return None
+    if command.startswith("config set ") and (setting := setting_control(command.split()[2])):
+        return Markup("the setting {}").format(_named([setting]))
+    link = Markup('the <a href="{1}">{0}</a> page').format(*page)
+    return link + " with " + _named(fields) if fields else link
+
+
+def _named(controls: list[Control]) -> Markup:
+    linked, plain = Markup('“<a href="{1}">{0}</a>”'), Markup("“{0}”")
+    return Markup(", ").join((linked if each.url else plain).format(*each) for each in controls)
+
+
+def _code(code: str, home: str) -> Markup:
+    """Format code. A command gets the `--home` that it needs."""
+    if home and not code.startswith("meshnode join"):  # that runs on the new device
         code = addressed(code, f"--home {texts.shown(shlex.quote(home), 400)}")
     return Markup("<code>{}</code>").format(code)

@@ -149,6 +149,7 @@ async def _pairing(web: Web, _query: Query) -> Context:
     elsewhere = [each for each in await web.operations.invites() if each.id not in dashboard_ids]
     return {
         "hindrance": roster.cannot_manage_reason(members),
+        "online": status.online,
         "invites": invites,
         "elsewhere": elsewhere[:QUESTIONS],
         "elsewhere_more": max(len(elsewhere) - QUESTIONS, 0),
@@ -212,7 +213,6 @@ PAGE: Final = Page(
         "vouch": _vouch,
         "retire": _retire,
         "new-mesh": _new_mesh,
-        "join": join.by_invite,
     },
     count=lambda status: len(status.asking),
     urgent=True,

@@ -28,6 +28,11 @@ from meshnode.control.web.pages.databases import databases
 from meshnode.model.problems import Remedy
 
 LINES: Final = 12  # most warnings, and most tables, that are shown
+_REMEDIES: Final = {  # for the problems that have no single command, but a page that ends them
+    "restart-needed": Remedy("config show"),
+    "retired": Remedy("join"),
+    "not-a-member": Remedy("join"),
+}
 
 
 async def _overview(web: Web, query: Query) -> Context:
@@ -62,9 +67,9 @@ async def _overview(web: Web, query: Query) -> Context:
 def attention_of(status: Status) -> Iterator[State]:
     """Yield the node's problems, worst first, and then advice and progress."""
     for problem in problems(status):
-        remedy = Remedy("config show") if problem.code == "restart-needed" else problem.remedy  # it has the button
+        remedy = _REMEDIES.get(problem.code, problem.remedy)
         yield State("bad" if problem.is_severe else "warn", f"{problem.description}.", remedy)
-    if status.discovery not in ("on", "off"):  # any other value says why it is degraded
+    if status.online and status.discovery not in ("on", "off"):  # any other value says why it is degraded
         yield State("warn", f"Discovery: {status.discovery}")
     for warning in status.warnings:
         if warning != status.clock_warning:  # already listed as a problem

@@ -13,6 +13,7 @@ from starlette.responses import HTMLResponse, Response
 
 from meshnode.admin.settings.receipt_text import path_warning
 from meshnode.api.views.settings import SettingView
+from meshnode.control.web.display.controls import SETTING_LABELS
 from meshnode.control.web.display.texts import sentence, typed_path
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import (
@@ -28,23 +29,20 @@ from meshnode.control.web.page_context import (
 )
 from meshnode.errors import UsageError
 from meshnode.home.config_toml import parsed_value
+from meshnode.model.formatting import as_code
 
 CHECKBOX, LINES, TEXT = "checkbox", "lines", "text"
 _SHOWN: Final = "shown."  # prefix of the hidden fields that say what the form showed
-_COMMON: Final = {  # each with its label and explanation
-    "name": ("Device name", "What your other devices call this one. If empty, it is the computer's name."),
+_COMMON: Final = {  # each with its explanation
+    "name": "What your other devices call this one. If empty, it is the computer's name.",
     "sync_folder": (
-        "Sync folder",
         "For devices that are never online together. Enter the full path of a folder that they share, such as one in "
-        "Dropbox or on a USB stick, on each of them. Its files are encrypted. Leave it empty to use none.",
+        "Dropbox or on a USB stick, on each of them. Its files are encrypted. Leave it empty to use none."
     ),
-    "history_days": ("Days of history", "How far back changes can be undone. 0 keeps all history."),
-    "mdns_enabled": ("Find devices on the local network", "Your devices connect without being given an address."),
-    "announce_on_untrusted_wifi": (
-        "Find devices on any Wi-Fi network",
-        "Turn this off to announce this device only on trusted networks.",
-    ),
-    "trusted_ssids": ("Trusted Wi-Fi networks", "Their exact names."),
+    "history_days": "How far back changes can be undone. 0 keeps all history.",
+    "mdns_enabled": "Your devices connect without being given an address.",
+    "announce_on_untrusted_wifi": "Turn this off to announce this device only on trusted networks.",
+    "trusted_ssids": "Their exact names.",
 }
 
 _json: Final = partial(json.dumps, ensure_ascii=False)
@@ -53,7 +51,8 @@ _json: Final = partial(json.dumps, ensure_ascii=False)
 @dataclass(frozen=True, slots=True)
 class SettingField:
     view: SettingView
-    label: str  # empty if it is shown under its name in config.toml
+    label: str
+    is_advanced: bool  # it is shown with its name in config.toml, and its default
     about: str
     control: str
     text: str  # the value to edit: the one after a restart, if that differs
@@ -61,7 +60,7 @@ class SettingField:
     in_effect: str  # the current value if a restart would change it, and otherwise empty
 
 
-def field_of(view: SettingView, label: str = "", about: str = "") -> SettingField:
+def field_of(view: SettingView, about: str = "") -> SettingField:
     """Choose a control by the type of the setting's default. It shows the value that applies after a restart."""
     needs_restart = view.pending is not msgspec.UNSET
     value = view.pending if needs_restart else view.value
@@ -71,7 +70,16 @@ def field_of(view: SettingView, label: str = "", about: str = "") -> SettingFiel
         control = CHECKBOX if isinstance(view.default, bool) else TEXT
         text = value if isinstance(value, str) else _json(value)
     in_effect = _json(view.value) if needs_restart else ""
-    return SettingField(view, label, about or sentence(view.about), control, text, _json(view.default), in_effect)
+    return SettingField(
+        view=view,
+        label=SETTING_LABELS[view.setting],
+        is_advanced=not about,
+        about=about or sentence(view.about),
+        control=control,
+        text=text,
+        default=_json(view.default),
+        in_effect=in_effect,
+    )
 
 
 def edited_values(fields: list[SettingField], form: Form) -> dict[str, Any]:
@@ -101,7 +109,7 @@ async def _all(web: Web, _query: Query) -> Context:
 async def _common(web: Web, _query: Query) -> Context:
     config = await web.operations.config()
     views = {each.setting: each for each in config.settings}
-    fields = [field_of(views[name], *words) for name, words in _COMMON.items() if name in views]
+    fields = [field_of(views[name], about) for name, about in _COMMON.items() if name in views]
     return {"file": config.file, "fields": fields}
 
 
@@ -111,7 +119,8 @@ async def _folder(web: Web, _query: Query) -> Context:
 
 
 async def _pending(web: Web, _query: Query) -> Context:
-    return {"status": await web.reads.status(), "restart": web.restart}
+    status = await web.reads.status()
+    return {"status": status, "pending": as_code(status.restart_required), "restart": web.restart}
 
 
 async def _restart(web: Web, request: Request, _form: Form) -> Response:

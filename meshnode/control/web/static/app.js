@@ -49,6 +49,7 @@
     if (over) return source; // the session ended, so do not reconnect
     source = new EventSource(url);
     source.addEventListener("ended", ended);
+    source.addEventListener("moved", () => location.reload()); // the former port leads to the new one
     return source;
   };
   function clock(at) { // match the server's format: 24-hour time with UTC offset
@@ -138,7 +139,7 @@
   }
   document.addEventListener("htmx:afterRequest", pass);
 
-  // The last action's error must not stay on screen during the next one, which may take long, as pairing does.
+  // The last action's error must not stay on screen during the next one, which may take long.
   document.addEventListener("htmx:beforeRequest", (event) => {
     if (event.detail.target.id === "said") all("#said .note-bad").forEach((each) => each.remove());
   });
