@@ -45,6 +45,7 @@ class Intent:
 
     rewritten: set[int] = field(default_factory=set)  # the rows that it deleted and inserted again
     deleted: dict[Place, int] = field(default_factory=dict)  # even the rows that it had inserted itself
+    opened: list[tuple[Place, int]] = field(default_factory=list)  # the numbered rows that it inserted, by id and tag
     unseen: set[int] = field(default_factory=set)  # the rows that it hit only because sync had moved another away
     meant: list[Cell] = field(default_factory=list)  # the references that it made with such an id
 

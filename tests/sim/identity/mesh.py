@@ -147,6 +147,8 @@ class Mesh(Cluster):
             return
         db.execute("COMMIT")
         self.log.record_transaction(device.name, before, after, intent)
+        opened = [(place, tag) for place, tag in intent.opened if after.tag_at(place) == tag]
+        self.memory.windows.setdefault(device.name, []).extend(opened)
         self.memory.gone.update(before.copies - after.copies)
         if device.is_released:  # a changed row may be another that has its id, so sync may delete the former
             changed = (row for table in NUMBERED for row in before.rows[table] if row not in after.rows[table])

@@ -55,7 +55,7 @@ class Transaction:
         self.intent = Intent()
         self.statements: list[str] = []
         self._db, self._chance, self._memory, self._has = db, chance, memory, has
-        self._windows = memory.windows.setdefault(device, [])
+        self._windows = memory.windows.get(device, [])[-WINDOWS:]
         self._numbers = memory.numbers.setdefault(step, count(FIRST_TAG + TAGS_PER_STEP * step))
         self._own_chance = chance.branch(f"{device} {next(self._numbers)}")
 
@@ -232,7 +232,7 @@ class Transaction:
         marks = ", ".join("?" * len(values))
         cursor = self._execute(f"{command} INTO {table} ({', '.join(values)}) VALUES ({marks})", *values.values())
         if table in NUMBERED:
-            self._windows[:] = [*self._windows[-WINDOWS:], (Place(table, (cursor.lastrowid,)), row["tag"])]
+            self.intent.opened.append((Place(table, (cursor.lastrowid,)), row["tag"]))
 
     def _update(self, table: str, row: dict[str, Any]) -> None:
         ((column, value),) = self._change(table).items()
