@@ -56,6 +56,10 @@ class Log:
         self.writes: list[Write] = []
         self.copies = Counter[int]()  # of each row, the most that a file has shown at once
         self.inserts = Counter[int]()  # how often users have inserted each row
+        self.has_arrived = False  # `wait` has just succeeded, so no write is in transit
+        self._places = defaultdict[int, set[Place]](set)  # where files have shown each row
+        self._deleted_copies = Counter[int]()  # of each row, those that users have deleted while another was left
+        self._all_copies = Counter[int]()  # including those, and hidden ones
         self._by_cell = defaultdict[tuple[int, str], list[Write]](list)
         self._placed = defaultdict[int, list[tuple[str, int, Place]]](list)  # who gave each row a key, when, and which
         self._forked: set[int] = set()  # the rows that two devices have each given a copy, which may be hidden
@@ -63,6 +67,13 @@ class Log:
         self._destroyed: set[str] = set()  # the devices that have lost a disk since the last sync
         self._overwritten = defaultdict[str, set[Cell]](set)  # by each device since the last sync
         self._meant: dict[tuple[str, int, str], Write] = {}  # the references under stale ids, by device and cell
+
+    def see(self, file: File, hidden: Iterable[int] = ()) -> None:
+        """Take note of the rows that a file shows, and of the tags of those that it hides."""
+        self.copies |= file.copies
+        self._all_copies |= file.copies + Counter(hidden) + self._deleted_copies
+        for place, row in file.by_place.items():
+            self._places[row["tag"]].add(place)
 
     def behind(self, cell: Cell, file: File) -> list[Write]:
         """Return the writes that a file may show as this cell."""
@@ -72,11 +83,15 @@ class Log:
         return any(cell in file.cells for cell in self._readings(write, file))
 
     def _readings(self, write: Write, file: File) -> list[Cell]:
-        """Return how a file may show a write. A reference is null if its copy of the parent is deleted or hidden."""
+        """Return how a file may show a write.
+
+        A reference is null if its copy of the parent is deleted or hidden, or until the parent's new key has arrived.
+        """
         readings = [file.reading(write.cell)]
         if isinstance(parent := write.cell.value, Parent):
             deletes = (each for each in self._by_cell[parent.tag, "tag"] if each.cell.value == DELETED)
-            if parent.tag in self._forked or any(each.syncs >= write.syncs for each in deletes):
+            may_be_early = write.syncs == self.syncs and not self.has_arrived and len(self._places[parent.tag]) > 1
+            if may_be_early or parent.tag in self._forked or any(each.syncs >= write.syncs for each in deletes):
                 readings.append(write.cell._replace(value=None))
         return readings
 
@@ -85,7 +100,7 @@ class Log:
 
     def is_replaced_in_every_copy(self, write: Write) -> bool:
         places = {each.place for each in write.replaced_by if each.is_required}
-        return len(places) >= max(self.copies[write.cell.tag], 1)
+        return len(places) >= max(self._all_copies[write.cell.tag], 1)
 
     def sets_back(self, device: str, before: File, after: File) -> bool:
         """Return whether a transaction restores a value that its device has overwritten since the last sync."""
@@ -93,6 +108,7 @@ class Log:
 
     def record_transaction(self, device: str, before: File, after: File, intent: Intent) -> None:
         self.inserts += after.copies - before.copies
+        self._deleted_copies += (before.copies - after.copies) & after.copies
         for place in after.by_place.keys() - before.by_place.keys():
             self._record_key(device, place, after)
             if place.table not in NUMBERED:  # a node may read a later null as part of this insert, which signs none
@@ -160,6 +176,7 @@ class Log:
 
     def record_sync(self, devices: Iterable[str]) -> None:
         self.syncs += 1
+        self.has_arrived = False
         for device in devices:
             self._synced[device] = self.syncs
         self._destroyed.clear()

@@ -22,6 +22,7 @@ from sim.identity.schema import NUMBERED
 from sim.identity.workload import Memory
 
 MAX_CONFLICTS = 1000  # that `conflicts` returns
+HIDING = ("id", "unique", "orphan")  # the kinds of conflict that hide a whole row
 
 Work = Callable[[sqlite3.Connection], tuple[list[str], Intent]]  # runs statements, and returns their text
 
@@ -112,7 +113,7 @@ class Mesh(Cluster):
     def _see(self, device: Device, file: File) -> File:
         """Take note of what a file shows. This happens after every commit of a node."""
         self.places.see_file(file)
-        self.log.copies |= file.copies
+        self.log.see(file)
         if device in self.may_lack_proof:  # then the column is new, and empty until the row's author has migrated too
             self.log.record_possible_writes(device.name, [x for x in file.renamed_nulls() if not self.log.has(x)])
         self.judge(device, checks.values_were_written, self.log, file)
@@ -184,8 +185,8 @@ class Mesh(Cluster):
             self.did(device, "chooses", f"{side.name} in the {describe(conflict)}")
         listed, file = await self.conflicts(device), self.file(device)
         hidden = {each for each in self.places.offered(listed) if each.tag not in file.copies}
-        # A doubled row's other copy may be shown, and have the id that the chosen one needs.
-        hidden |= self.places.offered([each for each in listed if each.kind == "id"])
+        # The chosen row may also be hidden while another copy of it is shown.
+        hidden |= self.places.offered([each for each in listed if each.kind in HIDING])
         self.judge(device, checks.choice_is_shown, self.log, chosen, file, hidden)
 
     async def undo(self, device: Device, transaction: TransactionView) -> None:
@@ -237,7 +238,9 @@ class Mesh(Cluster):
         conflicts = [each for device in listed for each in listed[device]]
         self._trace_state(first, listed)
         self.stop_if_failed()
+        self.log.has_arrived = True
         file, offered = self.file(first), self.places.offered(conflicts)
+        self.log.see(file, _hidden_rows(listed[first]))
         self.judge(first, checks.nothing_is_lost, self.log, file, offered)
         self.judge(first, checks.nothing_returns, self.log, file, offered)
         if self.has("turns"):
@@ -279,3 +282,8 @@ class Mesh(Cluster):
 
 def _deleted_rows(cells: Iterable[Cell]) -> set[int]:
     return {cell.tag for cell in cells if (cell.column, cell.value) == ("tag", DELETED)}
+
+
+def _hidden_rows(conflicts: Iterable[ConflictView]) -> list[int]:
+    sides = (each.theirs if each.shown == "ours" else each.ours for each in conflicts if each.kind in HIDING)
+    return [side.value["tag"] for side in sides if side.value]

@@ -30,7 +30,7 @@ def write(log, device, seen, statement, **intent):
 
 
 def failed(log, shown, offered=()):
-    log.copies |= shown.copies
+    log.see(shown)
     findings = {
         "lost": checks.nothing_is_lost(log, shown, offered),
         "unwritten": checks.values_were_written(log, shown),
