@@ -242,7 +242,9 @@ def write_version(
     if cells is None:
         return [table.change(stored.values, None)] if stored.state.exists else []
     cells = _in_present_columns(workspace, table, cells)
-    if not stored.whole:
+    # A row that has outlived a delete only by having every column is inserted again too, or a new column would hide it.
+    has_outlived = stored.state.tombstone and not whole_rows.was_reinserted(workspace.tx, *row, stored.state)
+    if not stored.whole or (has_outlived and not confirms):
         if deleted_row is not None and (base is None or base.values.keys() <= stored.values.keys()):
             base = BaseRow(deleted_row)  # the file has not shown the row since
         return restore_row(workspace, table, row.key, base, cells)

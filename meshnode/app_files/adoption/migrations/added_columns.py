@@ -11,7 +11,7 @@ from meshnode.app_files.adoption.state.session import Session
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
 from meshnode.store.sqlite import stored_states
-from meshnode.store.tables import pending_rows
+from meshnode.store.tables import pending_rows, row_states
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.pending_rows import RowId
 
@@ -40,6 +40,8 @@ def extend_bases(table: BoundTable, workspace: Workspace) -> None:
             base.kept = defaults | base.kept
         base_rows.replace_all(tx, [(RowId(table.no, key), base, base) for key, base in page])  # `kept` is not indexed
     pending_rows.add(tx, file_conflicts.active_rows(tx))
+    # A row that has outlived a delete may be whole only because it had every column, which it no longer has.
+    pending_rows.add(tx, [RowId(table.no, key) for key, _ in row_states.resurrected(tx, table.no)])
     for name in added:  # a packed state has the name of each written column
         has_name = stored_states.may_contain(tx, encode(name))
         sql = f"SELECT table_no, key FROM meshnode_rows WHERE table_no = ? AND {has_name}"  # noqa: S608
