@@ -125,6 +125,28 @@ def test_devices_that_take_turns_keep_children_and_local_data_without_a_conflict
     assert (listed(devices), a.check(), b.check()) == ([], [], [])
 
 
+@pytest.mark.parametrize("arrives_hidden", [False, True])
+def test_local_data_follows_a_saved_row_that_has_lost_its_id(arrives_hidden, tmp_path):
+    devices = a, b = with_profile(tmp_path, FAMILY, LOCAL)
+    b.do("INSERT INTO bill VALUES (7, 'Water', NULL, 150); INSERT INTO tab VALUES (7, 'open')")
+    b.settle()
+    a.do("INSERT INTO bill (id, memo) VALUES (7, 'Gas')")
+    assert agreed(devices, "SELECT memo FROM bill") == [("Water",)]
+    # The new row is younger than the hidden one, which therefore gets the id.
+    commit(a, "DELETE FROM bill; INSERT INTO bill (id, memo, paid) VALUES (7, 'Water', 1)")
+    a.settle()
+    if arrives_hidden:
+        sync(a, b)
+    (hidden,) = (each for each in a.listed() if each.active)
+    a.resolve(hidden, first=True)
+    assert agreed(devices, "SELECT memo FROM bill ORDER BY id") == [("Gas",), ("Water",)]
+    assert b.query("SELECT memo, name FROM bill JOIN tab ON bill = id") == [("Water", "open")]
+    assert b.query("SELECT zoom FROM bill WHERE id = 7") == [(None,)]
+    b.do("DELETE FROM bill WHERE id = 7")  # in a window that still has the id
+    b.settle()
+    assert [each.detail.used_stale_id for each in b.listed()] == [True]
+
+
 @pytest.mark.parametrize("child", ["part", "line", "scan"])
 def test_an_equal_child_of_a_new_parent_is_another_row(child, tmp_path):
     devices = a, b = with_profile(tmp_path, FAMILY, LOCAL, f"INSERT INTO bill (memo) VALUES ('Water'); {CHILDREN}")

@@ -31,7 +31,7 @@ from meshnode.app_files.adoption.profiles import catalog
 from meshnode.app_files.adoption.repairing import equal_rows, moves, renumbering, starter_folding
 from meshnode.app_files.adoption.row_identity import id_clashes, rival_children
 from meshnode.app_files.adoption.row_identity.parents import moved_parent, parent_key, pointing_to
-from meshnode.app_files.adoption.row_identity.rewrites import was_reinserted
+from meshnode.app_files.adoption.row_identity.rewrites import reinsertions
 from meshnode.app_files.adoption.row_identity.starter_lists import StarterRows
 from meshnode.app_files.adoption.starters import conflicts, withdrawing
 from meshnode.app_files.adoption.state import base_rows, dropped_columns, file_conflicts, initial_values, store_rows
@@ -365,7 +365,7 @@ class Repairs:
 
     def _was_rewritten(self, reference: Reference, child: BaseRow) -> bool:
         key = parent_key(self._workspace, reference, child.mesh_row)
-        return key is not None and was_reinserted(self._workspace, self._workspace.parent_table(reference), key)
+        return key is not None and any(reinsertions(self._workspace, self._workspace.parent_table(reference), key))
 
     @cached_property
     def _lookup_tables(self) -> tuple[str, ...]:

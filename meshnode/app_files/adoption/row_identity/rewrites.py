@@ -3,8 +3,9 @@
 The statements decide that, and never a resemblance of the values. docs/internals/working-copies.md has the rule.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from enum import Enum, auto
+from functools import cache, partial
 
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow
 from meshnode.app_files.adoption.state.bindings import BoundTable
@@ -12,8 +13,8 @@ from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.app_file import Note
 from meshnode.app_files.sqlite.tables import Reference, Values, differing
 from meshnode.model.changeset import mark_of_rank
+from meshnode.model.event import Event
 from meshnode.store.log import event_log
-from meshnode.store.tables import row_states
 from meshnode.store.tables.queries import key_of
 
 
@@ -58,17 +59,28 @@ def has_new_parent(workspace: Workspace, references: Iterable[Reference], base: 
     return not _is_new(base) and any(map(_is_new, parents))
 
 
-def was_reinserted(workspace: Workspace, table: BoundTable, key: bytes) -> bool:
-    """Return whether the changeset that deleted a row gave its id to a new row, which may be a save of the same one."""
+def reinsertions(workspace: Workspace, table: BoundTable, key: bytes) -> Iterator[bytes]:
+    """Yield the rows that may be saves of a deleted one: each got its id in a changeset that deleted it, or such a row.
+
+    A live row comes first. There are several if the row was saved repeatedly, or on two devices at once.
+    """
     tx = workspace.tx
-    state = row_states.get(tx, table.no, key)
-    if state is None or state.tombstone is None or (delete := mark_of_rank(state.tombstone)) is None:
-        return False
-    # The key may have been rewritten again since, so look at every row that has had it.
-    others = (each for each in map(table.encode_key, table.keys_like(tx, key_of(key))) if each != key)
-    inserts = (event_log.first_of_row(tx, table.no, each) for each in others)
-    marks = (mark_of_rank(each.rank) for each in inserts if each is not None)
-    return any(each is not None and each.changeset == delete.changeset for each in marks)
+    others = [each for each in map(table.encode_key, table.keys_like(tx, key_of(key))) if each != key]
+    insert_of = cache(partial(event_log.first_of_row, tx, table.no))
+    deleted = [key]
+    while deleted and others:
+        events = event_log.of_row(tx, table.no, deleted.pop())
+        deletes = {_changeset(each) for _, each in events if each.columns is None} - {None}
+        for other in list(others):
+            if _changeset(insert_of(other)) in deletes:
+                yield other
+                others.remove(other)
+                deleted.append(other)
+
+
+def _changeset(event: Event | None) -> bytes | None:
+    mark = event and mark_of_rank(event.rank)
+    return mark.changeset if mark else None
 
 
 def _is_new(base: BaseRow | None) -> bool:

@@ -8,12 +8,11 @@ import io
 import pickle
 import zlib
 from collections.abc import Iterator, Mapping
-from functools import cached_property
-from typing import Any, Final
+from typing import Any
 
 from meshnode.app_files.adoption.row_identity import key_changes, rewrites
 from meshnode.app_files.adoption.row_identity.key_changes import Fate
-from meshnode.app_files.adoption.state import base_rows
+from meshnode.app_files.adoption.state import base_rows, moved_ids
 from meshnode.app_files.adoption.state.base_rows import BaseRow, Hidden
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.tables import AppTable, Values, differing
@@ -21,8 +20,6 @@ from meshnode.app_files.sqlite.writer import Edit
 from meshnode.codec import cbor
 from meshnode.store.sqlite.stored_bases import StoredValue
 from meshnode.store.tables.pending_rows import RowId
-
-_UNUSED_IDS: Final = 2**61
 
 
 class EditPages:
@@ -188,8 +185,9 @@ class FileEdits:
             key: Any = cbor.load_untrusted(fate)  # validated when it was stored
             successor = self._parent_for_children(RowId(row.table_no, fate)) or {**old.file_row, **key}
             return edit._replace(successor=successor)
-        if fate is not None and self._is_reinserted(row, old):
-            return edit._replace(is_reinserted=True)
+        if fate is not None and (saved := self._saved_as(row, old)):
+            has_moved = differing(saved, old.file_row, edit.table.key_names)
+            return edit._replace(successor=saved, is_remapped=True) if has_moved else edit._replace(is_reinserted=True)
         if fate is not None:
             return edit._replace(deleted=fate is Fate.DELETED, may_have_moved=fate is not Fate.DELETED)
         base = self._after[row]  # the row still exists, and is only hidden
@@ -197,19 +195,21 @@ class FileEdits:
             return edit._replace(successor=self._parent_for_children(row), is_remapped=True)
         return edit
 
-    def _is_reinserted(self, row: RowId, old: BaseRow) -> bool:
-        table = self._workspace.tables[row.table_no]
-        is_taken = self._file_key(row, old) in self._taken_keys
-        return is_taken and rewrites.was_reinserted(self._workspace, table, row.key)
+    def _saved_as(self, row: RowId, old: BaseRow) -> Values | None:
+        """Return what the local children of a deleted row should refer to, if it may only have been saved.
 
-    @cached_property
-    def _taken_keys(self) -> set[tuple[int, tuple[Any, ...]]]:
-        """The keys in use, except by rows that are known to have had another."""
-        rekeyed = {(row.table_no, fate) for row, fate in self._fates.items()}
-        return {self._file_key(row, base) for row, base in self._after.items() if base and row not in rekeyed}
-
-    def _file_key(self, row: RowId, base: BaseRow) -> tuple[int, tuple[Any, ...]]:
-        return row.table_no, self._workspace.tables[row.table_no].app.key_of(base.file_row)
+        That is a row that the application has inserted in its place, even if another row has taken the id since.
+        """
+        workspace, table = self._workspace, self._workspace.tables[row.table_no]
+        elsewhere = None
+        for key in rewrites.reinsertions(workspace, table, row.key) if table.no in self._tables_with_inserts else ():
+            parent = self._parent_for_children(RowId(table.no, key))
+            if parent is None and isinstance(new_key := key_changes.trace(workspace, table, key), bytes):
+                parent = self._parent_for_children(RowId(table.no, new_key))
+            if parent and not differing(parent, old.file_row, table.app.key_names):
+                return parent
+            elsewhere = elsewhere or parent
+        return elsewhere
 
     def _is_displaced(self, row: RowId, base: BaseRow) -> bool:
         """Return whether another row has a hidden row's id, or may get it because the table's ids are consecutive."""
@@ -226,7 +226,7 @@ class FileEdits:
     def _with_parking_id(self, row: RowId, base: BaseRow) -> Values:
         """Return a row with the unused negative id under which its local children are parked."""
         column, token = self._workspace.tables[row.table_no].key_names
-        return {**base.file_row, column: -_UNUSED_IDS - base.values[token] % _UNUSED_IDS}
+        return {**base.file_row, column: moved_ids.parking_id(base.values[token])}
 
     def _parent_for_children(self, row: RowId) -> Values | None:
         """Return what a row's local children should refer to: itself, the row shown instead, or an unused id."""

@@ -17,6 +17,7 @@ from meshnode.store.tables.pending_rows import OF_FILE
 
 _DAY_MS: Final = 24 * 3_600_000
 _UNTIL_RESTART: Final = 2**63 - 1
+_UNUSED_IDS: Final = 2**61
 
 type MovedIds = dict[str, dict[Any, Any]]
 """By table, the new id for each old one, or None if the file no longer shows that row."""
@@ -35,6 +36,11 @@ def can_move(table: BoundTable) -> bool:
     return table.has_own_token and len(table.app.key) == 1
 
 
+def parking_id(token: int) -> int:
+    """Return the unused negative id that a hidden row's local children refer to while another row has its id."""
+    return -_UNUSED_IDS - token % _UNUSED_IDS
+
+
 def in_edits(workspace: Workspace, edits: Iterable[Edit]) -> list[Move]:
     """Return the moves that sync itself makes. A delete or a key change that an application has made is none."""
     moves = []
@@ -42,7 +48,7 @@ def in_edits(workspace: Workspace, edits: Iterable[Edit]) -> list[Move]:
         table, row = workspace.tables[edit.row.table_no], edit.before or edit.predecessor
         if row and can_move(table) and (edit.is_remapped or edit.successor or _hides_row(workspace, edit)):
             column, token = table.key_names
-            is_parked = edit.successor and edit.successor.get(token) == row[token]  # that id is for local children
+            is_parked = edit.successor and edit.successor[column] == parking_id(edit.successor[token])
             now = edit.after or (None if is_parked else edit.successor)
             moves.append(Move(table.no, row[token], edit.before and edit.before[column], now and now[column]))
     return [each for each in moves if each.old_id != each.new_id]
