@@ -191,6 +191,19 @@ class RowHeads:
             return False
         return last.rank not in write.included(column) and not write.agrees_with(last, column)
 
+    def has_separate_insert(self, site: bytes) -> bool:
+        """Return whether a site seems to have inserted its own row under this key, and not edited another's."""
+        upserts = [each for each in self.writes if each.kind is not Kind.DELETE and each.cells]
+        own = [each for each in upserts if each.site == site]
+        for write in own:
+            for name in write.cells:
+                has_seen_other = any(each.site != site and each.rank in write.included(name) for each in upserts)
+                was_seen = any(write.rank in each.included(name) for each in self._deletes)
+                if has_seen_other or was_seen:  # then both were writing to one row
+                    return False
+        # An edit of an unset column includes nothing either, but it shares no column with the row's first write.
+        return bool(own) and not own[-1].cells.keys().isdisjoint(upserts[-1].cells)
+
     def heads(self, column: str | None) -> list[Write]:
         """Return the writes to a column that no other includes, latest first."""
         if column not in self._heads:

@@ -11,7 +11,6 @@ from meshnode.app_files.adoption.repairing.renumbering import next_free_number
 from meshnode.app_files.adoption.repairing.repairs import (
     MissingValuesError,
     last_valid_version,
-    outdated_copies,
     require_migrated,
     restore_row,
 )
@@ -59,7 +58,6 @@ __all__ = [
     "last_valid_version",
     "mark_key_change",
     "next_free_number",
-    "outdated_copies",
     "remember",
     "renumbered",
     "require_column",

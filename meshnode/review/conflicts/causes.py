@@ -33,7 +33,7 @@ from meshnode.store.log import event_log, key_marks, schema_records
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
-from meshnode.store.tables import adopted_files, declared_rules, pending_rows, queries, row_states
+from meshnode.store.tables import adopted_files, declared_rules, pending_rows, queries, row_states, whole_rows
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.store.tables.row_family import RowFamily
@@ -369,6 +369,24 @@ class Causes:
         if found.is_marked:
             return _MOVED._replace(new_key=key_text(without_internal(queries.key_of(found.written))))
         return DELETED if found.is_logged else _UNKNOWN
+
+    def outdated_copies(self, entry: Conflict) -> set[str]:
+        """Return the columns in which a deleted row's edit has only a rename's copy of a value that was replaced.
+
+        They are no part of the edit, so the conflict neither lists nor restores them.
+        """
+        named = self._tables.numbered(self.tx, entry.row.table_no)
+        table = self._mesh and self._mesh.tables.get((named.schema, named.name))
+        if not (table and entry.kind is Kind.DELETE and (ranks := entry.write.cells)):
+            return set()
+        renames = [(name, former) for name, former in table.renames() if name in ranks]
+        writes = {x.rank: x.columns for x in whole_rows.history(self.tx, *entry.row) if x.columns} if renames else {}
+        outdated = set()
+        for name, former in renames:
+            copy, originals = writes.get(ranks[name], {}), (each[former] for each in writes.values() if former in each)
+            if name in copy and table.is_outdated_copy(ranks[name], copy[name], originals):
+                outdated.add(name)
+        return outdated
 
     def removal_in(self, group: Group) -> Removal:
         """Return what became of the row that a group's edits or orphans are in conflict with."""

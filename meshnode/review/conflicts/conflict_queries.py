@@ -1,6 +1,6 @@
 """Operations that list and follow conflicts. They do not load the engine."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Container
 from contextlib import suppress
 from itertools import islice
 from operator import attrgetter
@@ -178,6 +178,8 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[Confli
     for at, each in enumerate(found):
         if each.is_incomplete_row and (removal := causes.removal(each.row, each.delete.rank)) is not DELETED:
             views[at] = _against_key_change(tx, each, views[at], removal)
+        if copies := causes.outdated_copies(each):
+            views[at] = _without_columns(views[at], copies)
     return [
         replace(view, row_name=causes.name(entry.row), summary=causes.summary(entry), group=card_id)
         for view, entry, card_id in zip(views, found, grouping.card_ids(causes, found), strict=True)
@@ -186,15 +188,22 @@ def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[Confli
 
 def _against_key_change(tx: Tx, found: Conflict, view: ConflictView, removal: Removal) -> ConflictView:
     """Reduce an incomplete row to its edits, which are all that a choice writes to the row under its new key."""
-    state = row_states.get(tx, *found.row) or RowState()
+    if (opened := open_row(tx, found.row)) is None:
+        return view
+    _, _, state, reader = opened
+    if reader.of_history(found.key_bytes, state).has_separate_insert(found.write.site):  # it keeps the old key
+        return view
+    detail = f"hidden: the row was edited on one device and {removal.state} on another"
+    return replace(_without_columns(view, found.detail.first.value.keys() - state.columns.keys()), detail=detail)
 
-    def edits(side: SideView) -> SideView:
+
+def _without_columns(view: ConflictView, columns: Container[str]) -> ConflictView:
+    def reduced(side: SideView) -> SideView:
         if not isinstance(side.value, dict):
             return side
-        return replace(side, value={name: each for name, each in side.value.items() if name in state.columns})
+        return replace(side, value={name: each for name, each in side.value.items() if name not in columns})
 
-    detail = f"hidden: the row was edited on one device and {removal.state} on another"
-    return replace(view, ours=edits(view.ours), theirs=edits(view.theirs), detail=detail)
+    return replace(view, ours=reduced(view.ours), theirs=reduced(view.theirs))
 
 
 def open_row(tx: Tx, row: RowId) -> tuple[TableEntry, ReplicatedTable, RowState, HeadReader] | None:

@@ -48,7 +48,7 @@ def find(workspace: Workspace, causes: Causes, entries: Sequence[Conflict]) -> M
     # Every write must have ancestry and be in the log, or the edit could overwrite a value without a conflict.
     if not all(derives_conflict_with(context, tx, rank) for rank in ranks):
         return None
-    if any(_has_inserted_separately(heads, each.write.site, move) for each in entries):
+    if any(heads.has_separate_insert(each.write.site) for each in entries):
         return None
     return MovedRow(workspace, row, state, heads, new)
 
@@ -109,20 +109,6 @@ def _is_used_again(heads: RowHeads, move: Write) -> bool:
                 return True
             deleters.remove(write.site)  # its later writes are edits of the row that has moved
     return False
-
-
-def _has_inserted_separately(heads: RowHeads, site: bytes, move: Write) -> bool:
-    """Return whether a site seems to have inserted its own row under the old key, and not edited the one that moved."""
-    upserts = [each for each in heads.writes if each.kind is not WriteKind.DELETE and each.cells]
-    own = [each for each in upserts if each.site == site]
-    for write in own:
-        for name in write.cells:
-            has_seen_other = any(each.site != site and each.rank in write.included(name) for each in upserts)
-            # If either side has seen a write of the other, they were writing to one row.
-            if has_seen_other or write.rank in move.included(name):
-                return False
-    # An edit of an unset column includes nothing either, but it shares no column with the row's first write.
-    return bool(own) and not own[-1].cells.keys().isdisjoint(upserts[-1].cells)
 
 
 class MovedRow:

@@ -404,18 +404,10 @@ class Plan:
         return cells
 
     def _logged_cells(self, pick: Pick) -> Values | None:
-        """Return the chosen cells of a conflict between events.
-
-        For a kept row, leave out a migration's copies of values that have been edited under the column's former name.
-        """
-        context, _, workspace, _ = self._scope
-        cells = resolution.chosen_cells(context, self._tx, *pick)
-        if not (cells and workspace and isinstance(pick.choice, Side) and pick in self._kept_edits[pick.entry.row]):
-            return cells
-        outdated, ranks = file_resolution.outdated_copies(workspace, pick.entry.row), pick.choice.cells or {}
-        provenance = workspace.provenance(workspace.tables[pick.entry.row.table_no])
-        copies = [name for name, rank in ranks.items() if name in outdated and provenance.came_with_migration(rank)]
-        return {name: cell for name, cell in cells.items() if name not in copies}
+        """Return the chosen cells of a conflict between events."""
+        cells = resolution.chosen_cells(self._scope.context, self._tx, *pick)
+        copies = self._scope.causes.outdated_copies(pick.entry) if isinstance(pick.choice, Side) else set()
+        return cells and {name: cell for name, cell in cells.items() if name not in copies}
 
     def _written_cells(self, row: RowId) -> Values:
         return {name: value for each in self.changes.get(row, ()) for name, value in (each.columns or {}).items()}

@@ -184,6 +184,8 @@ def _format_delete_sides(causes: Causes, group: Group) -> list[CardSide]:
         now = causes.values(entry.row)
         # The write has no cells if its content is missing; the current values are then used.
         written = write.value if isinstance(write.value, dict) else {}
+        copies = causes.outdated_copies(entry)
+        written = {name: value for name, value in written.items() if name not in copies}
         cells = {**now, **written}
         # The row before this write, as it would be without its last delete.
         before = whole_rows.undeleted(

@@ -154,3 +154,36 @@ def test_a_key_change_keeps_a_reference_that_shows_as_null_while_its_parent_is_h
         assert [(row["id"], row["list"]) for row in mesh.rows(b)["items"]] == [(-5, 7)]
 
     assert play(history, schema=Schema(unique=("lists",), on_delete=("ON DELETE SET NULL", "", ""))).findings == []
+
+
+def test_a_row_that_was_inserted_under_a_key_that_has_changed_is_listed_as_it_would_come_back():
+    async def history(mesh):
+        a, b, c = await apart(mesh, "INSERT INTO lists (tag) VALUES (100)")
+        await mesh.execute(a, "INSERT INTO labels (name, tag, extra) VALUES ('home', 101, 'Blue')")
+        await asyncio.sleep(1)
+        await send_bundle(mesh, a, b)
+        await asyncio.sleep(1)
+        await mesh.execute(b, "UPDATE labels SET name = 'house'")
+        await asyncio.sleep(1)
+        await mesh.execute(c, "INSERT INTO labels (name, tag, title) VALUES ('home', 101, 'Bread')")
+        await actions.sync(mesh, a)
+        (conflict,) = await c.node.conflicts()
+        async with c.isolated():
+            await mesh.choose(c, conflict, conflict.ours)
+
+    assert play(history, devices=3).findings == []
+
+
+def test_choosing_a_row_over_a_delete_that_missed_it_gives_the_listed_nulls_too():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag) VALUES ('home', 101)")
+        await mesh.execute(a, "DELETE FROM labels")
+        await mesh.execute(b, "UPDATE labels SET name = 'work'")
+        await actions.sync(mesh, a)
+        await mesh.execute(a, "UPDATE labels SET note = 'Later'")
+        await actions.sync(mesh, a)
+        (conflict,) = await a.node.conflicts()
+        async with a.isolated():
+            await mesh.choose(a, conflict, conflict.theirs)
+
+    assert play(history).findings == []

@@ -7,6 +7,7 @@ import pytest
 from sim.apps.disruptions import send_bundle
 from sim.identity import actions
 from sim.identity.histories import apart
+from sim.identity.log import Intent
 from sim.identity.run import play
 from sim.identity.schema import Schema
 
@@ -82,3 +83,35 @@ def test_a_cell_that_is_cleared_just_after_its_column_is_renamed_conflicts_with_
         await send_bundle(mesh, a, b)
 
     assert play(history, schema=Schema(migrations=(("rename", "lists"),))).findings == []
+
+
+def test_an_edit_that_lost_to_a_delete_is_listed_without_a_renames_outdated_copy():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag, note) VALUES ('work', 101, 'Old')")
+        await mesh.execute(b, "UPDATE labels SET note = 'New'")
+        await actions.migrate(mesh, a, None)
+        await asyncio.sleep(3)
+        await mesh.execute(a, "UPDATE labels SET title = 'Job'")
+        await asyncio.sleep(3)
+        await mesh.execute(b, "DELETE FROM labels")
+        await actions.sync(mesh, a)
+        (conflict,) = await a.node.conflicts()
+        async with a.isolated():
+            await mesh.choose(a, conflict, conflict.ours)
+        assert [(row["title"], row["note"]) for row in mesh.rows(a)["labels"]] == [("Job", "New")]
+
+    assert play(history, schema=Schema(migrations=(("rename", "labels"),))).findings == []
+
+
+def test_an_update_under_a_stale_id_is_listed_although_it_is_read_with_a_migration():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO lists (id, tag) VALUES (1, 100)")
+        await mesh.execute(b, "INSERT INTO lists (id, tag, note) VALUES (2, 101, 'Milk')")
+        await asyncio.sleep(1)
+        await mesh.execute(a, "INSERT INTO lists (id, tag) VALUES (2, 102)")
+        await actions.sync(mesh, a)
+        await a.stop()
+        await mesh.execute(a, "UPDATE lists SET note = 'Tea' WHERE id = 2", intent=Intent(unseen={101}))
+        await actions.migrate(mesh, a, None)
+
+    assert play(history, schema=Schema(migrations=(("add", "lists"),))).findings == []

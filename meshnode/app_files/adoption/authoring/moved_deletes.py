@@ -52,7 +52,7 @@ def list_missed_delete(workspace: Workspace, row: RowId, ours: Version, theirs: 
     table = workspace.tables[row.table_no]
     key = key_changes.trace(workspace, table, row.key, theirs)
     if isinstance(key, bytes) and (new := store_rows.load(workspace.tx, table, key)) and new.whole:
-        moved = Version(theirs, without_internal(new.values))
+        moved = Version(theirs, workspace.listed_row(table, workspace.current_values(table, new, None)))
         parents = [{}, references.cells_in(table.app, new.values)]
         row = RowId(table.no, key)
         file_conflicts.keep_value(workspace.tx, row, None, ours, moved, workspace.now_ms, parent_cells=parents)

@@ -8,7 +8,7 @@ from meshnode.app_files.adoption.authoring.parent_cells import Parents, in_mesh_
 from meshnode.app_files.adoption.authoring.payloads import changed_cells, inserted_sums, whole_row
 from meshnode.app_files.adoption.row_identity import rival_children
 from meshnode.app_files.adoption.row_identity.starter_lists import listed_keys
-from meshnode.app_files.adoption.state import base_rows, exemptions, file_conflicts
+from meshnode.app_files.adoption.state import base_rows, exemptions, file_conflicts, references
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Role, Unsigned
 from meshnode.app_files.adoption.state.bindings import BoundTable
 from meshnode.app_files.adoption.state.file_conflicts import Version
@@ -20,7 +20,6 @@ from meshnode.app_files.sqlite.tables import Values, differing, same_value
 from meshnode.engine.apply.local_changes import EVERYTHING, LocalChange
 from meshnode.engine.apply.local_writes import is_writer
 from meshnode.model.hlc import CLOCK_BYTES
-from meshnode.model.tokens import without_internal
 from meshnode.store.log import held
 from meshnode.store.tables import row_states
 from meshnode.store.tables.pending_rows import RowId
@@ -94,8 +93,10 @@ def _try_listing_delete(change: CapturedChange, stored: StoreRow) -> bool:
     if not (can_share and rival_children.have_other_parents(workspace, table, change.base.values, stored.values)):
         return False
     ours = Version.local(workspace.context.site, change.at_ms, None)
-    theirs = Version(stored.newest(stored.values), without_internal(stored.values))
-    file_conflicts.keep_value(workspace.tx, change.row, None, ours, theirs, workspace.now_ms)
+    values = workspace.current_values(table, stored, None)
+    theirs = Version(stored.newest(stored.values), workspace.listed_row(table, values))
+    parents = [{}, references.cells_in(table.app, values)]
+    file_conflicts.keep_value(workspace.tx, change.row, None, ours, theirs, workspace.now_ms, parent_cells=parents)
     return True
 
 

@@ -35,7 +35,6 @@ from meshnode.engine.apply.local_changes import LocalChange
 from meshnode.engine.apply.local_writes import is_writer, may_write, write_captured, write_changesets
 from meshnode.limits import MIB
 from meshnode.model.hlc import Rank, Span
-from meshnode.model.tokens import without_internal
 from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
@@ -213,8 +212,7 @@ def _list_delete_of_moved_row(
     """Record a conflict if the file has given a row another key without having seen the store's delete of it."""
     table, moved = workspace.tables[row.table_no], RowId(row.table_no, new_key)
     if key_changes.trace(workspace, table, row.key) is key_changes.Fate.DELETED and (base := page.base(moved)):
-        values = dict.fromkeys(table.app.columns) | without_internal(base.mesh_row)  # a null is part of the choice
-        ours = Version.local(workspace.context.site, at_ms, values)
+        ours = Version.local(workspace.context.site, at_ms, workspace.listed_row(table, base.mesh_row))
         theirs, parents = Version(delete, None), [reference_cells(workspace, table, base.file_row), {}]
         file_conflicts.keep_value(workspace.tx, moved, None, ours, theirs, workspace.now_ms, parent_cells=parents)
 

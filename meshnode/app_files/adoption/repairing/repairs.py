@@ -544,24 +544,19 @@ def missing_cells(workspace: Workspace, table: BoundTable, key: bytes) -> Values
     return cells
 
 
-def outdated_copies(workspace: Workspace, row: RowId) -> dict[str, str]:
-    """Return the renamed columns, with their former names, whose last value is a migration's copy of a replaced one."""
+def corrected_copies(workspace: Workspace, row: RowId, logged: Values) -> Values:
+    """Return the values that `logged` has under former names, for the columns whose last value is an outdated copy."""
     table = workspace.tables[row.table_no]
-    renamed = _unused_former_names(workspace, table)
+    renamed = {name: former for name, former in _unused_former_names(workspace, table).items() if former in logged}
     events = whole_rows.history(workspace.tx, *row) if renamed else []
     last = {name: (each.rank, value) for each in events for name, value in (each.columns or {}).items()}
-    outdated = {}
+    corrected = {}
     for name in renamed.keys() & last.keys():
         former = renamed[name]
         originals = (each.columns[former] for each in events if each.columns and former in each.columns)
         if workspace.mesh.table(table.schema, table.name).is_outdated_copy(*last[name], originals):
-            outdated[name] = former
-    return outdated
-
-
-def corrected_copies(workspace: Workspace, row: RowId, logged: Values) -> Values:
-    """Return the right value for each of the `outdated_copies`: the one that `logged` has under the former name."""
-    return {name: logged[former] for name, former in outdated_copies(workspace, row).items() if former in logged}
+            corrected[name] = logged[former]
+    return corrected
 
 
 def _not_arrived(table: BoundTable) -> MissingValuesError:

@@ -10,8 +10,10 @@ The write itself syncs as usual. Only this device lists the conflict, since only
 | The same, if that is part of the key, or the row is gone | To delete the child             |
 """
 
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain
 from typing import Any
 
 from meshnode.app_files.adoption.capturing.capture import VersionChanged
@@ -26,7 +28,6 @@ from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
 from meshnode.app_files.sqlite.app_file import FileRow, Key
 from meshnode.app_files.sqlite.tables import Reference, Values, differing
-from meshnode.model.tokens import without_internal
 from meshnode.store.tables.pending_rows import RowId
 
 _Shown = tuple[RowId, BaseRow]
@@ -37,7 +38,6 @@ def listed(
     workspace: Workspace, table: BoundTable, rows: Sequence[FileRow], migration: VersionChanged | None
 ) -> Iterator[None]:
     """List the stale writes among some rows, which the enclosed code captures."""
-    may_be_converted = migration is not None and not migration.is_declared
     if migration and migration.is_declared:  # its own writes use no id from an open window
         rows = [row for row in rows if row.note and row.note.is_edit]
     times = {key: note.first_ms or note.written_ms for key, _, note in rows if note and note.seq}
@@ -45,9 +45,16 @@ def listed(
         times = {}
     before = {key: _shown(workspace, table, key) for key in times}
     yield
+    versions = {key: (before[key], _shown(workspace, table, key)) for key in times}
+    converted = _rewritten_columns(table, versions.values()) if migration and not migration.is_declared else set()
     for key, at_ms in times.items():
-        write = _Write(workspace, table, at_ms, may_be_converted=may_be_converted)
-        write.examine(before[key], _shown(workspace, table, key))
+        _Write(workspace, table, at_ms, converted).examine(*versions[key])
+
+
+def _rewritten_columns(table: BoundTable, versions: Iterable[tuple[_Shown | None, _Shown | None]]) -> set[str]:
+    """Return the columns that have changed in several rows, as they do when a migration converts them."""
+    changes = (differing(old[1].file_row, new[1].file_row, table.app.columns) for old, new in versions if old and new)
+    return {name for name, rows in Counter(chain.from_iterable(changes)).items() if rows > 1}
 
 
 def _shown(workspace: Workspace, table: BoundTable, key: Key) -> _Shown | None:
@@ -59,11 +66,11 @@ def _shown(workspace: Workspace, table: BoundTable, key: Key) -> _Shown | None:
 class _Write:
     """What the application did to one key of a table, at `at_ms`.
 
-    If a migration may have converted the row, its overwritten values are not offered, since they have the old format.
+    The overwritten values of `converted` columns are not offered, since they have the format from before a migration.
     """
 
-    def __init__(self, workspace: Workspace, table: BoundTable, at_ms: int, *, may_be_converted: bool) -> None:
-        self._may_be_converted = may_be_converted
+    def __init__(self, workspace: Workspace, table: BoundTable, at_ms: int, converted: Container[str]) -> None:
+        self._converted = converted
         self._workspace = workspace
         self._table = table
         self._at_ms = at_ms
@@ -79,8 +86,8 @@ class _Write:
 
     def _examine_update(self, row: RowId, old: BaseRow, new: BaseRow) -> None:
         changed = differing(old.file_row, new.file_row, self._table.app.columns)
-        if not self._may_be_converted and self._is_stale(self._table, old):
-            for name in changed:
+        if self._is_stale(self._table, old):
+            for name in (each for each in changed if each not in self._converted):
                 self._list(row, name, new.file_row, old.file_row)
         self._examine_references(row, new, changed)
 
@@ -140,8 +147,7 @@ class _Write:
         return {each.cell: references.encode(each, values, self._meant_token(each, values)) for each in listed}
 
     def _side(self, column: str | None, values: Values) -> Any:
-        """Return one cell, or the whole row with its nulls, so that choosing it also clears later values."""
-        return values.get(column) if column else dict.fromkeys(self._table.app.columns) | without_internal(values)
+        return values.get(column) if column else self._workspace.listed_row(self._table, values)
 
     def _list(self, row: RowId, column: str | None, now: Values | None, other: Values | None) -> None:
         """Record a conflict between two versions of a row: in one column, or else between a row and its delete."""

@@ -20,6 +20,7 @@ from meshnode.merge.heads import RowHeads
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import Status
 from meshnode.model.schema_records import HistoryCut, MergeRule
+from meshnode.model.tokens import without_internal
 from meshnode.store.log import schema_records
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.adopted_files import Queue
@@ -161,6 +162,10 @@ class Workspace:
         """
         values = {**stored.values, **store_rows.carry_over(self.tx, table, stored, self.bindings[table.no].renamed)}
         return {**values, **base.still_kept(values)} if base else values
+
+    def listed_row(self, table: BoundTable, values: Values) -> Values:
+        """Return a row for a conflict, with its unwritten cells, so that choosing it also replaces later values."""
+        return dict.fromkeys(table.app.columns) | self.implied_defaults(table) | without_internal(values)
 
     def missing_columns(self, table: BoundTable) -> set[str]:
         """Return the columns that only other files have, unless those are at an older version."""
