@@ -262,7 +262,7 @@ class Mesh(Cluster):
                 self._judged.add(conflict.id)
                 self.happened["conflicts"] += 1
                 if rates.is_needless(self.log, conflict, self.places.offered([conflict])):
-                    self.happened[rates.NEEDLESS] += 1
+                    self.happened[rates.rate_of(conflict)] += 1
                     self.note(f"needless: {describe(conflict)}")
         self.happened[rates.DOUBLED] = rates.doubled_rows(self.log)
 

@@ -10,11 +10,11 @@ from sim.apps.seed import Rate
 from sim.identity.cells import DELETED, Cell, Parent
 from sim.identity.log import Log
 
-NEEDLESS, DOUBLED = "needless conflicts", "doubled rows"
+NEEDLESS, STALE, DOUBLED = "needless conflicts", "needless conflicts over stale ids", "doubled rows"
 CONSTRAINTS: Final = ("unique", "orphan", "invalid", "cycle")  # the kinds of conflict that they cause
 BUDGETS: Final = {  # per 100 transactions
-    EVERYDAY: {NEEDLESS: 5, DOUBLED: 1},
-    ACCIDENTS: {NEEDLESS: 20, DOUBLED: 2},
+    EVERYDAY: {NEEDLESS: 5, STALE: 5, DOUBLED: 1},
+    ACCIDENTS: {NEEDLESS: 15, STALE: 5, DOUBLED: 2},
 }
 
 
@@ -23,6 +23,11 @@ def is_needless(log: Log, conflict: ConflictView, offered: Collection[Cell]) -> 
     current = {each.cell for each in log.writes if each.is_required and not each.replaced_by}
     contradictions = (_contradict(one, other) for one in current & set(offered) for other in current)
     return conflict.kind not in CONSTRAINTS and not any(contradictions)
+
+
+def rate_of(needless: ConflictView) -> str:
+    """Return the rate that a conflict counts for. Every write under a stale id is listed, so those count apart."""
+    return STALE if "by an id that sync had moved" in needless.summary else NEEDLESS
 
 
 def _contradict(one: Cell, other: Cell) -> bool:

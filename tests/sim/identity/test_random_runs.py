@@ -13,7 +13,7 @@ from compat.builds import LAST_RELEASE, LAST_RELEASE_PACKAGES, NEEDS_INSTALL, ha
 from sim.apps.harness import Outcome
 from sim.apps.plan import ACCIDENTS
 from sim.identity.plan import plan_of
-from sim.identity.rates import DOUBLED, NEEDLESS
+from sim.identity.rates import DOUBLED, NEEDLESS, STALE
 from sim.identity.run import run
 
 pytestmark = pytest.mark.slow
@@ -25,7 +25,7 @@ APPLICATION = ("equal_rows", "stale_ids", "reused_ids", "rewriting", "replacing"
 def assert_passes(outcome, needless, doubled=0):
     """One run is too short for a rate, so each has its own budget of needless conflicts and doubled rows."""
     assert not outcome.findings, outcome.text
-    assert outcome.happened[NEEDLESS] <= needless
+    assert outcome.happened[NEEDLESS] + outcome.happened[STALE] <= needless
     assert outcome.happened[DOUBLED] <= doubled
 
 
