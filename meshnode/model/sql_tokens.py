@@ -9,7 +9,8 @@ from meshnode.model.collations import fold_case
 FLAGS: Final = re.ASCII | re.DOTALL  # for the patterns; to SQLite, all other characters are letters, even spaces
 GAP: Final = r"(?:[\s\ufeff]+|--[^\n]*|/\*.*?(?:\*/|\Z))"  # white space, or one comment
 STRING: Final = r"'(?:[^']|'')*'"
-WORD: Final = r"[\w$\x80-\U0010ffff]+"
+# Letters, digits, `_`, `$` and all that is not ASCII. The class is negated, because a wide range is slow to compile.
+WORD: Final = r"[^\x00-#%-/:-@\[-^`{-\x7f]+"
 NAME: Final = rf"""(?:"(?:[^"]|"")*"|`(?:[^`]|``)*`|\[[^]]*\]|{WORD})"""
 
 _TOKEN: Final = re.compile(rf"(?P<gap>{GAP})|{STRING}|{NAME}|.", FLAGS)
