@@ -12,15 +12,12 @@ from meshnode.api.views.adoption import AdoptedView, ReleasedView
 from meshnode.api.views.common import AdoptedFileView, ForgetReport, Status
 from meshnode.app_files.adoption.profiles.applications import recognize
 from meshnode.app_files.adoption.service import AdoptionService
-from meshnode.app_files.whole_files import usual_options, version_table
-from meshnode.app_files.whole_files.service import RELEASE_FIRST, WholeFileService
+from meshnode.app_files.whole_files import modes, usual_options
+from meshnode.app_files.whole_files.service import WholeFileService
 from meshnode.app_files.whole_files.usual_options import UsualOptions
-from meshnode.errors import NotFoundError, RegistrationError, UsageError
+from meshnode.errors import NotFoundError, UsageError
 from meshnode.model.fingerprint import Match
-from meshnode.model.formatting import quoted
-from meshnode.model.problems import Problem
 from meshnode.runtime.runtime import Runtime
-from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, whole_files
 from meshnode.store.tables.adopted_files import Question
 from meshnode.tables.definitions import naming
@@ -104,7 +101,7 @@ class FileRouter:
             elif companions:
                 raise UsageError("other files can sync only with a whole file: add --whole")
             else:
-                await self.check_by_rows(path, schema or naming.DEFAULT)
+                await modes.check_by_rows(self._runtime, path, schema or naming.DEFAULT)
                 view = await self._by_rows.adopt_file(
                     file,
                     schema=schema,
@@ -175,23 +172,6 @@ class FileRouter:
                 file = files.get(busy.database, busy)
                 files[busy.database] = replace(file, state=SYNCING, phase=busy.phase, done=busy.done, total=busy.total)
         return list(files.values())
-
-    async def check_by_rows(self, path: Path, schema: str) -> None:
-        """Raise UsageError if a file cannot sync by rows, because it or another with that name syncs whole."""
-        if await self._whole.find(path) is not None:
-            raise UsageError(Problem("adopted", f"{path} syncs whole", RELEASE_FIRST))
-        await self._runtime.storage.read(lambda tx: self._check_free_for_rows(tx, path, schema))
-
-    def _check_free_for_rows(self, tx: Tx, path: Path, schema: str) -> None:
-        """Raise RegistrationError if a new file would sync by rows under the name of one that syncs whole."""
-        if adopted_files.find(tx, self._runtime.home.path, path):
-            return
-        is_own = any(each.schema == schema for each in whole_files.read_all(tx))
-        if is_own or version_table.read(tx, schema).active_devices(self._runtime.membership(tx)):
-            raise RegistrationError(
-                f"a database syncs whole under the name {quoted(schema)}: add --whole if this is the same one, and "
-                "otherwise choose another name with --schema; to switch to rows, first release it on every device"
-            )
 
 
 def _joins_at(existing: str | None, renames: Mapping[str, str] | None, *, whole: bool) -> Match:

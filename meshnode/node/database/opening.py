@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from meshnode.app_files.adoption.embedding import arguments
 from meshnode.app_files.adoption.profiles import catalog
 from meshnode.app_files.sqlite import app_file
+from meshnode.app_files.whole_files.modes import check_by_rows
 from meshnode.errors import NotFoundError
 from meshnode.home import file_keys
 from meshnode.home.application_setup import Setup, keep_file_shared
@@ -47,7 +48,7 @@ async def adopt(
         name = known.options.schema if known else "main"
     arguments.check_name(name, known)
     declared = arguments.with_earlier(declared, known)
-    await services.files.check_by_rows(path, name)
+    await check_by_rows(runtime, path, name)
     await asyncio.to_thread(create_private, path)
     if setup:
         await asyncio.to_thread(_try_setup, path, setup)
