@@ -5,8 +5,10 @@ import logging
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent import futures
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -30,7 +32,7 @@ from meshnode.store.sqlite.reader import Reader
 from meshnode.store.sqlite.writer import OWN, Job, Writer, writer_executor
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.supervisor import Supervisor, log_failure
-from meshnode.util.tasks import ChangeNotifier, cancel_and_wait
+from meshnode.util.tasks import ChangeNotifier, call_from_thread, cancel_and_wait
 
 if TYPE_CHECKING:
     from meshnode.engine.core.context import Context
@@ -218,27 +220,35 @@ class Storage:
         `lane` is the peer that the job serves, or OWN for a local job; lanes take turns. Cancelling the future does not
         stop the job or the change notification.
         """
-        _ = self.engine  # raises if the storage is read-only
-        writer = self._writer
-        queued_at = self.meter.now()
-        assert writer is not None
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[T] = loop.create_future()
-
-        def notify_loop(done: Future[tuple[T, list[StoredNotice]]]) -> None:
-            with suppress(RuntimeError):  # the loop is gone
-                loop.call_soon_threadsafe(self._finish_job, done, answer)
-
         try:
-            # A peer's joinable job only stages frames, so any events in its commit count as local ones.
-            queued = writer.submit(
-                lambda: self._run(self.engine, job, OWN if joinable else lane, queued_at), lane, joinable=joinable
-            )
-        except RuntimeError:  # the writer has shut down
-            answer.set_exception(ClosedError(CLOSED_MESSAGE))
+            queued = self._queue(job, lane, joinable=joinable)
+        except ClosedError as error:
+            answer.set_exception(error)
         else:
-            queued.add_done_callback(notify_loop)
+            queued.add_done_callback(lambda _: call_from_thread(loop, self._finish_job, queued, answer))
         return answer
+
+    def transact_blocking[T](self, job: Callable[[Context, Tx], T], loop: asyncio.AbstractEventLoop) -> T:
+        """Run a local job like `transact`, from another thread than that of the node's `loop`."""
+        queued = self._queue(lambda engine: engine.context.transact(partial(job, engine.context)), OWN)
+        futures.wait([queued])
+        call_from_thread(loop, self._finish_job, queued, None)
+        return queued.result()[0]
+
+    def _queue[T](
+        self, job: Callable[[Engine], T], lane: bytes | None, *, joinable: bool = False
+    ) -> Future[tuple[T, list[StoredNotice]]]:
+        _ = self.engine  # raises if the storage is read-only
+        assert self._writer is not None
+        queued_at = self.meter.now()
+        # A peer's joinable job only stages frames, so any events in its commit count as local ones.
+        source = OWN if joinable else lane
+        try:
+            return self._writer.submit(lambda: self._run(self.engine, job, source, queued_at), lane, joinable=joinable)
+        except RuntimeError:  # the writer has shut down
+            raise ClosedError(CLOSED_MESSAGE) from None
 
     def _run[T](
         self, engine: Engine, job: Callable[[Engine], T], source: bytes | None, queued_at: float
@@ -267,10 +277,10 @@ class Storage:
 
         self.engine.run_group(first, until_deadline())
 
-    def _finish_job[T](self, done: Future[tuple[T, list[StoredNotice]]], answer: asyncio.Future[T]) -> None:
-        """Pass a finished job's result to its caller and wake subscribers. Runs on the event loop."""
+    def _finish_job[T](self, done: Future[tuple[T, list[StoredNotice]]], answer: asyncio.Future[T] | None) -> None:
+        """Wake subscribers after a job, and pass its result to a caller that awaits it. Runs on the event loop."""
         if (error := done.exception()) is not None:
-            if not answer.cancelled():
+            if answer is not None and not answer.cancelled():
                 answer.set_exception(error)
             if isinstance(error, NoRoomError) and not self.full_since_ms() and is_disk_full(self.file.path):
                 self._full_since_ms = wall_ms()
@@ -279,7 +289,7 @@ class Storage:
             return
         result, notices = done.result()
         self.changed.notify()  # first, so that subscribers do not wait while a received frame is acknowledged
-        if not answer.cancelled():
+        if answer is not None and not answer.cancelled():
             answer.set_result(result)
         assert self._writer is not None
         self._follow_schema(self.engine, self._writer)  # the job may have left rows to update

@@ -135,6 +135,11 @@ class Sender:
         return len(self._unsettled)
 
     @property
+    def delays_offers(self) -> bool:
+        """Whether offers wait for a pause in the log's growth, which only a scan can tell."""
+        return self._offer_delay.next_timer is not None
+
+    @property
     def is_stalled(self) -> bool:
         """Whether the stream is stopped because its stored state is unreadable."""
         return self._stopped

@@ -313,8 +313,12 @@ class SyncSession:
         `result` is None if another connection took over the stream.
         """
         sender = self._started_sender()
-        sender.want_watermarks()
-        if result is not None:
+        if result is not None and result.only_own_events and not sender.delays_offers:
+            # Nothing goes back to their author but its watermark, so one job after a pause in writes is enough.
+            self._sent_watermarks.defer(now_ms)
+            self._sent_watermarks.postpone(now_ms)
+        elif result is not None:
+            sender.want_watermarks()
             if result.claimed:  # we adopted some of the peer's watermarks
                 sender.watermarks_advanced(now_ms)
             if result.added:

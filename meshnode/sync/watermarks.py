@@ -44,10 +44,14 @@ class SentWatermarks:
             self._report_all = False
             self._due_at = None
             return entries
+        self.defer(now_ms)
+        return [entry for entry in entries if entry.site not in direct]
+
+    def defer(self, now_ms: int) -> None:
+        """Schedule a report for the next pause in writes, unless one is scheduled."""
         if self._due_at is None:
             self._due_at = now_ms + IDLE_WATERMARKS_MS
             self._latest_at = now_ms + QUIET_WATERMARKS_MS
-        return [entry for entry in entries if entry.site not in direct]
 
     def postpone(self, now_ms: int) -> None:
         """Postpone deferred entries after a write, up to their limit."""

@@ -60,6 +60,12 @@ async def shielded[T](work: Awaitable[T]) -> T:
     return task.result()
 
 
+def call_from_thread(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object) -> None:
+    """Have a loop call a function soon, unless the loop is closed."""
+    with suppress(RuntimeError):
+        loop.call_soon_threadsafe(callback, *arguments)
+
+
 def start_in_thread[T](work: Callable[[], T]) -> asyncio.Future[T]:
     """Start `work` on one of the loop's threads, or raise and never run it.
 
@@ -165,6 +171,12 @@ class ChangeNotifier:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await event.wait()
+
+
+def change_of(read: Callable[[], object]) -> Callable[[], bool]:
+    """Return a condition for `ChangeNotifier.until` that holds when a cheap value differs from its present one."""
+    seen = read()
+    return lambda: read() != seen
 
 
 class EarliestTimer:

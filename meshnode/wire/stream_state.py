@@ -138,6 +138,7 @@ class CommitResult(msgspec.Struct, frozen=True):
     next: int
     acks: tuple[StoredAck, ...]
     added: bool = False  # the log, records or watermarks grew, so other sessions must be notified
+    only_own_events: bool = False  # the frames had nothing but events that the peer itself has signed
     offered: bool = False  # the peer offered events, which we need not offer back
     claimed: bool = False  # our watermarks advanced to the peer's claims
     membership_changed: bool = False

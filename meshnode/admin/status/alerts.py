@@ -9,17 +9,21 @@ from functools import partial
 from pathlib import PurePath
 from typing import Final
 
+from meshnode.admin.status.changes import status_change
 from meshnode.admin.status.verdicts import file_problem
 from meshnode.api import states
 from meshnode.app_files.adoption import status as by_rows
 from meshnode.app_files.whole_files import conflicts as whole_conflicts
 from meshnode.app_files.whole_files import status as whole
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
 from meshnode.model.notice_kinds import ALERTS, CONFLICT, NEWER_VERSION, PAUSED
+from meshnode.review.conflicts import versions
 from meshnode.review.conflicts.conflict_queries import count_open
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files, whole_files
 from meshnode.util.supervisor import report_success
 
 # Trouble counts only once two readings in a row agree, so that a burst makes one notice.
@@ -37,8 +41,10 @@ async def follow(runtime: Runtime) -> None:
     told: dict[str, Trouble] = {}
     previous: dict[str, Trouble] = {}
     while True:
-        changed, began = storage.changed.listen(), time.monotonic()
-        now = await storage.read(partial(_read, runtime))
+        notified, has_changed, began = storage.changed.listen(), status_change(runtime), time.monotonic()
+        now: dict[str, Trouble] = {kind: {} for kind in ALERTS}
+        if may_have_trouble := await storage.read(_may_have_trouble):
+            now = await storage.read(partial(_read, runtime))
         told = told or await storage.read(partial(_told_before_start, now))
         for kind, trouble in now.items():
             if trouble == previous.get(kind) and trouble != told[kind]:
@@ -49,7 +55,14 @@ async def follow(runtime: Runtime) -> None:
         previous = now
         await asyncio.sleep(min(max(_REST_S[0], _REST_FACTOR * (time.monotonic() - began)), _REST_S[1]))
         if now == told:
-            await changed.wait()
+            await (notified.wait() if may_have_trouble else storage.changed.until(has_changed))
+
+
+def _may_have_trouble(tx: Tx) -> bool:
+    """Return whether `_read` may find anything, now or after a mere write to rows."""
+    has_problem = any(file.state.problem for file in adopted_files.read_all(tx))
+    has_conflicts_in_rows = bool(whole_files.version_tables(tx)) or versions.may_exist(tx)
+    return has_problem or has_conflicts_in_rows or any(conflict_store.count_open(tx))
 
 
 def _read(runtime: Runtime, tx: Tx) -> dict[str, Trouble]:

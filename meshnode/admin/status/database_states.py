@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from meshnode.admin.status.changes import status_change
 from meshnode.api import states
 from meshnode.api.views.common import AdoptedFileView, AvailableDatabaseView, DeviceStateView, table_text
 from meshnode.app_files.adoption.status import left_behind
@@ -38,12 +39,15 @@ _REST_S: Final = 0.5  # most states that a change causes are over by then
 
 async def follow(runtime: Runtime) -> None:
     """Publish until cancelled. An idle node neither reads nor writes."""
+    storage = runtime.storage
     await _publish(runtime, even_if_unchanged=True)  # after a restore, the members have a later record than this store
     while True:
-        changed = runtime.storage.changed.listen()
+        notified, has_changed = storage.changed.listen(), status_change(runtime)
         await _publish(runtime)
+        has_whole_files = await storage.read(whole_files.read_all)
         report_success()
-        await changed.wait()
+        # The state of a whole file depends on its versions, which are rows.
+        await (notified.wait() if has_whole_files else storage.changed.until(has_changed))
         await asyncio.sleep(_REST_S)
 
 

@@ -347,6 +347,7 @@ def _next_change(tx: Tx) -> int:
     """Return the next sequence number, and now and then delete old resolved conflicts."""
     change = meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE)
     meta.write(tx, meta.NEXT_CONFLICT_CHANGE, change + 1)
+    tx.status_touched = True
     if change % _RESOLVED_KEPT == 0:
         sql = (
             "DELETE FROM meshnode_conflicts WHERE detail NOT NULL AND status = 'resolved' AND NOT active AND change < ?"

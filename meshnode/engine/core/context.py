@@ -76,6 +76,7 @@ class Context:
         self.schema_records_added = 0  # from peers; adopted files watch it
         self.blob_changes = 0  # transactions that changed the blobs to download or to serve
         self.file_changes = 0  # transactions that may have given an adopted file something new to show
+        self.status_changes = 0  # transactions that may have changed the status other than through rows
         self.last_change = 0  # the last committed sequence number of the change feed
         self.user_writes: dict[int, Hlc] = {}  # by table, the clock after the last write or decision through the API
         self._members = MembershipState(load_membership)
@@ -109,6 +110,7 @@ class Context:
                 stored_notices = self._save(tx)
             self.commits += 1
             self.file_changes += tx.files_touched
+            self.status_changes += tx.status_touched or tx.manifest_touched
             if tx.blobs_touched:
                 self.blob_changes += 1
                 self.pending.waiting_rows = True  # rows that waited for a blob may be ready

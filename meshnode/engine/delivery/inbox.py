@@ -74,6 +74,7 @@ class _ReceiveJob(msgspec.Struct):
     checked: Mapping[int, Sequence[VerificationResult]]  # signature checks already done, by frame number
     outcomes: list[_Outcome] = []
     added: bool = False  # an event or record was stored
+    has_relayed: bool = False  # it has an event that the peer has not signed itself
     membership_changed: bool = False
     answered: dict[bytes, Request | None] = {}  # our requests that these frames complete, by id
 
@@ -139,11 +140,13 @@ def _receive(
     # claims above, which may be newer than its answer: the session then asks once more.
     for request in job.answered.values():
         note_answered(context, stream, request)
+    has_only_batches = not claims and all(isinstance(each.content, BatchFrame) for each in frames)
     return CommitResult(
         epoch,
         next_no + len(new_frames),
         (*repeats, *_store_acks(job, epoch)),
         added=job.added or watermarks_advanced,
+        only_own_events=has_only_batches and job.added and not job.has_relayed,
         offered=any(outcome.wanted is not None for outcome in job.outcomes),
         claimed=watermarks_advanced,
         membership_changed=job.membership_changed,
@@ -204,9 +207,11 @@ def _commit_batches(
         completeness=read_completeness(job.tx, job.stream),
         stage=stage,
     )
+    has_relayed = not all(isinstance(each, VerifiedEvent) and each.event.site == job.stream.peer for each in checked)
+    job.has_relayed |= has_relayed
     if context.next_position > first_position:  # the peer has these events, so they need not be offered to it
         context.cache(PeerCaches)[job.stream.key].positions.add(first_position, context.next_position - 1)
-        if not all(isinstance(each, VerifiedEvent) and each.event.site == job.stream.peer for each in checked):
+        if has_relayed:
             # Relayed events are later offered to their own author, in case it has lost them in a restore.
             relay_positions.record(job.tx, first_position, stream_of=job.stream.no)
             # They may include ours, lost in a restore. If we have overwritten one since, keep it as a conflict.

@@ -73,6 +73,10 @@ class Gossip:
                 raise ProtocolError("progress reports arrive faster than they can be stored", CloseCode.LIMIT)
             self._arrivals[peer, site] = Arrival(site, peer, data, relayed=site not in self._peers)
 
+    def follows_commits(self) -> bool:
+        """Return whether a commit can make our report due. While every member is connected, acks carry the news."""
+        return bool(self._peers) and bool(self._members - self._peers.keys() - {self._site})
+
     def next_job(
         self, members: frozenset[bytes], commits: int, monotonic_ms: int, *, publishing: bool, final: bool = False
     ) -> ReportJob | None:

@@ -13,6 +13,7 @@ from meshnode.net.transport.link import Link
 from meshnode.runtime.storage import Storage
 from meshnode.sync.session import SyncSession
 from meshnode.util.supervisor import log_failure, report_success
+from meshnode.util.tasks import change_of
 from meshnode.wire.frames import Progress
 
 ROUND_PAUSE_S: Final = 0.25
@@ -35,7 +36,7 @@ class PeerSession(Protocol):
 
 
 class ReportExchange:
-    """Drives `mesh.progress.gossip`. It sleeps until the store changes or a frame arrives."""
+    """Drives `mesh.progress.gossip`. It sleeps until a frame arrives, or a change may call for one."""
 
     def __init__(self, storage: Storage, publishing: Callable[[], bool]) -> None:
         self.gossip = Gossip(storage.engine.context.site)
@@ -45,6 +46,7 @@ class ReportExchange:
         self._storing = asyncio.Lock()
         self._position = storage.engine.context.next_position  # the end of the log in the last round
         self._postponed_rounds = 0
+        self._frames = 0  # received so far
 
     def connected(self, driver: PeerSession) -> None:
         self._drivers[driver.peer] = driver
@@ -61,12 +63,13 @@ class ReportExchange:
         """Handle a peer's progress frame. Raises ProtocolError if it exceeds a limit."""
         if self._drivers.get(driver.peer) is driver:  # ignore a connection that a newer one has replaced
             self.gossip.receive_untrusted(driver.peer, frame)
+            self._frames += 1
             self._send(driver)
             self._storage.changed.notify()  # wakes `run`, which stores the received reports
 
     async def run(self) -> None:
         while True:
-            changed = self._storage.changed.listen()
+            has_changed = change_of(self._inputs)
             postponed = self._postpone_signing()
             await self._run_job(postponed=postponed)
             has_more = self._send_all()
@@ -74,7 +77,14 @@ class ReportExchange:
             await asyncio.sleep(ROUND_PAUSE_S)
             # A report that a bulk transfer or the rate limit has delayed needs another round even without a change.
             if not (has_more or postponed or self.gossip.deferred):
-                await changed.wait()
+                await self._storage.changed.until(has_changed)
+
+    def _inputs(self) -> object:
+        """Return a value that changes whenever a round may have work."""
+        context = self._storage.engine.context
+        connections = [(each, each.session.peer_links) for each in self._drivers.values()]
+        commits = context.commits if self.gossip.follows_commits() else None
+        return self._frames, connections, context.generation, self._publishing(), commits
 
     async def flush(self) -> None:
         """Store the queued reports and give peers a final one before the node goes offline."""

@@ -18,6 +18,7 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.supervisor import BackgroundTasks, report_success
+from meshnode.util.tasks import change_of
 from meshnode.wire.frames import (
     REQUEST_ID_BYTES,
     DeletedRequest,
@@ -82,21 +83,24 @@ class DeletedRowExchange:
         last_attempt = None  # the conflicts' version and the drivers at the last attempt
         retry_at = None
         while True:
-            changed = self._storage.changed.listen()
+            has_changed = change_of(lambda: (self._storage.engine.context.status_changes, self._current_drivers()))
             version = await self._storage.read(lambda tx: meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE))
-            # Members that are still sending their backlog are asked once they have finished.
-            drivers = [each for each in self._drivers() if not each.session.awaits_backlog]
+            drivers = self._current_drivers()
             is_retry_due = retry_at is not None and loop.time() >= retry_at
             if drivers and ((version, drivers) != last_attempt or is_retry_due):
                 lacking = await self._ask_each(drivers, await self._wanted(), asked=())
                 last_attempt = version, drivers
                 retry_at = loop.time() + RETRY_S if lacking else None
             report_success()
-            await self._storage.changed.wait(changed, None if retry_at is None else RETRY_S)
+            await self._storage.changed.until_or_timeout(has_changed, None if retry_at is None else RETRY_S)
             await asyncio.sleep(PAUSE_S)
 
     def _drivers(self) -> list[SessionDriver]:
         return [each for each in self._open_drivers() if each.session.hello is not None]
+
+    def _current_drivers(self) -> list[SessionDriver]:
+        """Return the members to ask. Those that are still sending their backlog are asked once they have finished."""
+        return [each for each in self._drivers() if not each.session.awaits_backlog]
 
     async def _wanted(self) -> list[DeletedRow]:
         return await self._storage.read(lambda tx: DeletedRows(tx).wanted())

@@ -150,10 +150,15 @@ def open_per_content(tx: Tx) -> Iterator[int]:
                 yield len(undecided)
 
 
+def may_exist(tx: Tx) -> bool:
+    """Return whether a table may have an origin key. Most nodes have none, and need not inspect every table."""
+    mentions = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND instr(lower(sql), ?) LIMIT 1"
+    return bool(tx.execute(mentions, (ORIGIN,)).fetchall())
+
+
 def _tables(tx: Tx, table_no: int | None) -> Iterator[queries.Table]:
     """Yield the usable tables with an origin key: all of them, or only `table_no` if it is given."""
-    mentions = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND instr(lower(sql), ?) LIMIT 1"
-    if not tx.execute(mentions, (ORIGIN,)).fetchall():  # most nodes have none, and need not inspect every table
+    if not may_exist(tx):
         return
     for entry, definition in queries.registered_tables(tx):
         if isinstance(definition, ReplicatedTable) and definition.has_origin and table_no in (None, definition.no):

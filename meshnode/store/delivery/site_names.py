@@ -38,6 +38,7 @@ def store_own_name(tx: Tx, membership: Membership, name: str) -> None:
     member = membership.by_site.get(meta.read_bytes(tx, meta.SITE))
     if member is not None and site_name(tx, member.site, member) != name:
         meta.write(tx, meta.DEVICE_NAME, name)
+        tx.status_touched = True
 
 
 def _announced_name(tx: Tx, site: bytes) -> str:

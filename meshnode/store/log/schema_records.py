@@ -140,6 +140,7 @@ def usage_with(tx: Queryable, record: SchemaRecord) -> Usage:
 def insert(tx: Tx, record: SchemaRecord) -> None:
     """Store a verified record at the next position, and delete the record that it replaces."""
     body = record.body
+    tx.status_touched = True
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_schema_records"
         " (position, record_id, signer, issued, schema, name, cut, raw, record) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",

@@ -92,6 +92,7 @@ class Tx:
         "log_touched",
         "manifest_touched",
         "queries",
+        "status_touched",
     )
 
     def __init__(self, connection: Any, fault: Fault, queries: QueryCache | None = None) -> None:
@@ -103,6 +104,7 @@ class Tx:
         self.blobs_touched = False  # whether the blobs to download or to serve may have changed
         self.files_touched = False  # whether an adopted file may have something new to show
         self.log_touched = False  # whether existing log rows were changed or deleted
+        self.status_touched = False  # whether a conflict, a schema record, a file's state or this device's name changed
         self.manifest_touched = False  # whether anything that store/tables/manifest.py copies has changed
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:

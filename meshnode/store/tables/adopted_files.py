@@ -347,7 +347,10 @@ def save(tx: Tx, path: str, options: FileOptions, state: FileState) -> AdoptedFi
     return AdoptedFile(no, path, options, state)
 
 
-def save_state(tx: Tx, file_no: int, state: FileState) -> None:
+def save_state(tx: Tx, file_no: int, state: FileState, *, before: FileState | None = None) -> None:
+    """Store a file's state. Pass the one `before`, so that ordinary progress does not count as a change of status."""
+    progress = {"position": state.position, "planned": state.planned, "note": state.note}
+    tx.status_touched |= before is None or msgspec.structs.replace(before, **progress) != state
     tx.execute("UPDATE meshnode_files SET state = ? WHERE no = ?", (msgspec.msgpack.encode(state), file_no))
 
 

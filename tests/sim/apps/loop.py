@@ -141,6 +141,17 @@ def run_coroutine_threadsafe(work: Coroutine[Any, Any, Any], _loop: Loop) -> Fut
     return future
 
 
+def wait_for_futures(futures: list[Future[Any]]) -> None:
+    """Replace `concurrent.futures.wait`."""
+    thread = threading.current_thread()
+    assert isinstance(thread, _Thread)
+
+    async def wait() -> None:
+        await asyncio.gather(*map(asyncio.wrap_future, futures), return_exceptions=True)
+
+    thread.block_on(wait())
+
+
 class SerialExecutor(Executor):
     """Replaces a thread pool whose jobs never wait for the loop. They run on the loop, in order."""
 

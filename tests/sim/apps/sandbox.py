@@ -93,6 +93,7 @@ class Sandbox:
             ),
             "aioquic.quic.stream.QuicStream.__hash__": lambda stream: stream.stream_id or 0,  # a set orders their sends
             "asyncio.run_coroutine_threadsafe": loops.run_coroutine_threadsafe,
+            "concurrent.futures.wait": loops.wait_for_futures,
             # These come first: a module that is imported later would keep this run's clock for all further runs.
             "meshnode.recovery.backup.kept_copies.environment": self._environment,
             "meshnode.recovery.backup.restore.environment": self._environment,

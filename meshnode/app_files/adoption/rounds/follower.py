@@ -40,7 +40,7 @@ from meshnode.store.tables.adopted_files import Wait
 from meshnode.util.file_watch import DatabaseWatch, database_stamp
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.supervisor import BackgroundTasks, describe, log_failure, report_success
-from meshnode.util.tasks import run_together, shielded, start_in_thread
+from meshnode.util.tasks import call_from_thread, run_together, shielded, start_in_thread
 
 LOG = logging.getLogger("meshnode.node")
 
@@ -99,16 +99,14 @@ class LoopHost:
             was_touched = tx.files_touched
             return job(context, tx), tx.files_touched and not was_touched
 
-        async def transact() -> T:
-            storage = self._runtime.storage
-            position = storage.engine.context.next_position
-            result, touched = await storage.transact(run)
-            self._own_changes += touched
-            if storage.engine.context.next_position != position:
-                self._runtime.peers.log_grew()  # offer the newly signed events to the peers
-            return result
-
-        return self._call(transact)
+        self._check_open()
+        storage = self._runtime.storage
+        position = storage.engine.context.next_position
+        result, touched = storage.transact_blocking(run, self._loop)
+        self._own_changes += touched
+        if storage.engine.context.next_position != position:  # offer the newly signed events to the peers
+            call_from_thread(self._loop, lambda: self._runtime.peers.log_grew())
+        return result
 
     def caught_up(self, *, everyone: bool = False) -> bool:
         """Return whether the store has all that one peer has or, with `everyone`, all that every member has."""
@@ -131,9 +129,12 @@ class LoopHost:
 
     def _call[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run a coroutine on the event loop, and block the file's thread until it ends. Raises ClosedError."""
+        self._check_open()
+        return asyncio.run_coroutine_threadsafe(work(), self._loop).result()
+
+    def _check_open(self) -> None:
         if self._cancelled or self._loop.is_closed():
             raise ClosedError(CLOSED_MESSAGE)
-        return asyncio.run_coroutine_threadsafe(work(), self._loop).result()
 
 
 class SharedState:
@@ -167,6 +168,7 @@ class Follower:
         self._searched_stamp: object = None  # the file's, when it was last searched for blobs written in place
         self._search_is_due = asyncio.Event()
         self._wake = asyncio.Event()  # makes the background task look for changes
+        self._seen_node: object = None  # `_observe_node` when that task last looked
         self._readings = Readings(path, runtime.storage.changed.notify)
         self._faults = 0  # the number of rounds that have raised
         self._must_restart = False  # the last one has, so `copy` only serves those who read its schema and options
@@ -469,19 +471,18 @@ class Follower:
         return True
 
     def _observe(self, watch: DatabaseWatch) -> object:
-        return watch.stamp(), self._observe_node()
+        self._seen_node = self._observe_node()
+        return watch.stamp(), self._seen_node
 
     def _observe_node(self) -> object:
         return self.host.store_version(), self._faults, self._readings.requests
 
     async def _relay_store_changes(self, wake: asyncio.Event) -> None:
-        version = self._observe_node()
         while True:
-            await self._runtime.storage.changed.listen().wait()
-            current = self._observe_node()
-            if current != version:
-                version = current
-                wake.set()
+            await self._runtime.storage.changed.until(
+                lambda: not wake.is_set() and self._observe_node() != self._seen_node
+            )
+            wake.set()
 
 
 def _failed(error: BaseException) -> Step:

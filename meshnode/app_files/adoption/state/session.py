@@ -221,7 +221,7 @@ class Session:
             result = job(workspace, state)
             file = self.read_file(tx)  # again, because the job may have saved new options
             if file.state != state:
-                adopted_files.save_state(tx, self.file_no, state)
+                adopted_files.save_state(tx, self.file_no, state, before=file.state)
             self.blocks = IdBlocks(slot_of(context.membership, context.site), file.options.id_block)
             self.mesh_id, self.now_ms, self.writes_paused = context.mesh_id, workspace.now_ms, context.env.writes_paused
             if self._policy_generation != context.policy_generation:
