@@ -8,6 +8,7 @@ from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.limits import LIVE_EVENTS, LIVE_WAITING
 from meshnode.model.changeset import mark_of_rank
 from meshnode.model.event import Event
+from meshnode.model.schema_records import VersionChange
 from meshnode.store.delivery import offers
 from meshnode.store.log import event_log, schema_records
 from meshnode.store.sqlite.database import Tx
@@ -24,10 +25,22 @@ def pending_positions(context: Context, tx: Tx, after: int) -> list[int]:
         return []
     # Events up to the last migration are never sent live. If its results overtook the edits that they convert, a peer
     # would conclude that they contain no edit, and could silently replace them.
-    migrations = (each for site, each in versions if site == context.site and each.migrated)
-    migrated_ms = max((each.until_ms for each in migrations), default=0)
+    migrated_ms = _end_of_migrations_ms([each for site, each in versions if site == context.site])
     newest = offers.newest_of(tx, site_no, after, LIVE_WAITING + 1, after_ms=migrated_ms)
     return sorted(newest if len(newest) <= LIVE_WAITING else newest[:LIVE_EVENTS])
+
+
+def _end_of_migrations_ms(changes: list[VersionChange]) -> int:
+    """Return the time of the last event that may belong to a migration. `changes` are one site's, oldest first."""
+    end_ms, following = 0, dict[int, VersionChange]()  # by file
+    for change in reversed(changes):
+        # A declared migration has no end of its own. It lasts until its file's next version change.
+        if change.migrated and change.declared and change.file in following:
+            end_ms = max(end_ms, following[change.file].after.physical)
+        elif change.migrated:
+            end_ms = max(end_ms, change.until_ms)
+        following[change.file] = change
+    return end_ms
 
 
 def next_run(context: Context, tx: Tx, positions: list[int], is_sent: Callable[[int, Event], bool]) -> list[int]:
