@@ -114,6 +114,7 @@ class Sender:
         self._window = SendWindow()
         self._has_backlog = False  # there was more to stage than there was room
         self._live_after = 0  # events up to this log position are no longer sent live
+        self._newest_live = 0  # the position of the last one that was, in this epoch
         # Whether jobs may start.
         self._busy = False
         self._has_hello = False
@@ -133,6 +134,11 @@ class Sender:
     def in_flight(self) -> int:
         """The number of staged frames that are not settled."""
         return len(self._unsettled)
+
+    @property
+    def newest_live_acked(self) -> int:
+        """The log position of the last event that was sent live, or 0 unless all live frames are acknowledged."""
+        return 0 if any(each.live for each in self._unsettled) else self._newest_live
 
     @property
     def delays_offers(self) -> bool:
@@ -332,6 +338,7 @@ class Sender:
         self._has_backlog = result.more
         self._stage_wanted = self._stage_wanted or result.more
         self._live_after = result.live_after
+        self._newest_live = result.newest_live or self._newest_live
         if self._watermarks_asked:
             self._watermarks_blocked = result.watermarks is None
             if self._watermarks_blocked:  # events remain to be staged first, so ask again after the next ack
@@ -369,7 +376,7 @@ class Sender:
         self._opening = None
         self._resend_from = None
         self._stage_wanted = self._retry_rejected = True
-        self._live_after = 0
+        self._live_after = self._newest_live = 0
         self._live_wanted = True
         self._window.forget_all()
         return [] if self._paused else [self._open_frame()]

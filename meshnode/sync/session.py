@@ -136,6 +136,10 @@ class SyncSession:
         return self._sender.in_flight if self._sender else 0
 
     @property
+    def newest_live_acked(self) -> int:
+        return self._sender.newest_live_acked if self._sender else 0
+
+    @property
     def may_publish(self) -> bool:
         """Whether events may be sent (protocol §8.8)."""
         return not self._publishing_paused

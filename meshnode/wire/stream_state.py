@@ -90,6 +90,7 @@ class AdvanceResult(msgspec.Struct, frozen=True):
     live_after: int = 0  # events up to this log position were sent live or left to the backlog
     seen_to: int | None = None  # the end of the log, if it was scanned for offers
     waiting: bool = False  # whether relayed events are waiting to be offered
+    newest_live: int = 0  # the log position of the last event that was staged in a live frame, if any
 
 
 class StoredAck(msgspec.Struct, frozen=True):

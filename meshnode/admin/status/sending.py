@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from meshnode.api.views.common import PeerView, WaitResult
@@ -12,9 +13,15 @@ from meshnode.mesh.replication.mesh import Mesh
 from meshnode.mesh.replication.peer_status import MeshSnapshot, peer_views
 from meshnode.model.formatting import first_names
 from meshnode.runtime.runtime import Runtime
+from meshnode.store.delivery import offers
+from meshnode.store.delivery.backlog import find_stream
+from meshnode.store.delivery.outbound_stream import read_outbound
+from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.wire.stream_state import PATH
 
 LAST_SAVE_S: Final = 4.0  # the longest that sending may delay a stop
+BULK_EVENTS: Final = 5_000  # a longer backlog resumes at the next start
 _CAPTURE_S: Final = 2.5  # the part of it for reading the files
 _VERSION_S: Final = 20.0  # in addition, for copying large whole files; a service manager waits for 30 seconds
 
@@ -43,19 +50,37 @@ def _can_relay(mesh: MeshSnapshot, peer: PeerView) -> bool:
 
 
 async def send_last_save(runtime: Runtime, mesh: Mesh) -> None:
-    """Capture the files, and let the connected members acknowledge everything, for up to `LAST_SAVE_S`."""
-
-    def is_acknowledged(snapshot: MeshSnapshot) -> bool:
-        connected = (peer for peer in peer_views(snapshot) if peer.linked and not peer.stuck)
-        return not any(_lacks_changes(peer) or peer.in_flight for peer in connected)
-
+    """Sign the files' writes, and let the connected members acknowledge them, for up to `LAST_SAVE_S`."""
     with suppress(TimeoutError, MeshError):  # `log_unsent` says what is left
         await runtime.sync_whole_files(_VERSION_S)
         async with asyncio.timeout(LAST_SAVE_S):
-            await runtime.files.flush(_CAPTURE_S)
+            await runtime.files.sign_writes(_CAPTURE_S)
             await runtime.publish_states()
             runtime.peers.hurry()
-            await runtime.storage.changed.poll(lambda: mesh.read(is_acknowledged), bool, 2 * LAST_SAVE_S)
+            await runtime.storage.changed.poll(partial(_has_sent_last_save, mesh), bool, 2 * LAST_SAVE_S)
+
+
+async def _has_sent_last_save(mesh: Mesh) -> bool:
+    """Return whether each connected member has everything or, during a bulk transfer, this device's newest event."""
+    acked_live = {each.peer: each.session.newest_live_acked for each in mesh.require_network().open_drivers()}
+
+    def has_last_save(snapshot: MeshSnapshot, peer: PeerView) -> bool:
+        if peer.behind <= BULK_EVENTS:
+            return not (_lacks_changes(peer) or peer.in_flight)
+        site = bytes.fromhex(peer.site)
+        return _newest_unacked(snapshot, site) <= acked_live.get(site, 0)
+
+    def read(snapshot: MeshSnapshot) -> bool:
+        return all(has_last_save(snapshot, peer) for peer in peer_views(snapshot) if peer.linked and not peer.stuck)
+
+    return await mesh.read(read)
+
+
+def _newest_unacked(mesh: MeshSnapshot, peer: bytes) -> int:
+    """Return the log position of this device's newest event, or 0 if the ordered stream has delivered it to a peer."""
+    outbound = read_outbound(mesh.tx, find_stream(mesh.tx, peer, PATH))
+    own_no = SiteNumbers().find(mesh.tx, mesh.own) or 0
+    return max(offers.newest_of(mesh.tx, own_no, outbound.cursor if outbound else 0, 1), default=0)
 
 
 async def log_unsent(runtime: Runtime, mesh: Mesh) -> None:

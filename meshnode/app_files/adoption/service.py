@@ -298,6 +298,11 @@ class AdoptionService:
                 reasons[str(follower.path)] = reason
         return reasons
 
+    async def sign_writes(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        for follower in list(self._followers.values()):
+            await follower.settle(deadline, until_signed=True)
+
     async def unfinished(self) -> dict[str, str]:
         """Return why a file is not known to be current, by path. This runs no round, but may wait for one."""
         followers = list(self._followers.values())

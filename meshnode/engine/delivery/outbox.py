@@ -105,7 +105,9 @@ def advance(
         delayed = stager.delayed_authors
         claims = claimable(context, tx, offered, delayed) if watermarks and stager.may_report else None
         all_frames = (*frames, *stager.frames)
-        return AdvanceResult(outbound.settled_no, all_frames, more, claims, live.after, stager.seen_to, bool(delayed))
+        return AdvanceResult(
+            outbound.settled_no, all_frames, more, claims, live.after, stager.seen_to, bool(delayed), live.newest_staged
+        )
 
     has_run = False
     try:

@@ -54,6 +54,7 @@ class LiveCursor(msgspec.Struct):
 
     after: int = 0  # events up to this position were sent live or left to the backlog
     room: int = 0
+    newest_staged: int = 0  # the position of the last event that this job has put in a live frame
 
 
 def _no_events() -> BatchContent:
@@ -175,6 +176,7 @@ class FrameStager:
             batch, examined = offers.events_at(self._tx, run, self._allowed, LIVE_EVENTS)
             if batch.positions:
                 self._stage_events(outbound_stream.LIVE, BatchContent(batch))
+                live.newest_staged = batch.positions[-1]
             for position in batch.positions:
                 self._peer_cache.sent_live.add(position, position)
             live.after = examined[-1] if examined else end

@@ -290,15 +290,17 @@ class Follower:
                 self._shared.warned.add(subject)
                 warnings.warn(each.text, SyncWarning, stacklevel=1)
 
-    async def settle(self, deadline: float, *, thorough: bool = True) -> Step:
+    async def settle(self, deadline: float, *, thorough: bool = True, until_signed: bool = False) -> Step:
         """Run rounds until there is nothing left to do, or until a time of `time.monotonic`.
 
-        This waits once for a file that has just been closed to be quiet, but not for an open one.
+        This waits once for a file that has just been closed to be quiet, but not for an open one. With
+        `until_signed`, it also ends once only a checkout is left.
         """
-        step = await self._run_rounds(deadline, thorough=thorough)
+        run_rounds = partial(self._run_rounds, deadline, thorough=thorough, until_signed=until_signed)
+        step = await run_rounds()
         if step.wait is Wait.CLOSE and (left := self._quiet_in_s()) and time.monotonic() + left < deadline:
             await asyncio.sleep(left)
-            return await self._run_rounds(deadline, thorough=thorough)
+            return await run_rounds()
         return step
 
     async def sign_writes(self) -> None:
@@ -330,9 +332,10 @@ class Follower:
         left = self.copy.session.access.quiet_in_s
         return None if left is None else left + _CLOCK_TICK_S
 
-    async def _run_rounds(self, deadline: float, *, thorough: bool) -> Step:
+    async def _run_rounds(self, deadline: float, *, thorough: bool, until_signed: bool) -> Step:
         while (step := await self.step(thorough=thorough)).more and time.monotonic() < deadline:
-            pass
+            if until_signed and self.copy.has_signed_writes:
+                break
         return step
 
     @asynccontextmanager

@@ -1,0 +1,70 @@
+"""Closing does not wait for a bulk transfer, and still sends a last small save."""
+
+import pytest
+from support.own_database import ENTRIES, insert, signed, sql, until
+
+from meshnode.admin.status import sending
+from meshnode.testing import BlockingLocalMesh
+
+pytestmark = pytest.mark.slow
+
+ROWS = 6000
+IMPORT = f"""WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {ROWS})
+    INSERT INTO entries (memo) SELECT i FROM n"""
+
+
+@pytest.fixture
+def pair(tmp_path, monkeypatch):
+    monkeypatch.setattr(sending, "LAST_SAVE_S", 60)  # so that no time limit ends the transfer
+    monkeypatch.setattr(sending, "_CAPTURE_S", 60)
+    monkeypatch.setattr(sending, "BULK_EVENTS", 1000)
+    monkeypatch.setattr("meshnode.sync.send_window.SendWindow.events", 16)  # per frame, to slow the transfer down
+    with BlockingLocalMesh("desk", "lap") as mesh:
+        here, there = (node.database(tmp_path / f"{number}.db") for number, node in enumerate(mesh))
+        for db in here, there:
+            with db.migration():
+                sql(db, ENTRIES)
+        mesh.wait_synced()
+        yield mesh, here, there
+
+
+def count(db, condition="1"):
+    return sql(db, f"SELECT count(*) FROM entries WHERE {condition}")[0][0]
+
+
+def start_transfer(desk, here):
+    desk.set_online(False)
+    sql(here, IMPORT)
+    signed(here)
+    desk.set_online(True)
+    until(lambda: desk.peers()[0].linked)
+
+
+def test_a_bulk_transfer_resumes_later_and_the_last_save_arrives_now(pair):
+    mesh, here, there = pair
+    desk, lap = mesh
+    start_transfer(desk, here)
+    sql(here, insert("last"))
+    desk.close()
+    assert lap.status().events < ROWS
+    until(lambda: count(there, "memo = 'last'"))
+    mesh.restart(desk)
+    mesh.wait_synced()
+    assert count(there) == ROWS + 1
+
+
+def test_a_short_backlog_is_sent_whole(pair):
+    mesh, here, there = pair
+    desk, _ = mesh
+    sql(here, IMPORT.replace(str(ROWS), "900"))
+    desk.close()
+    until(lambda: count(there) == 900)
+
+
+def test_a_save_that_cannot_overtake_the_backlog_is_waited_for(pair):
+    mesh, here, there = pair
+    desk, _ = mesh
+    start_transfer(desk, here)
+    sql(here, f"UPDATE entries SET memo = 'last' WHERE memo = '{ROWS - 500}'")
+    desk.close()
+    until(lambda: count(there, "memo = 'last'"))
