@@ -55,3 +55,21 @@ def test_the_class_follows_another_tab(browser, desk):
         desk.do(desk.node.put("notes", {"id": "a"}, {"title": "Milk"}))
         expect(page.locator("#rows")).to_contain_text("Milk")
         expect(page.get_by_label("raw")).to_be_checked()
+
+
+@pytest.mark.parametrize("path", ["/settings", "/settings/all"])
+def test_settings_follow_a_change_made_elsewhere(browser, desk, path, tmp_path):
+    with visiting(browser, desk) as (page, _):
+        page.goto(desk.origin + path)
+        page.locator("#setting-sync_folder").fill(f"{tmp_path / 'shared'} ")
+        page.locator("#setting-history_days").focus()
+        desk.do(desk.node.set_config({"history_days": 40, "announce_on_untrusted_wifi": False, "trusted_ssids": ["A"]}))
+        expect(page.locator("#setting-history_days")).to_have_value("40")
+        expect(page.locator("#setting-announce_on_untrusted_wifi")).not_to_be_checked()
+        expect(page.locator("#setting-trusted_ssids")).to_have_value("A")
+        look(page, path.replace("/", "-").strip("-"))
+
+        page.get_by_role("button", name="Save").click()
+        expect(page.locator("#said").get_by_role("listitem")).to_have_count(1)
+        values = {each.setting: each.value for each in desk.do(desk.node.config()).settings}
+        assert (values["history_days"], values["sync_folder"]) == (40, str(tmp_path / "shared"))

@@ -15,6 +15,7 @@ from meshnode.admin.settings.receipt_text import path_warning
 from meshnode.api.views.settings import SettingView
 from meshnode.control.web.display.controls import SETTING_LABELS
 from meshnode.control.web.display.texts import sentence, typed_path
+from meshnode.control.web.display.values import element_id
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import (
     ADVANCED,
@@ -33,6 +34,7 @@ from meshnode.model.formatting import as_code
 
 CHECKBOX, LINES, TEXT = "checkbox", "lines", "text"
 _SHOWN: Final = "shown."  # prefix of the hidden fields that say what the form showed
+_PATHS: Final = ("database", "sync_folder", "iroh_relay_token_file")
 _COMMON: Final = {  # each with its explanation
     "name": "What your other devices call this one. If empty, it is the computer's name.",
     "sync_folder": (
@@ -58,6 +60,11 @@ class SettingField:
     text: str  # the value to edit: the one after a restart, if that differs
     default: str
     in_effect: str  # the current value if a restart would change it, and otherwise empty
+
+    @property
+    def mark(self) -> str:
+        """An HTML id that changes with the setting, so that updates replace the user's entry only then."""
+        return element_id(repr(self.view))
 
 
 def field_of(view: SettingView, about: str = "") -> SettingField:
@@ -98,7 +105,7 @@ def edited_values(fields: list[SettingField], form: Form) -> dict[str, Any]:
 def _parsed(field: SettingField, text: str) -> Any:
     if field.control == LINES:
         return [line for line in text.replace("\r\n", "\n").split("\n") if line.strip()]
-    return parsed_value(field.view.setting, text)
+    return parsed_value(field.view.setting, text.strip() if field.view.setting in _PATHS else text)
 
 
 async def _all(web: Web, _query: Query) -> Context:
@@ -154,17 +161,22 @@ async def _save(web: Web, request: Request, form: Form) -> Response:
     return HTMLResponse(web.render(template, context))
 
 
-_RESTART: Final = Fragment("restart", frozenset({RefreshTrigger.TICK}), _pending)
+_TICK: Final = frozenset({RefreshTrigger.TICK})
+_RESTART: Final = Fragment("restart", _TICK, _pending)
 PAGE: Final = Page(
     "settings",
     "Settings",
     "s",
-    fragments=(Fragment("folder", frozenset({RefreshTrigger.TICK}), _folder), _RESTART),
-    context=_common,
+    fragments=(Fragment("folder", _TICK, _folder), _RESTART, Fragment("settings-fields", _TICK, _common)),
     actions={"save": _save, "restart": _restart},
     count=lambda status: len(status.restart_required),
     tab="Settings",
 )
 ALL_PAGE: Final = Page(
-    "all-settings", "All settings", "l", path="/settings/all", fragments=(_RESTART,), context=_all, under=ADVANCED
+    "all-settings",
+    "All settings",
+    "l",
+    path="/settings/all",
+    fragments=(_RESTART, Fragment("settings-fields", _TICK, _all)),
+    under=ADVANCED,
 )

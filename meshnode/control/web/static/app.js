@@ -9,7 +9,8 @@
   // `ignoreActiveValue` is unsuitable: it would keep a focused button's old label after its action changed.
   Idiomorph.defaults.callbacks.beforeAttributeUpdated = function (name, node) {
     if (name === "open") return !(node.nodeName === "DETAILS" || node.nodeName === "DIALOG");
-    if (name === "value" || name === "checked") return node !== document.activeElement;
+    // A kept part is morphed only once its stored value has changed, and then even a focused input must follow.
+    if (name === "value" || name === "checked") return node !== document.activeElement || node.matches("[data-keeps] *");
     if (name === "selected") return !node.closest("select:focus");
     if (name === "disabled" || name === "data-disabled-by-htmx") return !node.hasAttribute("data-disabled-by-htmx");
     return true;
