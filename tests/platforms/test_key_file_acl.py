@@ -26,11 +26,11 @@ def test_keys_and_backups_do_not_inherit_the_access_of_their_folder(tmp_path):
     home.mkdir()
     ordinary.touch()
     done(home, "init")
-    done(home, "backup", str(home / "backup"))
+    done(home, "backup", str(tmp_path / "backup"))
     assert trustees(ordinary) & OTHER_USERS
-    for name in ("site.key", "recovery.key", "meshnode.db", "backup"):
-        assert trustees(home / name)
-        assert not trustees(home / name) & OTHER_USERS, name
+    for path in (home / "site.key", home / "recovery.key", home / "meshnode.db", tmp_path / "backup"):
+        assert trustees(path)
+        assert not trustees(path) & OTHER_USERS, path
 
 
 def test_an_empty_folder_is_restricted_when_it_becomes_a_home(tmp_path):

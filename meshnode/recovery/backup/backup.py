@@ -1,4 +1,4 @@
-"""Writes a verified backup of a device. It only reads the home, so a node may be running in any process."""
+"""Writes a verified backup of a device. It changes none of the node's data, so that may be running in any process."""
 
 import os
 import shutil
@@ -21,7 +21,7 @@ from meshnode.home.output_file import OutputFile, check_output_path, database_fi
 from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import short_text, site_text
-from meshnode.recovery.backup import archive
+from meshnode.recovery.backup import archive, last_backup
 from meshnode.recovery.backup.recovery_key import keep_older_backup
 from meshnode.recovery.backup.snapshots import check_snapshot, count_missing_blobs, take_snapshots
 from meshnode.runtime.storage import wall_ms
@@ -44,8 +44,8 @@ def backup(
     `passphrase` encrypts the file. Without one, the recovery key is left out. `force` replaces an existing file, but
     renames a backup that may have a recovery key which the new one lacks; the result's `older_backup` is its new path.
 
-    Raises UsageError if the file cannot be written, DamagedError if the database is damaged, and BackupError if the
-    file does not read back correctly.
+    Raises UsageError if the file is inside the home or cannot be written, DamagedError if the database is damaged, and
+    BackupError if the file does not read back correctly.
 
     An adopted file that is missing or damaged is listed in the result's `left_out` instead. Such a backup never
     replaces `file`: it is written beside it, with `.incomplete` added to the name, and the result's `file` says so.
@@ -53,14 +53,25 @@ def backup(
     if not isinstance(home, Home):
         home = Home(default_home() if home is None else path_of(home, "home"))
     home.refuse_empty()
+    path = path_of(file, "file").absolute()
+    if Path(os.path.realpath(path.parent)).is_relative_to(os.path.realpath(home.path)):
+        raise UsageError(f"{path} is inside the node's own folder, and would be lost with it: choose another folder")
+    view = write_backup(path, home, passphrase=passphrase, force=force, progress=progress or no_progress)
+    last_backup.remember(home.path, view)
+    return view
+
+
+def write_backup(
+    path: Path, home: Home, *, passphrase: str | None = None, force: bool = False, progress: Progress = no_progress
+) -> BackupView:
+    """Write a backup anywhere. Those that the node takes by itself, before a merge, are inside its home."""
     if mark := read_move_marker(home):
         raise IdentityError(moved_text(mark))
-    path = path_of(file, "file").absolute()
     secret = None if passphrase is None else normalize_passphrase(passphrase)
     try:
         with closing(OutputFile(path, force=force)) as output, scratch_folder(_snapshot_folder(home)) as scratch:
             check_output_path(home, path)
-            return _back_up(home, output, scratch, secret, progress or no_progress)
+            return _back_up(home, output, scratch, secret, progress)
     except DamagedError as error:
         raise DamagedError(
             f"{home.database_path} is damaged and was not backed up: run `meshnode check --repair`"

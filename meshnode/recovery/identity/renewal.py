@@ -43,7 +43,7 @@ async def renew(
     Raises InviteError and PairingError as `join` does, and UsageError if the invite is for another mesh.
     """
     from meshnode.mesh.pairing.invite_join import check_not_expired, pair  # loads QUIC
-    from meshnode.recovery.backup.backup import backup  # slow to load
+    from meshnode.recovery.backup.backup import write_backup  # slow to load
 
     parsed, device_name = parse_invite_untrusted(invite), name or home.config.name
     check_name(device_name)
@@ -55,7 +55,7 @@ async def renew(
     key = home.write_renewed_key(secrets.token_bytes(SEED_BYTES))
     joined, addresses = await pair(parsed, key, home.config, device_name, timeout_s, tell)
     if joined.membership.is_kept_by_author(old_site, LAST):
-        saved = backup(backup_path(home, wall_ms()), home)
+        saved = write_backup(backup_path(home, wall_ms()), home)
         tell(f"any changes made since this device was retired remain only in {saved.file}")
     mesh = JoinedMesh(parsed.mesh_id, parsed.founder, parsed.site, joined.records, addresses)
     switch_identity(home, key, mesh, with_kept_writes=False)

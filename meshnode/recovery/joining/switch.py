@@ -27,7 +27,7 @@ from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import READER
 from meshnode.model.site import SiteKey
-from meshnode.recovery.backup.backup import backup
+from meshnode.recovery.backup.backup import write_backup
 from meshnode.recovery.identity.renewal import finish_renewal
 from meshnode.recovery.joining import deleted_rows, left_behind, resign
 from meshnode.recovery.joining.related_meshes import are_related
@@ -226,7 +226,8 @@ def merge_home(
         if not leave_content:  # events kept arriving until the node paused
             context.transact(lambda tx: left_behind.check_content_present(context, tx))
         if context.transact(has_rows) or len(context.membership.members()) > 1:
-            backup_file = backup(merge_files.backup_path(home, wall_ms()), home, progress=progress.backing_up).file
+            path = merge_files.backup_path(home, wall_ms())
+            backup_file = write_backup(path, home, progress=progress.backing_up).file
 
         def switch(tx: Tx) -> None:
             switch_mesh(context, tx, admitted, mesh, rematched, progress)

@@ -3,13 +3,14 @@
 import sqlite3
 import threading
 from contextlib import closing
+from pathlib import Path
 
 from playwright.sync_api import expect
-from support.dashboard import Served, overflows, violations, visiting
-from support.nodes import PATIENCE_S, TABLE
+from support.dashboard import Served, look, overflows, violations, visiting
+from support.nodes import PATIENCE_S, TABLE, loopback
 from support.separate import separate, write
 
-from meshnode import open_database, restore
+from meshnode import Node, open_database, restore
 from meshnode.recovery.backup import backup
 
 SECRET = "correct horse battery"
@@ -36,6 +37,7 @@ def test_a_backup_shows_progress_and_can_be_restored(browser, tmp_path, monkeypa
             ("desk.backup", SECRET, "enter a full path"),
             (taken, SECRET, "already exists"),
             (tmp_path / "unplugged" / "desk.backup", SECRET, "unplugged"),
+            (node.home.path / "desk.backup", SECRET, "inside the node's own folder"),
             (file, "another", "passphrases differ"),
         ):
             submit(page, path, SECRET, repeated)
@@ -69,6 +71,19 @@ def test_an_unencrypted_backup_must_be_chosen_and_lacks_the_recovery_key(browser
         expect(page.locator("#said")).to_contain_text("written and verified")
         expect(page.locator("#last-backup")).to_contain_text("The recovery key is left out")
     assert node.home.recovery_key().seed not in file.read_bytes()
+
+
+def test_the_last_backup_is_known_after_a_restart_and_its_folder_is_suggested(browser, tmp_path):
+    node, folder = separate(tmp_path / "desk"), tmp_path / "usb"
+    folder.mkdir()
+    with Served(node) as served:
+        served.do(node.backup(folder / "desk.backup"))
+    with Served(Node(tmp_path / "desk", config=loopback())) as served, visiting(browser, served) as (page, _):
+        page.goto(f"{served.origin}/backup")
+        expect(page.locator("#last-backup")).to_contain_text(str(folder / "desk.backup"))
+        assert Path(page.get_by_label("New file").input_value()).parent == folder
+        page.locator("#last-backup").scroll_into_view_if_needed()
+        look(page, "last-backup")
 
 
 def test_a_missing_database_is_named_even_without_javascript(browser, tmp_path):

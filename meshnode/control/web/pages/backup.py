@@ -3,6 +3,7 @@
 import asyncio
 import os
 import time
+from pathlib import Path
 from typing import Final, Protocol, runtime_checkable
 
 from starlette.requests import Request
@@ -13,6 +14,7 @@ from meshnode.control.web.display.texts import typed_path
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.errors import BusyError, ClosedError, UsageError
+from meshnode.recovery.backup import last_backup
 
 
 @runtime_checkable
@@ -23,7 +25,10 @@ class SupportsBackup(Protocol):
 
 
 async def _context(web: Web, _query: Query) -> Context:
-    return {"backup": web.backup, "suggested": time.strftime("~/meshnode-%Y-%m-%d-%H%M.backup")}
+    last = await asyncio.to_thread(last_backup.read, Path((await web.reads.status()).home))
+    folder = os.path.dirname(last.file) if last else "~"
+    name = time.strftime("meshnode-%Y-%m-%d-%H%M.backup")
+    return {"progress": web.backup.progress, "last": last, "suggested": os.path.join(folder, name)}
 
 
 async def _write(web: Web, request: Request, form: Form) -> Response:
@@ -46,7 +51,7 @@ async def _write(web: Web, request: Request, form: Form) -> Response:
 
     report("starting", 0, 1)
     try:
-        view = web.backup.last = await web.operations.backup(file, passphrase=passphrase or None, progress=report)
+        view = await web.operations.backup(file, passphrase=passphrase or None, progress=report)
     finally:
         web.backup.progress = None
     if view.left_out:
