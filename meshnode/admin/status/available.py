@@ -7,12 +7,11 @@ import msgspec
 
 from meshnode.api.views.common import AvailableDatabaseView, table_text
 from meshnode.errors import CorruptStateError
-from meshnode.mesh.replication.peer_status import MeshSnapshot
+from meshnode.mesh.replication.peer_status import MeshSnapshot, replicated_tables
 from meshnode.model.formatting import KEY_CHARACTERS
 from meshnode.model.schema_records import TableDefinition
 from meshnode.store.log import schema_records
 from meshnode.store.tables import adopted_files
-from meshnode.store.tables.adopted_files import AdoptedFile
 
 
 class _NamedProfile(msgspec.Struct):
@@ -25,7 +24,7 @@ def available_databases(mesh: MeshSnapshot) -> list[AvailableDatabaseView]:
         files = _members_files(mesh)
     except CorruptStateError:  # `check` and `doctor` report the damage, and status must still answer
         return []
-    adopted_here = {table for file in adopted_files.read_all(mesh.tx) for table in _tables_of(file)}
+    adopted_here = {table for file in adopted_files.read_all(mesh.tx) for table in replicated_tables(file)}
     databases: list[AvailableDatabaseView] = []
     for (site, _), definitions in files.items():
         tables = {table_text(each.schema, each.table) for each in definitions}
@@ -48,22 +47,17 @@ def lacking_tables(mesh: MeshSnapshot, home: Path, with_rows: Container[str]) ->
         copies = _members_files(mesh).values() if files else ()
     except CorruptStateError:
         return {}
-    ours = {table for file in files for table in _tables_of(file)}
+    ours = {table for file in files for table in replicated_tables(file)}
     lacking = {}
     for file in (each for each in files if each.options.whole):  # otherwise the user has named the tables that sync
         names: set[str] = set()
         for definitions in copies:
             theirs = {table_text(each.schema, each.table): each.file.name for each in definitions if each.file}
-            if not theirs.keys().isdisjoint(_tables_of(file)):
+            if not theirs.keys().isdisjoint(replicated_tables(file)):
                 names.update(name for table, name in theirs.items() if table in with_rows and table not in ours)
         unwanted = {*file.state.local, *filter(file.options.profile.is_local, names)}
         lacking[str(home / file.path)] = sorted(names - unwanted)
     return lacking
-
-
-def _tables_of(file: AdoptedFile) -> set[str]:
-    options = file.options
-    return {table_text(options.schema, options.renamed.get(name, name)) for name in options.tables}
 
 
 def _members_files(mesh: MeshSnapshot) -> Mapping[tuple[bytes, int], Sequence[TableDefinition]]:

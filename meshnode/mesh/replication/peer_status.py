@@ -30,6 +30,7 @@ from meshnode.store.log import watermarks
 from meshnode.store.log.watermarks import HOLE, StalledGroup, find_stalled_groups
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import adopted_files, queries
+from meshnode.store.tables.adopted_files import AdoptedFile
 from meshnode.wire.stream_state import PATH, GroupName, PeerWatermark
 
 GROUPS_SHOWN: Final = 100  # the largest gaps; for a peer, half behind and half ahead
@@ -86,7 +87,7 @@ class MeshSnapshot:
         self.reports = ReportReader(tx, membership, self.applied, now_ms)
         held = queries.held_tables(tx)
         # The events of a table that the user has stopped syncing stay held, which needs no fix.
-        self.left_out = _local_tables(tx).intersection(held) if held else set()
+        self.left_out = (_local_tables(tx) | _released_tables(tx)).intersection(held) if held else set()
         self.waiting = {table: events for table, events in held.items() if table not in self.left_out}
 
     def _watermarks_of(self, site: bytes) -> dict[GroupName, PeerWatermark]:
@@ -167,6 +168,19 @@ def _local_tables(tx: Tx) -> set[str]:
         for file in adopted_files.read_all(tx)
         for name in filter(file.options.profile.is_local, file.state.local)
     }
+
+
+def _released_tables(tx: Tx) -> set[str]:
+    """Return the tables of the released files, unless another copy of that database has been adopted since."""
+    files = adopted_files.read_all(tx, released=True)
+    in_use = {table for file in files if not file.state.released for table in replicated_tables(file)}
+    unused = (tables for tables in map(replicated_tables, files) if in_use.isdisjoint(tables))
+    return set().union(*unused)
+
+
+def replicated_tables(file: AdoptedFile) -> set[str]:
+    options = file.options
+    return {table_text(options.schema, options.renamed.get(name, name)) for name in options.tables}
 
 
 def peer_views(mesh: MeshSnapshot) -> list[PeerView]:

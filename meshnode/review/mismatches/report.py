@@ -13,7 +13,7 @@ from meshnode.mesh.replication.mesh import Mesh
 from meshnode.mesh.replication.peer_status import MeshSnapshot
 from meshnode.model.formatting import pluralize, quoted
 from meshnode.model.policy import DAY_MS, TableClass
-from meshnode.model.schema_records import TableDefinition
+from meshnode.model.schema_records import STATES_TABLE, DatabaseState, TableDefinition
 from meshnode.model.site import site_text
 from meshnode.model.tokens import is_internal
 from meshnode.review.mismatches.comparison import HERE, UPGRADE, MismatchBuilder, compare, describe, name_of
@@ -40,6 +40,7 @@ def find_mismatches(mesh: MeshSnapshot) -> list[MismatchView]:
         published, schemas = _published(mesh), cache(lambda: MeshSchema(mesh.tx))
         ours, unusable = _own_tables(mesh, published.get(mesh.own, {}))
         in_files = {name for tables in (ours, *published.values()) for name, each in tables.items() if each.file}
+        released_here = _released_tables(mesh, mesh.own, published.get(mesh.own, {}))
         for member in mesh.others():
             # A member whose definitions have had no chance to arrive would seem to have no tables.
             is_known = member.site in published or mesh.state_of(member.site).offered is not None
@@ -47,7 +48,9 @@ def find_mismatches(mesh: MeshSnapshot) -> list[MismatchView]:
                 theirs = published.get(member.site, {})
                 # A device that only stores the rows of an adopted table publishes no definition of it.
                 comparable = {name: each for name, each in ours.items() if name in theirs or name not in in_files}
-                mismatches += _mismatches_with(mesh, member.site, comparable, theirs, schemas)
+                released = released_here | _released_tables(mesh, member.site, theirs)
+                found = _mismatches_with(mesh, member.site, comparable, theirs, schemas)
+                mismatches += (each for each in found if each.table not in released)
         mismatches += mismatches_from_events(mesh, published)
     except CorruptStateError:  # `check` and `doctor` report the damage, and status must still answer
         return mismatches
@@ -64,6 +67,16 @@ def _published(mesh: MeshSnapshot) -> dict[bytes, dict[str, TableDefinition]]:
         if name not in tables or not definition.removed:
             tables[name] = definition
     return by_site
+
+
+def _released_tables(mesh: MeshSnapshot, site: bytes, tables: Tables) -> set[str]:
+    """Return the tables of the files that a member has released. That was its user's choice, and needs no fix."""
+    record = schema_records.cut_by(mesh.tx, site, *STATES_TABLE)
+    states = record.databases if record and record.databases else ()
+    # A file whose migration has dropped all its tables is still among the member's states.
+    in_use = {each.file for each in states if each.state != DatabaseState.RELEASED}
+    in_use |= {each.file.file for each in tables.values() if each.file and not each.removed}
+    return {name for name, each in tables.items() if each.file and each.file.file not in in_use}
 
 
 def _own_tables(mesh: MeshSnapshot, published: Tables) -> tuple[Tables, set[str]]:
@@ -133,8 +146,8 @@ def _missing_table(
     if absent is not None:
         message = f"{lacks} has removed it, and {has} still has it"
         advice = f"add the table again on {lacks}, or remove it on {has} too"
-        if absent.file is not None:  # a release and a migration that drops the table are announced alike
-            advice = f"if the file was released on {lacks}, adopt it again; otherwise {UPGRADE}"
+        if absent.file is not None:  # a migration has dropped it
+            advice = UPGRADE
     else:
         message = f"{has} has it and {lacks} does not" + (", or keeps it private" if is_here else "")
         advice = f"add the table on {lacks}, or leave it out of that device's `scope`"

@@ -8,6 +8,7 @@ import pytest
 from support.command import meshnode
 from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, add_notes, until
 from support.table_mesh import devices, mismatches, run_sql, shows
+from support.whole_files import execute
 
 from meshnode import Node, NotFoundError
 from meshnode.control.web.pages.mesh import attention_of
@@ -120,8 +121,20 @@ async def test_adopted_tables_differ_only_between_files(tmp_path: Path) -> None:
             assert found.advice == "upgrade the application on the device that is behind"
         await mismatches(hub)
         await b.release_file(tmp_path / "b.db")
+        for node in (a, b, hub):
+            await mismatches(node)
+
+
+async def test_dropping_the_last_table_of_a_file_is_no_release(tmp_path: Path) -> None:
+    async with devices(tmp_path) as mesh:
+        a, b = await mesh.start("a"), await mesh.start("b")
+        for name, node in (("a", a), ("b", b)):
+            execute(tmp_path / f"{name}.db", "CREATE TABLE notes (id INTEGER PRIMARY KEY, title TEXT)")
+            await node.adopt_file(tmp_path / f"{name}.db", whole=False, schema="main")
+        await b.wait_synced()
+        execute(tmp_path / "b.db", "DROP TABLE notes")
         (found,) = await mismatches(a, "table")
-        assert found.advice.startswith("if the file was released on b, adopt it again; otherwise upgrade")
+        assert (found.name, found.advice) == ("b", "upgrade the application on the device that is behind")
 
 
 async def test_changes_that_wait_for_a_migration_are_shown(tmp_path: Path) -> None:
