@@ -55,7 +55,9 @@ def backup(
     home.refuse_empty()
     path = path_of(file, "file").absolute()
     if Path(os.path.realpath(path.parent)).is_relative_to(os.path.realpath(home.path)):
-        raise UsageError(f"{path} is inside the node's own folder, and would be lost with it: choose another folder")
+        raise UsageError(
+            f"{path} would be lost together with the node's own files: choose a folder outside {home.path}"
+        )
     view = write_backup(path, home, passphrase=passphrase, force=force, progress=progress or no_progress)
     last_backup.remember(home.path, view)
     return view

@@ -37,7 +37,7 @@ def test_a_backup_shows_progress_and_can_be_restored(browser, tmp_path, monkeypa
             ("desk.backup", SECRET, "enter a full path"),
             (taken, SECRET, "already exists"),
             (tmp_path / "unplugged" / "desk.backup", SECRET, "unplugged"),
-            (node.home.path / "desk.backup", SECRET, "inside the node's own folder"),
+            (node.home.path / "desk.backup", SECRET, "choose a folder outside"),
             (file, "another", "passphrases differ"),
         ):
             submit(page, path, SECRET, repeated)
