@@ -46,6 +46,18 @@ class Desktop:
         (self._tools / name).write_text(f"#!/bin/sh\n{script}\n")
         (self._tools / name).chmod(0o700)
 
+    def use_real_systemctl(self, runtime_folder):
+        """Have `systemctl` reach the manager with this runtime folder, and never the developer's own."""
+        (self._tools / "systemctl").unlink()
+        bus = f"unix:path={runtime_folder}/bus"
+        self.variables |= {"XDG_RUNTIME_DIR": runtime_folder, "DBUS_SESSION_BUS_ADDRESS": bus}
+        # systemd takes an empty value for the root folder.
+        self.variables |= {"XDG_CONFIG_HOME": f"{self.user}/.config", "XDG_DATA_HOME": f"{self.user}/.local/share"}
+
+    def run(self, *words):
+        """Run a command as in the user's terminal, and return its output."""
+        return subprocess.check_output(words, env=environment(self.variables), text=True)
+
     def install(self, monkeypatch, *options):
         with monkeypatch.context() as patch:
             for name, value in self.variables.items():

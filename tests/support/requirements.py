@@ -6,6 +6,7 @@ import shutil
 import socket
 import sqlite3
 import sys
+from contextlib import suppress
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -48,11 +49,22 @@ def can_bind(address: str) -> bool:
     return True
 
 
+def own_cgroup() -> Path | None:
+    """Return the folder of this process's cgroup in the unified hierarchy, if the process may add one below it."""
+    with suppress(OSError, StopIteration):
+        mounts = map(str.split, Path("/proc/self/mounts").read_text().splitlines())
+        root = next(folder for _, folder, kind, *_ in mounts if kind == "cgroup2")
+        folder = Path(root + Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip())
+        return folder if os.access(folder, os.W_OK) else None
+    return None
+
+
 FACILITIES = {
     "root": lambda: os.name == "posix" and os.geteuid() == 0,
     "posix": lambda: os.name == "posix",
     "linux": lambda: sys.platform == "linux",
     "/proc": lambda: os.path.exists("/proc/self/fd"),
+    "cgroups": lambda: own_cgroup() is not None,
     "OFD locks": lambda: file_locks.HAS_OFD_LOCKS,
     "SQLite extensions": lambda: hasattr(sqlite3.Connection, "load_extension"),
     "127.0.0.2": lambda: can_bind("127.0.0.2"),  # macOS has only one loopback address

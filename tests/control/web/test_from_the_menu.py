@@ -5,16 +5,15 @@ With MESHNODE_SCREENSHOTS set to a folder, the tests save each page there at two
 
 import shlex
 import socket
-import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 from playwright.sync_api import expect
-from support.command import environment
 from support.dashboard import TIMEOUT_MS, look, violations
 from support.desktop import Desktop
 from support.nodes import free_port
+from support.user_systemd import unit_properties, user_systemd
 from support.waiting import wait_until
 from support.whole_files import execute, query
 
@@ -37,6 +36,9 @@ class User:
         self.context.set_default_timeout(2 * TIMEOUT_MS)
         self.page, self.errors = self.context.new_page(), []
         self.page.on("pageerror", self.errors.append)
+
+    def close(self):
+        self.context.close()
 
     def open_from_menu(self):
         self.page.goto(self.desktop.launch(), wait_until="commit")
@@ -61,7 +63,7 @@ def new_user(browser, tmp_path, monkeypatch):
 
         def create(name):
             user = User(browser, stack.enter_context(Desktop(tmp_path, name)))
-            stack.callback(user.context.close)
+            stack.callback(user.close)
             user.desktop.install(monkeypatch)
             user.open_from_menu()
             return user
@@ -204,6 +206,33 @@ def test_restarting_and_restoring(new_user, tmp_path):
     look(desk.page, "menu-restart-failed")
     assert (load_config(desk.desktop.config).dashboard_port, desk.desktop.pid) == (0, pid)
 
+    back_up_and_restore(desk)
+
+
+@pytest.mark.needs("root", "cgroups", "unshare", "/lib/systemd/systemd")
+def test_restarting_and_restoring_under_systemd(browser, tmp_path):
+    with Desktop(tmp_path, "desk") as desktop, user_systemd(desktop), closing(User(browser, desktop)) as desk:
+        desktop.run(sys.executable, "-m", "meshnode", "service", "install")
+        pid = desktop.pid
+        assert unit_properties(desktop)["MainPID"] == str(pid)
+
+        desk.open_from_menu()
+        desk.open("Settings")
+        desk.page.get_by_label("Device name").fill("study")
+        desk.press("Save")
+        desk.press("Restart now")
+        desk.shows("study", ".node-name")
+        unit = unit_properties(desktop)
+        assert (unit["ActiveState"], unit["SubState"], unit["MainPID"]) == ("active", "running", str(pid))
+
+        back_up_and_restore(desk)
+        unit = unit_properties(desktop)
+        assert (unit["ActiveState"], unit["NRestarts"]) == ("active", "0")
+        assert unit["MainPID"] == str(desktop.pid) != str(pid), "the menu entry has started it through systemd"
+
+
+def back_up_and_restore(desk):
+    """Follow the Backup page's steps on a device named "study"."""
     desk.open("Settings")
     desk.follow("Back up this device")
     desk.page.get_by_label("Back up without a passphrase").check()
@@ -214,7 +243,7 @@ def test_restarting_and_restoring(new_user, tmp_path):
     desk.desktop.config.write_text(desk.desktop.config.read_text().replace("study", "later"))
     for command in desk.page.locator("#restore code").all_inner_texts()[:2]:
         words = shlex.split(command.replace("FILE", str(backup)))
-        subprocess.run([sys.executable, "-m", *words], env=environment(desk.desktop.variables), check=True)
+        desk.desktop.run(sys.executable, "-m", *words)
     desk.open_from_menu()
     desk.shows("study", ".node-name")
     assert desk.errors == []
