@@ -27,7 +27,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.definition import quote
 from meshnode.util import own_connections
 
-QUICK_BYTES: Final = 2 * MIB  # of the versions that a listing compares, which keeps it to a fraction of a second
+QUICK_BYTES: Final = 8 * MIB  # of the versions that a listing compares, which keeps it to a fraction of a second
 HIGHLIGHTS: Final = 3  # shown of a table
 
 _VALUE_BYTES: Final = 64 * MIB

@@ -96,7 +96,7 @@ async def test_a_terminal_asks_before_a_missing_file_is_created(homes):
 
 async def test_history_of_one_file_and_of_one_version(homes):
     a, _ = homes
-    execute(a.path, f"{SCHEMA}; {BALLAST.format(600)}")
+    execute(a.path, f"{SCHEMA}; {BALLAST.format(2100)}")
     await a.run("adopt", a.path, "--whole")
     a.add("Holiday\x1b plans")
     listing = await a.run("history", a.path)

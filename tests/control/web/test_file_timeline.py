@@ -76,7 +76,7 @@ def test_the_timeline_says_what_changed_and_its_newest_line_goes_back_one_versio
 
 
 def test_a_large_file_is_compared_after_the_page_has_loaded(browser, desk):
-    execute(desk.path, BALLAST.format(600))
+    execute(desk.path, BALLAST.format(2100))
     desk.adopt()
     desk.save("INSERT INTO entry VALUES ('First crocus')")
     with visiting(browser, desk.served) as (page, _):
