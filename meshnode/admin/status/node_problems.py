@@ -111,8 +111,7 @@ def _not_adopted(status: Status) -> set[str]:
 
 
 def unexpected_mismatches(status: Status) -> Iterator[MismatchView]:
-    """Yield the mismatches, except those that come from not adding a database, or from releasing it."""
-    released_on = {each.site for file in status.files for each in file.devices if each.state == "released"}
+    """Yield the mismatches, except those that come from not adding a database."""
     for each in status.mismatches:
-        if not (each.table in _not_adopted(status) or (each.kind == "table" and each.site in released_on)):
+        if each.table not in _not_adopted(status):
             yield each

@@ -11,7 +11,6 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from meshnode.api.interface import Operations
-from meshnode.api.views.backup import BackupView
 from meshnode.api.views.common import Status, TableView
 from meshnode.api.views.pairing import InvitedView, InviteView
 from meshnode.control.restart import Restart
@@ -130,7 +129,6 @@ class SharedReads:
 @dataclass(slots=True)
 class BackupState:
     progress: tuple[str, int, int] | None = None  # while one is written: the step, its bytes done and their total
-    last: BackupView | None = None
 
 
 @dataclass(frozen=True, slots=True)
