@@ -873,7 +873,8 @@ class Operations:
     async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False, role: str = "member") -> InviteView:
         """Create an invite that expires after `ttl_ms` (protocol §10). With `confirm`, joining requires `decide`.
 
-        A new device joins with `role`: "reader", "member" or "authority". Raises UsageError for any other.
+        A new device joins with `role`: "reader", "member" or "authority". Raises UsageError for any other, and while
+        sync is paused, since no device could then use the invite.
         """
 
     @operation("pairing", waits=True)

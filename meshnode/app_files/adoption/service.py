@@ -47,8 +47,8 @@ from meshnode.util.supervisor import BackgroundTasks, report_success
 
 _UNCHECKED: Final = "versions are not checked, so a data migration can apply twice: use `--version-check` before one"
 _CHOOSE_MODE: Final = (
-    "Add `--whole` (whole=True) to use it on one device at a time, which is recommended, or `--rows` (whole=False) to "
-    "merge changes, which is right only if the schema states the application's rules"
+    "Choose `--whole` (`whole=True`) to use it on one device at a time, which is recommended, or `--rows` "
+    "(`whole=False`) to merge changes, which is right only if the schema states the application's rules"
 )
 _ANSWERS: Final = {"replace": Existing.NEW, "copy": Existing.COPY, "merge": Existing.MERGE, "edited": Existing.EDITED}
 

@@ -195,7 +195,7 @@ class FileConflict:
         kinds = "Tables and files" if self.sides[0][0].record.content.parts else "Tables"
         differ = f" {kinds} that differ: {', '.join(tables[:_LISTED])}{more}." if tables else ""
         if compare(self.sides[0][0].fingerprint, self.sides[1][0].fingerprint) is not Match.SAME:
-            differ = " They may belong to different applications: if so, give each its own --schema."
+            differ = " They may belong to different applications: if so, give each its own schema name."
         return f"{changed} Each device keeps its own until you choose one.{differ}"
 
     def _decision_text(self, decision: Version, when: Callable[[int], str]) -> str:

@@ -22,8 +22,8 @@ async def check_by_rows(runtime: Runtime, path: Path, schema: str) -> None:
             raise UsageError(Problem("adopted", f"{path} syncs whole", RELEASE_FIRST))
         if not adopted_files.find(tx, runtime.home.path, path) and _is_name_taken(runtime, tx, schema):
             raise RegistrationError(
-                f"a database syncs whole under the name {quoted(schema)}: add --whole if this is the same one, and "
-                "otherwise choose another name with --schema; to switch to rows, first release it on every device"
+                f"a database syncs whole under the name {quoted(schema)}: choose `--whole` if this is the same one, "
+                "and otherwise another `--schema`; to switch to rows, first release it on every device"
             )
 
     await runtime.storage.read(check)

@@ -81,7 +81,7 @@ class FileRouter:
             usual = await self._usual_options(path, schema)
             schema = schema or usual.mesh_name
             if whole is None and usual.risk:
-                raise UsageError(f"{usual.risk}. To sync it all the same, add `--whole` (whole=True)")
+                raise UsageError(f"{usual.risk}. To sync it all the same, choose `--whole` (`whole=True`)")
             if whole is None and usual.whole and not given:
                 whole = True
             if whole and given:
@@ -99,7 +99,7 @@ class FileRouter:
                 others = usual.with_companions(others)
                 view = await self._whole.adopt(path, others, schema, existing, dry_run=dry_run, joins_at=joins_at)
             elif companions:
-                raise UsageError("other files can sync only with a whole file: add --whole")
+                raise UsageError("other files can sync only with a whole file: choose `--whole`")
             else:
                 await modes.check_by_rows(self._runtime, path, schema or naming.DEFAULT)
                 view = await self._by_rows.adopt_file(

@@ -143,7 +143,7 @@ def forgotten_whole(tx: Tx, home: Path, membership: Membership) -> dict[str, str
     """Return what to do about each file that is adopted by rows under a name that others sync whole, by path."""
     available = {each.schema: each for each in available_files(tx, membership)}
     return {
-        str(home / file.path): f"{found.description}, but this file was adopted without --whole: release it, then run "
+        str(home / file.path): f"{found.description}, but this file was adopted by rows: release it, then run "
         f"`meshnode adopt FILE --schema {shlex.quote(found.schema)} --whole --existing replace`"
         for file in adopted_files.read_all(tx)
         if (found := available.get(file.options.schema))
@@ -157,7 +157,7 @@ def mixed_modes(tx: Tx, membership: Membership, schema: str) -> str:
             name = device_names(tx, membership).get(site, "another device")
             return (
                 f"{name} syncs a database by rows under the name {quoted(schema)}, so none can sync whole under it: "
-                "release one of them, or choose another name with --schema"
+                "release one of them, or choose another name with `--schema`"
             )
     return ""
 
@@ -168,7 +168,7 @@ def foreign_warning(file: str, fingerprint: Fingerprint, version: Version) -> st
         return ""
     return (
         f"{file} seems to belong to another application than {quoted(version.record.file_name)}, which syncs under "
-        "the same name. If so, release it, put your earlier file back, and adopt it with --schema"
+        "the same name. If so, release it, put your earlier file back, and adopt it with `--schema`"
     )
 
 

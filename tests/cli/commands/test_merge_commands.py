@@ -102,3 +102,13 @@ async def test_a_new_mesh_keeps_the_protection_of_the_keys(tmp_path: Path) -> No
 
 async def has_members(node, count):
     return len(await node.members()) == count
+
+
+async def test_a_retired_device_is_not_asked_about_leaving_the_others(tmp_path: Path) -> None:
+    async with separate(tmp_path / "desk") as desk, separate(tmp_path / "lap", invite=await invite(desk)) as lap:
+        await synced(lap)
+        await lap.leave()
+        await lap.close()
+        words = ("join", await invite(desk), "--merge", "--yes")
+        code, shown = await asyncio.to_thread(at_terminal, *words, home=lap.home.path, typed=[])
+        assert (code, "Leave them behind" in shown) == (0, False), shown

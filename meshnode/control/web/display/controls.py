@@ -28,7 +28,8 @@ PAGES: Final = {  # by the first words of the command that each replaces
     "doctor": Control("Doctor", "/doctor"),
 }
 
-BUTTONS: Final = {
+REPLACEMENTS: Final = {  # by the whole code
+    "id_block": Control("Keep ids small"),
     "set_online(True)": Control("Resume syncing", "/#pause"),
     "meshnode nearby --open": Control("Start pairing"),
 }

@@ -11,7 +11,7 @@ from typing import Final
 from markupsafe import Markup
 
 from meshnode.control.web.display import texts
-from meshnode.control.web.display.controls import BUTTONS, Control, fields_for, page_for, setting_control
+from meshnode.control.web.display.controls import REPLACEMENTS, Control, fields_for, page_for, setting_control
 from meshnode.model.problems import Remedy, addressed, as_problem
 
 # Code, with the verb that suits only a command, and with parentheses that give another way to type the same.
@@ -47,7 +47,7 @@ def format_message(text: object, most: int = texts.SHOWN, *, home: str = "") -> 
 
 def _control(code: str, following: str) -> Markup | None:
     """Name what a page has in place of some code, or return None if only a terminal or a program can do that."""
-    if control := BUTTONS.get(code) or setting_control(code):
+    if control := REPLACEMENTS.get(code) or setting_control(code):
         return _named([control])
     if code.startswith("--"):
         return _named(fields_for(code) or [])

@@ -8,6 +8,7 @@ from urllib.parse import parse_qsl, urlencode
 from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.times import parse_time
 from meshnode.api.views.common import RowView, TableView, Values
+from meshnode.control.web.display.controls import SETTING_LABELS
 from meshnode.control.web.display.pagination import number_of
 from meshnode.control.web.display.texts import shown
 from meshnode.control.web.display.values import (
@@ -36,7 +37,7 @@ PAGES: Final = 1_000_000  # highest page number of a selection
 PATH: Final = "/tables/rows"
 CLASS_DESCRIPTIONS: Final = {
     "shared": "it syncs to every device",
-    "raw": "it syncs only while replicate_raw_ingress is on",
+    "raw": f"it syncs only while the setting “{SETTING_LABELS['replicate_raw_ingress']}” is on",
     "private": "it never leaves this device",
 }
 
