@@ -120,6 +120,9 @@ class Log:
         for cell in list(self._implied(before, after, intent)):
             self._add(Write(device, self.step, self.syncs, cell))
         self.record_possible_deletes(device, intent.rewritten)
+        # A row that is inserted again may be a new one, which has the null that was shown for a missing parent.
+        masked = (cell for cell in before.cells if cell.tag in intent.rewritten and cell.value is None)
+        self.reject([x.cell for cell in masked for x in self.behind(cell, before) if x.cell.value is not None])
         for meant in intent.meant:
             for write in self._by_cell[meant.tag, meant.column]:
                 write.is_required = False
