@@ -239,3 +239,27 @@ def test_an_edit_stays_with_its_row_if_the_mesh_has_every_write_from_before_the_
         assert [row["extra"] for row in mesh.rows(a)["lists"]] == ["Paid"]
 
     assert play(history).findings == []
+
+
+@pytest.mark.parametrize("table", ["lists", "labels"])
+def test_a_key_change_that_is_found_after_the_store_is_lost_conflicts_with_a_delete(table):
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 101, "March"), "INSERT INTO labels (name, tag) VALUES ('red', 301)")
+        await mesh.execute(a, f"DELETE FROM {table}")
+        await b.stop()
+        await mesh.execute(b, MOVE.format(1) if table == "lists" else "UPDATE labels SET name = 'pink'")
+        await b.rebuild()
+
+    assert play(history).findings == []
+
+
+@pytest.mark.parametrize("table", ["lists", "labels"])
+def test_a_delete_that_is_found_after_the_store_is_lost_conflicts_with_a_key_change(table):
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 101, "March"), "INSERT INTO labels (name, tag) VALUES ('red', 301)")
+        await mesh.execute(a, MOVE.format(1) if table == "lists" else "UPDATE labels SET name = 'pink'")
+        await b.stop()
+        await mesh.execute(b, f"DELETE FROM {table}")
+        await b.rebuild()
+
+    assert play(history).findings == []

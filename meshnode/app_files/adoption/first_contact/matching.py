@@ -39,7 +39,7 @@ from meshnode.app_files.adoption.state.shown_parents import reference_cells
 from meshnode.app_files.adoption.state.store_rows import StoreRow, written_ms
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
-from meshnode.app_files.sqlite.app_file import FileRow, Note
+from meshnode.app_files.sqlite.app_file import FileRow, KeyChange, Note
 from meshnode.app_files.sqlite.tables import Values, differing
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import KEY_CHARACTERS, value_text
@@ -56,6 +56,7 @@ class Matcher:
 
     `synced_ms` is the time of the file's last checkout, and `captured` the number of the last note that was captured
     before the base was discarded. `copied` identifies a copy's rows, and `pairing` a separate database's.
+    `changes` are the key changes that the notes may show.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class Matcher:
         captured: int,
         copied: CopiedRows,
         pairing: Pairing | None,
+        changes: Iterable[KeyChange],
     ) -> None:
         self.moved: set[Any] = set()  # the keys of the rows that get another
         self.lacks_deleted_row = False  # the file has deleted a synced row that the store has yet to receive
@@ -75,6 +77,7 @@ class Matcher:
         self._captured = captured
         self._copied = copied
         self._pairing = pairing
+        self._former_keys = {each.key: each.former for each in changes}
         self._store_is_empty = False  # the store has no row of the table, so there is nothing to look up
         self._unsaved: list[tuple[RowId, BaseRow, Queue, int]] = []
 
@@ -146,6 +149,9 @@ class Matcher:
     def _match_row(self, workspace: Workspace, values: Values, note: Note | None) -> None:
         """Give a row of the file a replicated key and a base. Only a note makes its values count as new writes."""
         table, state = self._table, self._state
+        old_keys = self._former_keys.get(table.app.key_of(values), [])
+        if note and old_keys and table.has_own_token:  # taking a key counts as inserting it
+            note = note._replace(inserted_ms=note.inserted_ms or note.written_ms)
         if self._pairing and (twin := self._pairing.take_twin(workspace, values)):
             self._unsaved.append((*twin, Queue.FOUND, state.modified_ms))
             return
@@ -178,6 +184,8 @@ class Matcher:
             self._classify_write(workspace, row, base, own, stored, note)
         elif state.was_ahead:  # sign the nulls too, or another device's older values could fill those cells
             found.cleared = nulls
+        for old_key in old_keys if stored is None and not self._pairing else ():
+            self._list_if_deleted(workspace, self._keys_in_store(workspace, old_key), key, values)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
 
@@ -196,6 +204,10 @@ class Matcher:
             had = [each for each in keys if note.deleted_ms or born_ms(each[table.key_names[-1]]) <= self._synced_ms]
             self._list_returning(workspace, had, note.written_ms)
         return key
+
+    def _keys_in_store(self, workspace: Workspace, values: Sequence[Any]) -> list[Values]:
+        key = dict(zip(self._table.app.key_names, values, strict=True))
+        return self._table.keys_like(workspace.tx, key) if limits.is_valid_key(values) else []
 
     def _list_if_deleted(self, workspace: Workspace, keys: Sequence[Values], new_key: Values, values: Values) -> None:
         """Record a conflict for a row without a partner, if it may be one of `keys` that the mesh has deleted."""
@@ -302,10 +314,13 @@ class Matcher:
             return
         stored = store_rows.load(workspace.tx, table, row.key)
         self.lacks_deleted_row |= stored is None and self._may_have_synced(note)
-        if stored is None or not stored.state.exists:
+        if stored is None:
             return
-        if stored.state.tombstone is not None and written_ms(stored.state.tombstone) >= at_ms:
-            return  # the store's row was inserted after this delete
+        # Another device's delete is no reason to skip this one, since that may be half of a key change.
+        tombstone = stored.state.tombstone
+        is_later = tombstone is not None and written_ms(tombstone) >= at_ms
+        if tombstone and is_later and (stored.state.exists or tombstone[SITE_OF_RANK] == workspace.context.site):
+            return  # the store's row was inserted after this delete, or the delete is signed
         shown = key  # the delete is in conflict with the other cells
         if self._state.existing is Existing.CURRENT:  # the file had shown every write up to the delete
             later = {name for name, rank in stored.state.columns.items() if written_ms(rank) > at_ms}

@@ -434,16 +434,13 @@ class FileReader:
         synced_ms, signed = (stamp.at_ms, stamp.signed) if stamp else (0, None)
         has_lost_writes = state.was_ahead and session.run(partial(lost_writes.may_exist, signed))
         copied = CopiedRows(table, state, synced_ms, new_ids, has_lost_writes=has_lost_writes)
-        matcher = Matcher(table, state, synced_ms, captured, copied, pairing)
         changes = app_file.key_changes(db, table.app, 0, until)
-        moved = {each.key for each in changes}
+        matcher = Matcher(table, state, synced_ms, captured, copied, pairing, changes)
         notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0, until)}
 
         def rows() -> Iterator[FileRow]:
             for row in self._all_rows(table):
                 note = notes.pop(row.key, row).note
-                if note and row.key in moved and table.has_own_token:  # taking a key counts as inserting it
-                    note = note._replace(inserted_ms=note.inserted_ms or note.written_ms)
                 yield row._replace(note=note) if note else row
             yield from notes.values()  # the deleted rows
 
