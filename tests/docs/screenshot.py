@@ -21,6 +21,8 @@ IMAGES = Path(__file__).parents[2] / "docs" / "images"
 LOOPBACK = {"listen": "127.0.0.1", "mdns_enabled": False}
 PEERS = ("lap", "nas", "studio", "tablet")
 APPLICATIONS = (".mozilla/firefox/k3x9.default/places.sqlite", ".local/share/Anki2/User 1/collection.anki2")
+DIARY = "CREATE TABLE entry (text); INSERT INTO entry VALUES ('Monday'), ('Snow all day'), ('Skating'), ('Thaw')"
+DIARY_EDITS = ("UPDATE entry SET text = 'Snow until noon' WHERE rowid = 2", "DELETE FROM entry WHERE rowid > 1")
 
 
 @dataclass
@@ -77,6 +79,17 @@ def capture(target: Path) -> None:
             for path, part, image in (("databases", "#add", "add-database"), ("members", ".halves", "add-device")):
                 page.goto(f"{desk.origin}/{path}")
                 page.locator(part).first.screenshot(path=target / f"{image}.png")
+            capture_timeline(page, desk, folder / "diary.db", target)
+
+
+def capture_timeline(page, desk: Served, diary: Path, target: Path) -> None:
+    execute(diary, DIARY)
+    schema = desk.do(desk.node.adopt_file(diary, whole=True)).schema
+    for edit in DIARY_EDITS:
+        execute(diary, edit)
+        desk.do(desk.node.wait(timeout_s=0))  # takes a version
+    page.goto(f"{desk.origin}/activity?versions={schema}")
+    page.locator("main .card").screenshot(path=target / "timeline.png")
 
 
 if __name__ == "__main__":
