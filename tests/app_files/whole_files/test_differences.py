@@ -1,6 +1,7 @@
 """What each side of a conflict has changed, and the sides that have changed nothing."""
 
 import math
+import random
 import sqlite3
 from contextlib import closing
 from types import SimpleNamespace
@@ -43,6 +44,18 @@ def test_changes(script, expected):
         found = {name: each.text for name, each in differences._compare_databases([old, new], "") if each.text}
     assert found.keys() == expected.keys()
     assert all(text in found[name] for name, text in expected.items()), found
+
+
+def test_the_counts_are_exact_however_the_rows_are_shifted():
+    dice = random.Random(0)
+    for _ in range(500):
+        old, new = ({key: dice.randrange(2) for key in dice.sample(range(8), dice.randrange(8))} for _ in range(2))
+        sides = [[(key, key, value) for key, value in side.items()] for side in (old, new)]
+        assert dict(differences._compare(sides, ["id", "value"], "row").counts) == {
+            "added": len(new.keys() - old.keys()),
+            "changed": sum(old[key] != new[key] for key in old.keys() & new.keys()),
+            "removed": len(old.keys() - new.keys()),
+        }
 
 
 @pytest.mark.parametrize(
