@@ -29,6 +29,7 @@ from meshnode.app_files.whole_files import (
     writing,
 )
 from meshnode.app_files.whole_files.follower import POLL_S, Follower
+from meshnode.app_files.whole_files.modes import RELEASE_FIRST
 from meshnode.app_files.whole_files.snapshots import Copy
 from meshnode.app_files.whole_files.state import Defect, FileState, Reading
 from meshnode.app_files.whole_files.version_table import VersionTable
@@ -63,7 +64,6 @@ FREE_S = 2.0  # the least time between two looks for content to free
 _FREE_AGAIN_S: Final = 600.0  # content stays for as long as a member is downloading it
 _LEAST_WAIT_S: Final = 1.0  # what a round gets even from a caller without time to wait
 _NEARBY_FILES: Final = 2000  # of a folder, among which other databases are looked for
-RELEASE_FIRST: Final = Remedy("release", after="first")
 _COPYING: Final = "its current version is being stored for a new device"
 _COPYING_WORK: Final = "storing versions for a new device"
 _GIVING_WAY: Final = ("replace", "copy")
