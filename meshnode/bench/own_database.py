@@ -7,20 +7,25 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from statistics import median
 from typing import Final
 
 from meshnode.bench import database_workload as workload
+from meshnode.bench.ceilings import Baseline, Signatures
 from meshnode.bench.homes import create_founder_home, create_member_homes, database_bytes, open_read_only
-from meshnode.bench.nodes import LOOPBACK, embedded, fail_on_timeout, free_port
+from meshnode.bench.nodes import LOOPBACK, embedded, fail_on_timeout, free_port, run_module
 from meshnode.bench.plan import BenchPlan
 from meshnode.bench.process import cpu_s, family
 from meshnode.bench.results import OwnDatabase
 from meshnode.bench.workload import TABLE
+from meshnode.errors import StoreError
 from meshnode.home.directory import Home
 from meshnode.node.database.database import Database
 from meshnode.node.node import Node
+from meshnode.runtime.storage import wall_ms
 
 MANY_TABLES: Final = 60
+_STARTS: Final = 5
 _TIMEOUT_S: Final = 1800.0
 
 
@@ -36,6 +41,7 @@ async def own_database(folder: Path, plan: BenchPlan) -> OwnDatabase:
                 import_s, size = _cpu_s() - start, _bytes(database.path) + _bytes(home.database_path)
                 open_percent = await _idle_percent(plan)
             closed_percent = await _idle_percent(plan)
+        python_s, start_s = await _start_s(home, database.path)
         with closing(sqlite3.connect(folder / "plain.db")) as plain:
             plain.executescript(workload.schema())
             workload.fill(plain, rows)
@@ -49,6 +55,7 @@ async def own_database(folder: Path, plan: BenchPlan) -> OwnDatabase:
             many_tables_live_ms = await _live_ms(*databases, plan)
         async with _small_databases(folder / "few", workload.TABLES) as databases:
             live_ms = await _live_ms(*databases, plan)
+            signature_ms = _signature_ms(plan)
             transaction_s = await _inserts_s(*databases, "t1", plan, commit_each=False)
             commits_s = await _inserts_s(*databases, "t2", plan, commit_each=True)
     return OwnDatabase(
@@ -62,6 +69,9 @@ async def own_database(folder: Path, plan: BenchPlan) -> OwnDatabase:
         live_cpu_ms=live_ms,
         typed_live_cpu_ms=typed_live_ms,
         many_tables_live_cpu_ms=many_tables_live_ms,
+        signature_cpu_ms=signature_ms,
+        start_cpu_s=start_s,
+        python_cpu_s=python_s,
         commits=plan.database_commits,
         commits_cpu_s=commits_s,
         transaction_cpu_s=transaction_s,
@@ -115,6 +125,27 @@ async def _arrival(database: Database, counts: dict[str, int]) -> None:
     changes = database.changes()
     while not await database.query(f"SELECT 1 WHERE {complete}"):
         await anext(changes)
+
+
+async def _start_s(home: Home, file: Path) -> tuple[float, float]:
+    """Return the median CPU times until a new process has started Python, and until it has read a row."""
+    runs = []
+    for _ in range(_STARTS):
+        async with run_module(
+            "meshnode.bench.first_rows", str(home.path), str(file), LOOPBACK, str(free_port())
+        ) as run:
+            assert run.stdout is not None
+            runs.append([float(each) for each in (await run.stdout.read()).split()])
+        if run.returncode:
+            raise StoreError(f"the database {file} did not open")
+    return median(python_s for python_s, _ in runs), median(start_s for _, start_s in runs)
+
+
+def _signature_ms(plan: BenchPlan) -> float:
+    signatures = Signatures(wall_ms())
+    baseline = Baseline(lambda number: (signatures.sign(number), signatures.verify(number)), time.process_time)
+    baseline.sample(plan.ceiling_s)
+    return 1000 / baseline.per_s
 
 
 async def _idle_percent(plan: BenchPlan) -> float:

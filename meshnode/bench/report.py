@@ -32,6 +32,9 @@ _RATIOS: Final = {
     "iroh_to_quic": ("catch-up, direct iroh to QUIC", "≥ 0.7"),
     "commits_to_transaction": ("CPU of single commits to one transaction", "≤ 4"),
     "idle_open_to_closed": ("idle CPU, connection open to closed", "≤ 1.2"),
+    "live_to_signature": ("CPU of a live change, own database to a signature and its check", "≤ 350"),
+    "typed_live_to_signature": ("CPU of a live change, typed table to a signature and its check", "≤ 250"),
+    "start_to_python": ("CPU from start to first rows, own database to bare Python", "≤ 5"),
     "live_to_typed": ("CPU of a live change, own database to typed table", "≤ 1.4"),
     "live_60_to_10_tables": ("CPU of a live change, 60 tables to 10", "≤ 1.1"),
     "bytes_to_plain": ("bytes on disk, own database to plain file", "≤ 10"),
@@ -181,6 +184,7 @@ def _of_database(found: results.OwnDatabase) -> Iterator[Line]:
     yield Line("database", "file and store, per row", number(found.bytes / found.rows), "bytes", rows)
     yield Line("database", "CPU of a commit in a loop", number(found.commits_cpu_s * 1e3 / found.commits), "ms")
     yield Line("database", "CPU of a live change", number(found.live_cpu_ms), "ms")
+    yield Line("database", "CPU from start to first rows", number(found.start_cpu_s * 1e3), "ms")
     yield Line("database", "idle CPU with the connection open", number(found.open_cpu_percent), "% of a core")
 
 

@@ -179,6 +179,9 @@ class OwnDatabase(Figure, frozen=True, kw_only=True):
     live_cpu_ms: float  # one change, with 10 tables
     typed_live_cpu_ms: float
     many_tables_live_cpu_ms: float  # with 60
+    signature_cpu_ms: float  # one signature and its verification, sampled after the live changes
+    start_cpu_s: float  # of a new process, until it has read a row
+    python_cpu_s: float  # the part of that for starting Python, with asyncio and sqlite3
     commits: int
     commits_cpu_s: float  # for that many rows, committed one by one
     transaction_cpu_s: float  # for as many in one transaction
@@ -241,6 +244,9 @@ def database_ratios(found: OwnDatabase) -> dict[str, float]:
     return {
         "commits_to_transaction": safe_ratio(found.commits_cpu_s, found.transaction_cpu_s),
         "idle_open_to_closed": safe_ratio(found.open_cpu_percent, found.closed_cpu_percent),
+        "live_to_signature": safe_ratio(found.live_cpu_ms, found.signature_cpu_ms),
+        "typed_live_to_signature": safe_ratio(found.typed_live_cpu_ms, found.signature_cpu_ms),
+        "start_to_python": safe_ratio(found.start_cpu_s, found.python_cpu_s),
         "live_to_typed": safe_ratio(found.live_cpu_ms, found.typed_live_cpu_ms),
         "live_60_to_10_tables": safe_ratio(found.many_tables_live_cpu_ms, found.live_cpu_ms),
         "bytes_to_plain": safe_ratio(found.bytes, found.plain_bytes),

@@ -23,7 +23,7 @@ async def test_every_row_of_the_manuals_tables_is_measured(tmp_path, monkeypatch
     monkeypatch.setattr("meshnode.bench.own_database.MANY_TABLES", 11)
     figures = await measure(TINY, ["database"], tmp_path, lambda _message: None)
     assert figures.database.bytes > figures.database.plain_bytes > 0
-    assert sum(each.group == "ratio" for each in lines(figures)) == 5
+    assert sum(each.group == "ratio" for each in lines(figures)) == 8
 
     session = sqlite_libraries.session_extension(tmp_path, TINY)
     assert session.size == 1
