@@ -19,8 +19,8 @@ class Files(Protocol):
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         """Bring the store and the files up to date with each other. Return why a file is not, by path."""
 
-    async def sign_writes(self, seconds: float) -> None:
-        """Do the part of `flush` that signs the files' writes. A long checkout is left to the background."""
+    def begin_closing(self) -> None:
+        """Leave long checkouts for the next start. `flush` still signs the files' writes."""
 
     async def unfinished(self) -> dict[str, str]:
         """Return what `flush` would, from the work of the files' own tasks."""
@@ -54,7 +54,7 @@ class NoFiles:
     async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
         return {}
 
-    async def sign_writes(self, seconds: float) -> None:
+    def begin_closing(self) -> None:
         pass
 
     async def unfinished(self) -> dict[str, str]:

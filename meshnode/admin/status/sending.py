@@ -51,10 +51,11 @@ def _can_relay(mesh: MeshSnapshot, peer: PeerView) -> bool:
 
 async def send_last_save(runtime: Runtime, mesh: Mesh) -> None:
     """Sign the files' writes, and let the connected members acknowledge them, for up to `LAST_SAVE_S`."""
+    runtime.files.begin_closing()
     with suppress(TimeoutError, MeshError):  # `log_unsent` says what is left
         await runtime.sync_whole_files(_VERSION_S)
         async with asyncio.timeout(LAST_SAVE_S):
-            await runtime.files.sign_writes(_CAPTURE_S)
+            await runtime.files.flush(_CAPTURE_S)
             await runtime.publish_states()
             runtime.peers.hurry()
             await runtime.storage.changed.poll(partial(_has_sent_last_save, mesh), bool, 2 * LAST_SAVE_S)

@@ -298,10 +298,9 @@ class AdoptionService:
                 reasons[str(follower.path)] = reason
         return reasons
 
-    async def sign_writes(self, seconds: float) -> None:
-        deadline = time.monotonic() + seconds
-        for follower in list(self._followers.values()):
-            await follower.settle(deadline, until_signed=True)
+    def begin_closing(self) -> None:
+        for follower in self._followers.values():
+            follower.is_closing = True
 
     async def unfinished(self) -> dict[str, str]:
         """Return why a file is not known to be current, by path. This runs no round, but may wait for one."""

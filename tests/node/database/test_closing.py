@@ -1,9 +1,14 @@
 """Closing does not wait for a bulk transfer, and still sends a last small save."""
 
+import sqlite3
+import threading
+from contextlib import closing
+
 import pytest
-from support.own_database import ENTRIES, insert, signed, sql, until
+from support.own_database import ENTRIES, held_back, insert, signed, sql, until
 
 from meshnode.admin.status import sending
+from meshnode.app_files.adoption.showing import checkout
 from meshnode.testing import BlockingLocalMesh
 
 pytestmark = pytest.mark.slow
@@ -68,3 +73,30 @@ def test_a_save_that_cannot_overtake_the_backlog_is_waited_for(pair):
     sql(here, f"UPDATE entries SET memo = 'last' WHERE memo = '{ROWS - 500}'")
     desk.close()
     until(lambda: count(there, "memo = 'last'"))
+
+
+def test_a_long_checkout_resumes_later_and_the_last_save_arrives_now(pair, monkeypatch):
+    mesh, here, there = pair
+    _, lap = mesh
+    follower, plan_page, planning = there.connection_class.file.follower, checkout._plan_page, threading.Event()
+
+    def plan_until_closing(*arguments):
+        if threading.current_thread() is writer:
+            planning.set()
+            until(lambda: follower.is_closing)
+        plan_page(*arguments)
+
+    writer = lap.run(lambda node: node.storage.write(lambda _engine: threading.current_thread()))
+    with held_back(lap, there):
+        sql(here, IMPORT)
+        until(lambda: lap.status().events >= ROWS)
+        monkeypatch.setattr(checkout, "_plan_page", plan_until_closing)
+    until(planning.is_set)
+    sql(there, insert("last"))
+    lap.close()
+    with closing(sqlite3.connect(there.path)) as file:
+        assert file.execute("SELECT memo FROM entries").fetchall() == [("last",)]
+    until(lambda: count(here, "memo = 'last'"))
+    mesh.restart(lap).wait_synced()
+    with closing(sqlite3.connect(there.path)) as file:
+        assert file.execute("SELECT count(*) FROM entries").fetchone() == (ROWS + 1,)

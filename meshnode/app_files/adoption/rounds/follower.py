@@ -72,7 +72,7 @@ class LoopHost:
         self._runtime = runtime
         self._caught_up = caught_up
         self._loop = asyncio.get_running_loop()
-        self._cancelled = False
+        self.is_cancelled = False
         self._own_changes = 0
 
     def store_version(self) -> tuple[int, ...]:
@@ -83,12 +83,12 @@ class LoopHost:
 
     async def run[T](self, work: Callable[[], T]) -> T:
         """Run blocking work on a thread. If the caller is cancelled, the work fails at its next call into the store."""
-        self._cancelled = False
+        self.is_cancelled = False
         running = start_in_thread(work)
         try:
             return await shielded(running)
         except asyncio.CancelledError:
-            self._cancelled = True
+            self.is_cancelled = True
             await asyncio.wait({running})
             raise
 
@@ -133,7 +133,7 @@ class LoopHost:
         return asyncio.run_coroutine_threadsafe(work(), self._loop).result()
 
     def _check_open(self) -> None:
-        if self._cancelled or self._loop.is_closed():
+        if self.is_cancelled or self._loop.is_closed():
             raise ClosedError(CLOSED_MESSAGE)
 
 
@@ -161,6 +161,7 @@ class Follower:
         self._runtime = runtime
         self._shared = shared
         self.last_step = Step()
+        self.is_closing = False  # the node is, so rounds still sign writes, but leave long checkouts for the next start
         self._synced_version: tuple[int, ...] | None = None  # the store's version, if the last round left no work
         self._closed = False
         self._linger_until = 0.0
@@ -219,6 +220,7 @@ class Follower:
     async def _step_copy(self, store_unchanged: bool, may_linger: bool) -> Step:
         """Run the round on the file's thread. After an exception, the next one begins as after a restart."""
         copy = self._new_copy() if self._must_restart else self.copy
+        copy.is_stopping = lambda: self.is_closing or self.host.is_cancelled
         copy.arrivals.is_running = self._runtime.running
         copy.arrivals.has_backlog = self._runtime.peers.is_receiving
         if self._shared.warned is not None and copy is self.copy:  # a file of `node.database`
@@ -290,17 +292,15 @@ class Follower:
                 self._shared.warned.add(subject)
                 warnings.warn(each.text, SyncWarning, stacklevel=1)
 
-    async def settle(self, deadline: float, *, thorough: bool = True, until_signed: bool = False) -> Step:
+    async def settle(self, deadline: float, *, thorough: bool = True) -> Step:
         """Run rounds until there is nothing left to do, or until a time of `time.monotonic`.
 
-        This waits once for a file that has just been closed to be quiet, but not for an open one. With
-        `until_signed`, it also ends once only a checkout is left.
+        This waits once for a file that has just been closed to be quiet, but not for an open one.
         """
-        run_rounds = partial(self._run_rounds, deadline, thorough=thorough, until_signed=until_signed)
-        step = await run_rounds()
+        step = await self._run_rounds(deadline, thorough=thorough)
         if step.wait is Wait.CLOSE and (left := self._quiet_in_s()) and time.monotonic() + left < deadline:
             await asyncio.sleep(left)
-            return await run_rounds()
+            return await self._run_rounds(deadline, thorough=thorough)
         return step
 
     async def sign_writes(self) -> None:
@@ -332,9 +332,9 @@ class Follower:
         left = self.copy.session.access.quiet_in_s
         return None if left is None else left + _CLOCK_TICK_S
 
-    async def _run_rounds(self, deadline: float, *, thorough: bool, until_signed: bool) -> Step:
+    async def _run_rounds(self, deadline: float, *, thorough: bool) -> Step:
         while (step := await self.step(thorough=thorough)).more and time.monotonic() < deadline:
-            if until_signed and self.copy.has_signed_writes:
+            if self.is_closing and self.copy.has_signed_writes:
                 break
         return step
 

@@ -25,7 +25,7 @@ in any state, with the reason in `FileState.problem`. It has no rounds after `li
 
 import sqlite3
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
@@ -184,6 +184,7 @@ class WorkingCopy:
         self.arrivals = Arrivals()
         self._queue = pending_rows.QueueReader()
         self.has_signed_writes = False  # the last round got as far as checkout
+        self.is_stopping: Callable[[], bool] = lambda: False  # makes a long checkout give up
         self._path = path
         self.session = Session(file_no, path, host)
         self._preparation = Preparation(self.session)
@@ -226,7 +227,7 @@ class WorkingCopy:
                 is_thorough = not store_unchanged or self.session.inode != self.session.state.inode
                 step = self._run_round(db, Facts(is_thorough=is_thorough))
                 unsyncable_tables.follow(self.session, db)
-        except FileChangedError:
+        except FileChangedError, checkout.StoppedError:
             return Step(more=True)
         except blocks.UnfinishedMigrationError:
             step = Step(cause=Problem("unfinished-migration", UNFINISHED), wait=Wait.MIGRATION)
@@ -580,7 +581,15 @@ class WorkingCopy:
             values = DeferredValues(session)
             with values.planning(workspace.tx):
                 plan = checkout.plan(
-                    workspace, self._rejected, waits, old, state.gap, self._queue, self.arrivals, values
+                    workspace,
+                    self._rejected,
+                    waits,
+                    old,
+                    state.gap,
+                    self._queue,
+                    self.arrivals,
+                    values,
+                    self.is_stopping,
                 )
                 hidden = undeclared_references.hidden_keys(workspace, plan)
                 if not all(keys <= checked.get(table, set()) for table, keys in hidden.items()):

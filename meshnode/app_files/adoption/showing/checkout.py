@@ -5,7 +5,7 @@ that the file holds afterwards shows which of the two versions it has.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from itertools import chain
 from typing import Final
@@ -70,6 +70,10 @@ _TEXTS: Final = {
 }
 
 
+class StoppedError(Exception):
+    """Rolls back the plan of a long checkout, so that a node can stop. Its rows stay pending."""
+
+
 class Plan(msgspec.Struct):
     """What one checkout writes to the file."""
 
@@ -100,8 +104,12 @@ def plan(
     queue: QueueReader,
     arrivals: Arrivals,
     deferred: DeferredValues,
+    is_stopping: Callable[[], bool],
 ) -> Plan:
-    """Move the base to the store's state for the next batch of rows, and return the edits that the file needs."""
+    """Move the base to the store's state for the next batch of rows, and return the edits that the file needs.
+
+    Raises StoppedError between two pages if `is_stopping`.
+    """
     tx = workspace.tx
     # After an upgrade, decide hidden rows again, so that all devices come to hide the same ones.
     if meta.read(tx, meta.VISIBILITY_RULES) != visibility.RULES:
@@ -121,6 +129,8 @@ def plan(
     remaining = pages(workspace, rows)
     while remaining:
         _plan_page(workspace, incoming, remaining, gap, result)
+        if remaining and is_stopping():
+            raise StoppedError
     result.wrong_totals = wrong_totals.known_errors(workspace, result.edits, result.doubts)
     old.update_authors(workspace)
     result.has_unlisted = arrivals.list_overdue(workspace)
