@@ -119,8 +119,10 @@ def _initialize_home(
 
 def check_name(name: str) -> None:
     """Raise UsageError if a membership record cannot carry this device name."""
-    if not name.strip() or len(name.encode("utf-8", "replace")) > LABEL_BYTES or not is_printable_name(name):
-        raise UsageError(f"a device name must have 1 to {LABEL_BYTES} bytes, be printable, and not be blank")
+    if name.isspace():
+        raise UsageError("a device name must not be only spaces")
+    if not name or len(name.encode("utf-8", "replace")) > LABEL_BYTES or not is_printable_name(name):
+        raise UsageError(f"a device name must have 1 to {LABEL_BYTES} bytes and no control characters")
 
 
 def _remove_unfinished(home: Home, key: SiteKey) -> None:

@@ -253,7 +253,7 @@ async def test_corruption_found_by_another_check_fails_the_database_check(path: 
             view = await diagnose(DiagnosticContext(home, 0, home.config, Reading(home, storage)), asked)
             assert [(each.check, each.verdict) for each in view.findings] == [("database", "fail"), ("links", "warn")]
             assert "malformed" in of(view, "database")[1]
-            assert "`database`" in of(view, "links")[1]
+            assert "the database check" in of(view, "links")[1]
     finally:
         await storage.close()
 

@@ -102,7 +102,7 @@ async def test_the_code_is_shown_only_once_per_opening(
     assert (closed.state, closed.reason, closed.code) == ("closed", "declined here", "")
     with monkeypatch.context() as patch:
         patch.setattr(nearby_guest, "DIAL_S", 0.2)  # only for the dial that must fail
-        assert "cannot be reached (tried " in await refused(pairing(tmp_path / "lap", opened))
+        assert "is not open to pairing" in await refused(pairing(tmp_path / "lap", opened))
     with pytest.raises(NotFoundError, match="not awaiting confirmation"):
         await desk.nearby_answer(view.code, yes=True)
     assert await desk.peers() == []
@@ -143,7 +143,7 @@ async def test_pairing_mode_expires(desk: Node, tmp_path: Path, monkeypatch: pyt
     opened = await desk.nearby_open(50)
     closed = await desk.nearby(seen="open", timeout_s=PATIENCE_S)
     assert (closed.state, closed.reason) == ("closed", "no device connected in time")
-    assert "cannot be reached" in await refused(pairing(tmp_path / "lap", opened))
+    assert "is not open to pairing" in await refused(pairing(tmp_path / "lap", opened))
 
 
 async def test_reopening_aborts_the_current_handshake(desk: Node, tmp_path: Path) -> None:
@@ -170,7 +170,7 @@ async def test_closing_or_going_offline_ends_pairing_mode(desk: Node, tmp_path: 
     await desk.set_online(False)
     assert "no longer open" in await refused(guest)
     assert (await desk.nearby()).state == "closed"
-    with pytest.raises(UsageError, match="offline"):
+    with pytest.raises(UsageError, match="sync is paused"):
         await desk.nearby_open()
 
 
