@@ -123,7 +123,8 @@ class AncestryWriter:
         if not special and self._is_only_author(table):
             return
         keys = {index: encode_key(changes[index].key) for index in indexes}
-        rows = self._shared_rows(entry, table, list(keys.values()), {keys[index] for index in special})
+        with_view = {keys[index] for index in special if not _is_only_deliberate(changes[index])}
+        rows = self._shared_rows(entry, table, list(keys.values()), with_view)
         # A row that was not loaded, such as a new one, needs claims if they are explicit or deliberate, or for a sum.
         may_need_claims = indexes if table.merge_rules or self._is_explicit else special
         for index in may_need_claims:
@@ -408,6 +409,11 @@ class AncestryWriter:
         last_unseen = max((each.last_of(site) for each in unseen), default=0)
         own_after = max(self._start, included.start_of_range(site, last_unseen))
         return Claim(own_after, included.until(own_after, site))
+
+
+def _is_only_deliberate(change: LocalChange) -> bool:
+    """Return whether a change is an upsert whose view is `CURRENT`, except that some columns are deliberate."""
+    return bool(change.columns) and change.view is not None and replace(change.view, deliberate=()) == CURRENT
 
 
 def _seen_writes(heads: RowHeads, column: str | None, view: View) -> list[Write]:

@@ -145,15 +145,14 @@ class RevertPlan:
 
     def _steps(self, states: Iterable[tuple[bytes, RowState]]) -> Iterator[RevertStep]:
         for key_bytes, state in states:
-            if (cutoff := self._cutoff_of(key_bytes)) is None:
-                continue
+            cutoff = self._cutoff_of(key_bytes)
             # A merged cell can include an excluded edit although another device's write is its latest.
             may_differ = cutoff.affects(state) or self._merged.changed_after(state, cutoff.at_ms)
             if may_differ and (step := self._plan_row(key_bytes, state, cutoff)):
                 yield step
 
-    def _cutoff_of(self, key_bytes: bytes) -> Cutoff | None:
-        """Return which of a row's events to undo, or None to leave it alone. `UndoPlan` decides this per row."""
+    def _cutoff_of(self, key_bytes: bytes) -> Cutoff:
+        """Return which of a row's events to undo. `UndoPlan` decides this per row."""
         return self.cutoff
 
     def _plan_row(self, key_bytes: bytes, state: RowState, cutoff: Cutoff) -> RevertStep | None:
@@ -320,13 +319,20 @@ class UndoPlan(RevertPlan):
 
     def steps(self, key: Key, after: bytes = b"") -> Iterator[list[RevertStep]]:
         """Yield the steps for the transaction's rows after the key `after`. It is undone whole, so `key` is unused."""
-        keys = sorted(self._transaction.rows(self.history.tx, self.history.table.no))
-        return self._grouped_steps((each, self.history.state(each)) for each in keys if each > after)
+        return self._grouped_steps((each, self.history.state(each)) for each in sorted(self._ranks) if each > after)
 
-    def _cutoff_of(self, key_bytes: bytes) -> Cutoff | None:
+    @cached_property
+    def _ranks(self) -> dict[bytes, list[Rank]]:
+        """The ranks of the transaction's valid events, by row."""
+        ranks: dict[bytes, list[Rank]] = {}
+        for event in filter(self.history.is_valid, self._transaction.events(self.history.tx, self.history.table.no)):
+            ranks.setdefault(event.key_bytes, []).append(event.rank)
+        return ranks
+
+    def _cutoff_of(self, key_bytes: bytes) -> Cutoff:
         """Select the row's events from the transaction's first write to it onward."""
-        own = self.history.events_in(key_bytes, self._transaction)  # none if they were revoked
-        return Cutoff(own[0].hlc.physical - 1, first=own[0].rank) if own else None
+        first = min(self._ranks[key_bytes])
+        return Cutoff(time_of(first) - 1, first=first)
 
     def _plan_write(self, state: RowState, current: Values, past: PastRow, merged: CellReverts) -> _Write | None:
         """Return the write that undoes only this transaction, with an obstacle if a later change overlaps it."""
@@ -369,7 +375,10 @@ class UndoPlan(RevertPlan):
 
     def _row_after_transaction(self, before: PastRow) -> PastRow:
         cells = [(rank, {name: before.values.get(name)}) for name, rank in before.state.columns.items()]
-        written = self.history.events_in(before.key_bytes, self._transaction)
+        ranks = self._ranks[before.key_bytes]
+        written = [before.undone_winners[rank] for rank in ranks if rank in before.undone_winners]
+        if len(written) < len(ranks):  # some have been replaced, so they have yet to be read
+            written = self.history.events_in(before.key_bytes, self._transaction)
         row = self.history.replay(merge_events(None, cells), written)
         values = large_values.load_available(self.history.tx, row.values)
         return self._unwritten.with_missed_edits(before._replace(state=row.state, values=values))

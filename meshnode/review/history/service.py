@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -29,8 +29,10 @@ from meshnode.review.history.transactions import in_span
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.blobs import waiting_rows
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import queries, row_states
 from meshnode.store.tables.counted_columns import CountedColumns
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.tables.typed.reinserts import insert_over
 from meshnode.tables.typed.transaction_scope import TransactionScope
@@ -149,6 +151,7 @@ def _write_batch(
     large value also counts as a change.
     """
     rows, changes, waiting = [], [], cache(partial(waiting_rows.keys, tx))
+    tables = cache(partial(_Table.named, context, tx))
     for steps in batch:
         if steps[0].view.action == "skip":
             rows.append(steps[0].view)
@@ -158,7 +161,7 @@ def _write_batch(
             for step in steps
         ):
             rows += [step.view for step in steps]
-            changes += [change for step in steps for change in _changes(context, tx, step)]
+            changes += [change for step in steps for change in _changes(context, tx, tables(step.view.table), step)]
         else:
             rows.append(steps[0].skipped(CHANGED_SINCE).view)
     if changes:
@@ -168,12 +171,25 @@ def _write_batch(
     return rows
 
 
-def _changes(context: Context, tx: Tx, step: RevertStep) -> Iterator[LocalChange]:
+class _Table(NamedTuple):
+    """What the steps for one table share."""
+
+    entry: TableEntry
+    destination: ReplicatedTable
+    counted: CountedColumns
+
+    @classmethod
+    def named(cls, context: Context, tx: Tx, name: str) -> _Table:
+        entry, destination = require_table(context, tx, *parse_table(name))
+        return cls(entry, destination, CountedColumns(tx, destination))
+
+
+def _changes(context: Context, tx: Tx, table: _Table, step: RevertStep) -> Iterator[LocalChange]:
     """Yield the changes that carry out one step. Its cells are split if they are too large for one event."""
-    entry, destination = require_table(context, tx, *parse_table(step.view.table))
+    entry, destination, counted = table
     conflicts = conflict_store.derived(tx, destination.no, step.key_bytes)
     rejected = frozenset(each.id for each in conflicts if step.rejects(each))
-    numbers = CountedColumns(tx, destination).among(step.cells or {})  # the same undo elsewhere is no second change
+    numbers = counted.among(step.cells or {})  # the same undo elsewhere is no second change
     view = View(AllExcept(step.unlisted), settles=rejected, undoes=step.undoes, deliberate=numbers)
     change = partial(LocalChange, entry.schema, entry.name, queries.key_of(step.key_bytes), view=view)
     if step.cells is None:  # the step deletes the row

@@ -174,8 +174,11 @@ class TableHistory:
 
     def _logged(self, key: bytes, up_to: Hlc = LAST, *, annotations: bool = False) -> Iterator[tuple[int, Event]]:
         found = event_log.newest_of_row(self.tx, self.table.no, key, up_to=up_to, annotations=annotations)
-        judge = self.membership.judge
-        return ((at, event) for at, event in found if judge(event.site, event.hlc) is None and not is_forged(event))
+        return ((at, event) for at, event in found if self.is_valid(event))
+
+    def is_valid(self, event: Event) -> bool:
+        """Return whether a logged event is neither revoked nor forged."""
+        return self.membership.judge(event.site, event.hlc) is None and not is_forged(event)
 
     def row_before(self, key: bytes, rank: Rank, columns: Collection[str]) -> RowMerge:
         """Return a row as it was just before an event. Only these columns are certain to be filled in."""

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from meshnode.errors import ErrorText, NotFoundError
 from meshnode.model.changeset import mark_of
 from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.event import Event
 from meshnode.model.formatting import quoted
 from meshnode.model.hlc import LAST, Hlc, Rank, Span, hlc_of_rank
 from meshnode.model.problems import Problem, Remedy
@@ -82,12 +83,17 @@ class LoggedTransaction:
     def rows(self, tx: Tx, table_no: int) -> Iterator[bytes]:
         """Yield the encoded key of each row that it wrote in a table."""
         seen = set()
-        for entry in (each for each in self._entries if each.table_no == table_no):
-            event = event_log.read_row(tx, entry.position)
-            # An annotation only records ancestry, and changes no row.
-            if event is not None and not event.is_annotation and event.key_bytes not in seen:
+        for event in self.events(tx, table_no):
+            if event.key_bytes not in seen:
                 seen.add(event.key_bytes)
                 yield event.key_bytes
+
+    def events(self, tx: Tx, table_no: int) -> Iterator[Event]:
+        """Yield its writes to a table, oldest first."""
+        for entry in (each for each in self._entries if each.table_no == table_no):
+            event = event_log.read_row(tx, entry.position)
+            if event is not None and not event.is_annotation:  # an annotation only records ancestry
+                yield event
 
 
 def is_id(text: str) -> bool:
