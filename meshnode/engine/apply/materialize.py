@@ -156,16 +156,20 @@ class Materializer:
         Derivation(self._context, self._tx, entry, destination, local=self._local).add_events(events, states)
         if states and self._has_arrived:
             Arrivals(self._context, self._tx, destination, self._positions).compare(events, states)
-        old = None  # once read, these values may be overwritten
+        old: Old = {}  # once read, these values may be overwritten
+        unread = [*destination.columns]
         uniform = None if self._states_only else find_uniform(destination, events, states)
         if uniform and all(each.event.event_id in self._positions for each in uniform.winners):
-            old = self._old_values(destination, [(each, each.before) for each in uniform.winners if each.before])
+            existing = [(each, each.before) for each in uniform.winners if each.before]
+            old = self._old_values(destination, existing, [name for name in unread if name in uniform.names])
+            unread = [name for name in unread if name not in uniform.names]
             if self._table_writer(destination).write_uniform(uniform.names, uniform.winners):
                 self._record_uniform(destination, uniform, stored, old)
                 return
         writes, changing = self._merge_rows(destination, events, states)
-        if old is None:
-            old = {} if self._states_only else self._old_values(destination, changing)
+        if not self._states_only:
+            others = self._old_values(destination, changing, unread)
+            old = {key: cells | old.get(key, {}) for key, cells in others.items()}
         self._write_rows(destination, writes, stored)
         self._note_changes(entry, destination, writes, events, old)
 
@@ -176,8 +180,6 @@ class Materializer:
         table_no, names, winners = destination.no, uniform.names, uniform.winners
         rows = [(table_no, each.key_bytes, pack_upserted(each.before, each.rank, names), None) for each in winners]
         row_states.replace(self._tx, table_no, [packed for key, packed, _ in stored if key in old], rows)
-        if len(names) < len(destination.columns):  # keep the old values of only the changed columns
-            old = {key: {name: each[name] for name in each if name in names} for key, each in old.items()}
         for each in winners:
             change = RowEffect(changes.UPSERT, each.key_bytes, {}, [], b"", 0, 0, old=old.get(each.key_bytes, {}))
             position = self._positions[each.event.event_id]
@@ -206,13 +208,16 @@ class Materializer:
                 pending_rows.add(self._tx, [RowId(destination.no, key_bytes)])
         return writes, changing
 
-    def _old_values(self, destination: ReplicatedTable, changing: Sequence[tuple[MergedRow | Upsert, RowState]]) -> Old:
+    def _old_values(
+        self,
+        destination: ReplicatedTable,
+        changing: Sequence[tuple[MergedRow | Upsert, RowState]],
+        columns: Sequence[str],
+    ) -> Old:
         """Read the values about to be overwritten, given each row and its previous state. A missing row has none."""
-        table_rows = visible_rows(self._tx, destination, [write.key for write, _ in changing])
+        table_rows = visible_rows(self._tx, destination, [write.key for write, _ in changing], columns)
         return {
-            write.key_bytes: old_values(
-                zip(destination.columns, values, strict=False), written_columns(before, destination)
-            )
+            write.key_bytes: old_values(zip(columns, values, strict=False), written_columns(before, destination))
             for (write, before), values in zip(changing, table_rows, strict=True)
         }
 

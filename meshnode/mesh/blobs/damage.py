@@ -31,7 +31,7 @@ def refill_from_rows(context: Context, tx: Tx, stored: StoredBlob) -> None:
         # This device lacks the table, or the event's key does not fit its primary key.
         if table is None or not table.resolves(key):
             continue
-        for value in next(visible_rows(tx, table, [[key[column.name] for column in table.key]])):
+        for value in next(visible_rows(tx, table, [[key[column.name] for column in table.key]], table.columns)):
             if isinstance(value, str | bytes) and LargeValue.of(value).blob == stored.blob:
                 content.put(tx, stored.blob, content_of(value))
                 return

@@ -67,7 +67,10 @@ class ReplicatedTable(msgspec.Struct, frozen=True):
     @property
     def select_by_key(self) -> str:
         """The query for a row's `columns`, by `key_condition`."""
-        names = ", ".join(map(quote, self.columns)) or "1"  # a table may have only key columns
+        return self.select_columns(self.columns)
+
+    def select_columns(self, columns: Iterable[str]) -> str:
+        names = ", ".join(map(quote, columns)) or "1"  # a table may have only key columns
         return f"SELECT {names} FROM {self.quoted} WHERE {self.key_condition}"  # noqa: S608
 
     def current_name(self, name: str) -> str:

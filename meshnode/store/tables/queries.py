@@ -356,11 +356,13 @@ def old_values(shown: Iterable[tuple[str, Any]], written: Container[str]) -> dic
     return values
 
 
-def visible_rows(tx: Tx, destination: ReplicatedTable, keys: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:
-    """Yield each key's values in column order, or an empty tuple if the row is not in the table.
+def visible_rows(
+    tx: Tx, destination: ReplicatedTable, keys: Iterable[Sequence[Any]], columns: Iterable[str]
+) -> Iterator[Sequence[Any]]:
+    """Yield each key's values in these columns, or an empty tuple if the row is not in the table.
 
     Keys are looked up one by one. A join would scan the whole table if ANALYZE last ran while it was small.
     """
-    select = destination.select_by_key
+    select = destination.select_columns(columns)
     for key in keys:
         yield tx.execute(select, key).fetchone() or ()
