@@ -351,7 +351,7 @@ def differing(one: Mapping[str, Any], other: Mapping[str, Any], names: Iterable[
     changed = []
     for name in names:
         a, b = one.get(name), other.get(name)
-        if a != b or (type(a) is not type(b) and not same_value(a, b)):  # saves a call for most cells
+        if a != b if type(a) is type(b) else not same_value(a, b):  # saves a call for most cells
             changed.append(name)
     return changed
 

@@ -1,4 +1,4 @@
-"""New rows are handled a page at a time, with the same result as one at a time."""
+"""Rows are handled a page at a time, with the same result as one at a time."""
 
 import random
 import sqlite3
@@ -8,7 +8,9 @@ from contextlib import suppress
 import pytest
 from support.working_copies import Killed, adopted, agreed, sync, with_profile
 
-from meshnode.app_files.adoption.authoring import cycles, signing, signing_queue
+from meshnode.app_files.adoption.authoring import cycles, signing
+from meshnode.app_files.adoption.authoring.signed_rows import SignedRows
+from meshnode.app_files.adoption.capturing import base_page
 from meshnode.app_files.adoption.capturing.capture import Capture
 from meshnode.app_files.adoption.rounds import reading
 from meshnode.app_files.adoption.showing import batches, visibility
@@ -95,7 +97,7 @@ def small_pages(monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_shortcuts_give_the_same_stores_and_files_as_the_general_path(seed, tmp_path, monkeypatch, small_pages):
+def test_pages_give_the_same_stores_and_files_as_single_rows(seed, tmp_path, monkeypatch, small_pages):
     outcomes = Counter()
 
     def count(owner, name):
@@ -108,15 +110,15 @@ def test_the_shortcuts_give_the_same_stores_and_files_as_the_general_path(seed, 
 
         monkeypatch.setattr(owner, name, counted)
 
-    count(Capture, "_try_insert_all")
     count(visibility, "_all_shown")
     short = history(tmp_path / "short", seed)
-    assert len(outcomes) == 4  # each was both taken and declined
+    assert len(outcomes) == 2  # it was both taken and declined
 
-    monkeypatch.setattr(Capture, "_try_insert_all", lambda *_: False)
+    monkeypatch.setattr(Capture, "_load_page", lambda *_: None)
+    monkeypatch.setattr(base_page, "_ROWS", 1)
     monkeypatch.setattr(visibility, "_all_shown", lambda _: None)
     monkeypatch.setattr(shown_parents, "holders", lambda *_: ())
-    monkeypatch.setattr(signing_queue, "_HELD_BYTES", -1)
+    monkeypatch.setattr(SignedRows, "expect", lambda *_: None)
     assert history(tmp_path / "general", seed) == short
 
 
@@ -146,18 +148,39 @@ def import_rows(device, count):
         db.execute("COMMIT")
 
 
-def test_a_new_row_costs_no_statements_of_its_own(tmp_path, monkeypatch):
-    a, b = adopted(tmp_path, SHOP)
+def record_statements(monkeypatch):
     statements = []
     for name in ("execute", "executemany"):
         run = getattr(Tx, name)
         monkeypatch.setattr(Tx, name, lambda tx, sql, *rest, run=run: statements.append(sql) or run(tx, sql, *rest))
+    return statements
+
+
+def test_a_new_row_costs_no_statements_of_its_own(tmp_path, monkeypatch):
+    a, b = adopted(tmp_path, SHOP)
+    statements = record_statements(monkeypatch)
     import_rows(a, 500)
     a.settle()
     b.receive(a)
     b.settle()
     assert b.query("SELECT count(*) FROM link") == [(500,)]
     assert max(Counter(statements).values()) < 100
+
+
+def test_an_edit_costs_its_author_only_the_lookup_of_its_old_value(tmp_path, monkeypatch):
+    a, _ = adopted(
+        tmp_path, SHOP + "; CREATE TABLE stock (id INTEGER PRIMARY KEY, tag REFERENCES tag, code UNIQUE, note)"
+    )
+    import_rows(a, 500)
+    a.do("INSERT INTO stock (tag, code) SELECT name, code FROM tag")
+    a.settle()
+    statements = record_statements(monkeypatch)
+    a.do("UPDATE stock SET note = 'edited'")
+    a.settle()
+    assert [sql.split(" WHERE")[0] for sql, count in Counter(statements).items() if count > 100] == [
+        'SELECT "note" FROM main."stock"'
+    ]
+    assert len(a.signed()) == 2500
 
 
 def test_a_kill_at_any_commit_of_an_import_loses_and_repeats_nothing(tmp_path, small_pages):

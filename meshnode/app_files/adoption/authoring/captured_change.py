@@ -1,5 +1,7 @@
 """One row's captured change on its way to events, and what has been decided about it."""
 
+from collections.abc import Callable
+
 import msgspec
 
 from meshnode.app_files.adoption.authoring.comparison import Comparison
@@ -20,14 +22,22 @@ class Decision(msgspec.Struct):
     uncertain: list[str] = []  # the `sum` columns that an insert or a migration set, and that may hold an increment
     parent_cells: Values = {}  # the file's reference cells, if the row has conflicts
     lacks_content: bool = False  # some of the change is decided once a large value has arrived
-    is_plain_insert: bool = False  # the row is signed exactly as the file has it
     is_current: bool = False  # no checkout is needed, unless another row wants one of its unique values
 
 
 class CapturedChange:
     """What the steps of `row_changes.decide` share. `stored` is the store's row, and `at_ms` the time of the write."""
 
-    def __init__(self, workspace: Workspace, row: RowId, base: BaseRow, stored: StoreRow | None, at_ms: int) -> None:
+    def __init__(
+        self,
+        workspace: Workspace,
+        row: RowId,
+        base: BaseRow,
+        stored: StoreRow | None,
+        at_ms: int,
+        find_duplicates: Callable[[RowId], list[tuple[bytes, BaseRow]]],
+    ) -> None:
+        self._find_duplicates = find_duplicates
         self.workspace = workspace
         self.table = workspace.tables[row.table_no]
         self.row = row
@@ -40,6 +50,10 @@ class CapturedChange:
     def comparison(self) -> Comparison:
         assert self.decision.comparison is not None
         return self.decision.comparison
+
+    def duplicates(self) -> list[tuple[bytes, BaseRow]]:
+        """Return the hidden rows that this one stands for. They get its writes, so that they stay one row."""
+        return self._find_duplicates(self.row)
 
     def can_carry(self, column: str, value: object) -> bool:
         """Return whether an event can carry a value. `unsynced_rows` reports those that it cannot."""

@@ -86,7 +86,7 @@ class Comparison:
         """Return the unseen writes that these changes to the row would overwrite or delete."""
         missed = self.unseen(name for each in changes for name in each.columns or ())
         if any(each.columns is None for each in changes):
-            missed |= {name: each.rank for name, each in self._missed_by_delete().items()}
+            missed |= {name: each.rank for name, each in self._missed_by_delete.items()}
         return missed
 
     def view(
@@ -132,8 +132,9 @@ class Comparison:
             if same_value((each.columns or {})[name], shown.get(name))
         }
 
+    @cached_property
     def _missed_by_delete(self) -> dict[str, Version]:
-        """Return the unseen values that deleting the row would lose, including those in columns that the file lacks."""
+        """The unseen values that deleting the row would lose, including those in columns that the file lacks."""
         stored = self._stored
         names = self._table.app.columns.keys() & stored.values.keys() - self._workspace.latest_columns(self._table)
         missed = {name: Version(rank, stored.values[name]) for name, rank in self.unseen(sorted(names)).items()}
@@ -489,7 +490,7 @@ class Comparison:
 
     def delete_wins(self) -> bool:
         """Return whether the file's delete beats the edits that it has not seen, and record their conflict."""
-        stored, missed = self._stored, self._missed_by_delete()
+        stored, missed = self._stored, self._missed_by_delete
         if not missed:
             return True
         tombstone = stored.state.tombstone

@@ -58,5 +58,4 @@ def any_contested(tx: Tx, table_no: int, claims: Sequence[bytes]) -> bool:
     An unsigned row always keeps its values. Once signed, it may lose them to a RIVAL or an ALIAS, so it needs a
     checkout.
     """
-    # The query takes a range of roles. One range for both would include HOLDER, and so find the row itself.
-    return any(list(base_rows.linked_to_any(tx, table_no, claims, role, role)) for role in (Role.RIVAL, Role.ALIAS))
+    return any(base_rows.links(tx, table_no, claims, [Role.ALIAS, Role.RIVAL]).values())

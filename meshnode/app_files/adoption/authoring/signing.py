@@ -41,6 +41,7 @@ from meshnode.store.tables.pending_rows import RowId
 
 PAGE_ROWS: Final = 2048  # existing rows signed in one transaction
 PAGE_BYTES: Final = 32 * MIB  # their values, which a peer holds in memory together when it checks them out
+_WRITTEN_PAGE_BYTES: Final = 4 * MIB  # captured writes are one changeset anyway, so their pages only cost memory
 
 
 class Signed(NamedTuple):
@@ -64,7 +65,7 @@ def sign(workspace: Workspace, not_before_ms: int = 0) -> Signed:
         if found_page.rows:
             yield found_page
             return
-        while (page := SigningPage(workspace, Queue.WRITTEN, PAGE_ROWS, PAGE_BYTES)).rows:
+        while workspace.has_queued(Queue.WRITTEN) and (page := signer.next_page()).rows:
             yield page
 
     def dated_changes() -> Iterator[tuple[int, LocalChange]]:
@@ -116,13 +117,16 @@ class _Signer:
         horizon = context.tables.entry(self._workspace.tx, table.schema, table.name).horizon
         return max(hlc.physical for hlc in (horizon, *(member.role_starts if member else ()))) + 1
 
+    def next_page(self) -> SigningPage:
+        """Read the next page of captured writes, which may refer to the rows of the one before."""
+        self._signed.store_held()
+        return SigningPage(self._workspace, Queue.WRITTEN, PAGE_ROWS, _WRITTEN_PAGE_BYTES)
+
     @contextmanager
     def opened(self, page: SigningPage) -> Iterator[None]:
-        if not page.is_all_new:  # comparing with the store reads other rows' bases
-            self._signed.store_held()
         self._cycles.examine(page)
         yield
-        self._signed.add(page.finished, held=page.close())
+        self._signed.add(page.finished, page.dequeue())
 
     def dated_changes(
         self, page: SigningPage, rows: Iterable[RowId], not_before_ms: int
@@ -131,7 +135,9 @@ class _Signer:
         for row in rows:
             at_ms = page.rows[row]
             signed_ms = min(max(at_ms, not_before_ms, self._earliest_ms(row.table_no)), self._workspace.now_ms)
-            for change in _sign_row(self._workspace, page, row, at_ms, self.may_sign):
+            changes = _sign_row(self._workspace, page, row, at_ms, self.may_sign)
+            self._signed.expect(row, changes)
+            for change in changes:
                 yield signed_ms, self._cycles.mark(row, change)
 
     def finish(self) -> None:
@@ -157,7 +163,8 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
     unsigned = base.unsigned
     if not may_sign and unsigned.action is Action.UPDATE:  # setting a value back withdraws a reader's edit
         unsigned = replace(unsigned, written=differing(base.mesh_row, base.values, unsigned.written))
-    decision = row_changes.decide(CapturedChange(workspace, row, base, stored, at_ms), unsigned, page.parents.find)
+    change = CapturedChange(workspace, row, base, stored, at_ms, page.duplicates)
+    decision = row_changes.decide(change, unsigned, page.parents.find)
     # If no column was written, dropping the change loses nothing.
     if not may_sign and unsigned == Unsigned(Action.UPDATE, parents=unsigned.parents):
         decision.changes.clear()
@@ -173,7 +180,7 @@ def _sign_row(workspace: Workspace, page: SigningPage, row: RowId, at_ms: int, m
         workspace.enqueue(row, Queue.DEFERRED, at_ms)
         return []
 
-    page.finish(row, decision.base, is_current=decision.is_current, is_plain_insert=decision.is_plain_insert)
+    page.finish(row, decision.base, is_current=decision.is_current)
     if decision.base is not None and decision.base.unsigned is not None:  # some columns were postponed
         page.flush()  # first, because it takes the finished rows off the signing queue
         workspace.enqueue(row, Queue.DEFERRED if decision.lacks_content else Queue.WAITING, at_ms)

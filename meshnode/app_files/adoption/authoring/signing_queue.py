@@ -2,23 +2,20 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import closing
-from typing import Any, Final
+from typing import Any
 
 from meshnode.app_files.adoption.authoring import current_rows
 from meshnode.app_files.adoption.authoring.signed_rows import BaseChange
 from meshnode.app_files.adoption.state import base_rows, store_rows
-from meshnode.app_files.adoption.state.base_rows import BaseRow, Unsigned
+from meshnode.app_files.adoption.state.base_rows import BaseRow, Role, Unsigned
 from meshnode.app_files.adoption.state.shown_parents import ShownParents
 from meshnode.app_files.adoption.state.store_rows import StoreRow
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite.commits import NotedRow
 from meshnode.app_files.sqlite.tables import Reference
-from meshnode.limits import MIB
-from meshnode.store.tables import pending_rows, row_states
+from meshnode.store.tables import pending_rows
 from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
-
-_HELD_BYTES: Final = 4 * MIB  # the bases of a larger page are not kept in memory beside the next
 
 
 class SigningPage:
@@ -30,21 +27,29 @@ class SigningPage:
         self._workspace = workspace
         self._bases: dict[RowId, BaseRow | None] = {}
         self._unflushed: dict[int, dict[RowId, BaseRow | None]] = {}  # the stored base of finished rows, by table
-        self._may_hold = self._load(queue, max_rows, max_bytes) <= _HELD_BYTES
+        self._load(queue, max_rows, max_bytes)
         parent_claims = (claim for base in self._bases.values() if base for claim in base.parents)
         self.parents = ShownParents(workspace, parent_claims, self._stored_parent)
-        self._without_events: set[RowId] = set()  # new to the store, so there is nothing to load
+        self._stored: dict[RowId, StoreRow] = {}  # until the row is finished
+        self._without_events: set[RowId] = set()  # new to the store
         self._uncontested: set[RowId] = set()  # no other row wants one of their unique values
+        self._without_duplicates: set[int] = set()  # the tables in which none of the rows stands for a hidden one
         for table_no, keys in pending_rows.by_table(self.rows).items():
-            states = row_states.load(workspace.tx, table_no, keys)
-            self._without_events.update(RowId(table_no, key) for key in keys if key not in states)
-            claims = [claim for key in keys if (base := self._bases[RowId(table_no, key)]) for claim in base.claims]
-            if not current_rows.any_contested(workspace.tx, table_no, claims):
-                self._uncontested.update(RowId(table_no, key) for key in keys)
-        self.is_all_new = len(self._without_events) == len(self.rows)
+            self._load_from_store(table_no, keys)
 
-    def _load(self, queue: Queue, max_rows: int, max_bytes: int) -> int:
-        """Read the queue's oldest rows and their bases, until either limit is reached. Return their size."""
+    def _load_from_store(self, table_no: int, keys: list[bytes]) -> None:
+        tx, rows = self._workspace.tx, [RowId(table_no, key) for key in keys]
+        stored = store_rows.load_all(tx, self._workspace.tables[table_no], keys)
+        self._stored.update((RowId(table_no, key), each) for key, each in stored.items())
+        self._without_events.update(row for row in rows if row.key not in stored)
+        claims = [claim for row in rows if (base := self._bases[row]) for claim in base.claims]
+        if not current_rows.any_contested(tx, table_no, claims):
+            self._uncontested.update(rows)
+        if not any(base_rows.linked_to_any(tx, table_no, [*stored], Role.DUPLICATE, Role.DUPLICATE)):
+            self._without_duplicates.add(table_no)
+
+    def _load(self, queue: Queue, max_rows: int, max_bytes: int) -> None:
+        """Read the queue's oldest rows and their bases, until either limit is reached."""
         workspace, size = self._workspace, 0
         sql = (
             "SELECT at_ms, table_no, key, row FROM meshnode_unsigned INDEXED BY meshnode_unsigned_order"  # noqa: S608
@@ -58,7 +63,6 @@ class SigningPage:
                 size += len(packed) + base.size if base else 0
                 if size > max_bytes:
                     break
-        return size
 
     def base(self, row: RowId) -> BaseRow | None:
         """Return the base of any row.
@@ -100,41 +104,35 @@ class SigningPage:
         """Return the store's version of a row, or None if it has no event."""
         if row in self._without_events:
             return None
-        return store_rows.load(self._workspace.tx, self._workspace.tables[row.table_no], row.key)
+        workspace = self._workspace
+        return self._stored.get(row) or store_rows.load(workspace.tx, workspace.tables[row.table_no], row.key)
 
-    def finish(
-        self, row: RowId, base: BaseRow | None, *, is_current: bool = False, is_plain_insert: bool = False
-    ) -> None:
+    def duplicates(self, row: RowId) -> list[tuple[bytes, BaseRow]]:
+        """Return the hidden rows that a row of the store stands for."""
+        if row.table_no in self._without_duplicates and row in self._stored:
+            return []
+        return base_rows.rows_with(self._workspace.tx, *row, Role.DUPLICATE)
+
+    def finish(self, row: RowId, base: BaseRow | None, *, is_current: bool = False) -> None:
         """Give a signed row its new base, which `flush` stores.
 
         It needs no checkout if it `is_current` in the file and no other row wants one of its unique values.
         """
         self.finished[row] = is_current and row in self._uncontested
         self._unflushed.setdefault(row.table_no, {})[row] = self._bases[row]  # the old base, which `flush` replaces
-        if not is_plain_insert:
-            self.parents.follow(row.table_no, self._bases[row], base)
-            self._may_hold = False
+        self.parents.follow(row.table_no, self._bases[row], base)
         self._bases[row] = base
         # These were computed before signing, and a key change may finish the row a second time.
+        self._stored.pop(row, None)
         self._without_events.discard(row)
         self._uncontested.discard(row)
 
     def flush(self) -> None:
         """Store the finished rows' bases, take them off the signing queue, and queue those that need a checkout."""
-        base_rows.replace_all(self._workspace.tx, self._dequeue())
+        base_rows.replace_all(self._workspace.tx, self.dequeue())
 
-    def close(self) -> list[BaseChange]:
-        """Flush, but return the bases instead of storing them if that can wait until their events have clocks.
-
-        It can if all are plain inserts, whose stored bases already look the same to their children.
-        """
-        changes = self._dequeue()
-        if self._may_hold:
-            return changes
-        base_rows.replace_all(self._workspace.tx, changes)
-        return []
-
-    def _dequeue(self) -> list[BaseChange]:
+    def dequeue(self) -> list[BaseChange]:
+        """Do what `flush` does, but leave it to the caller to store the bases."""
         tx = self._workspace.tx
         before = {row: base for rows in self._unflushed.values() for row, base in rows.items()}
         self._unflushed.clear()

@@ -14,13 +14,13 @@ The new values go into `BaseRow.kept`. The rest of the base stays as the file la
 which of the store's writes the application has never seen.
 """
 
-from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
-from itertools import chain, groupby
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import chain
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from meshnode.app_files.adoption.capturing.base_page import BasePage
 from meshnode.app_files.adoption.row_identity import key_changes, rewrites, unwatched_rows
 from meshnode.app_files.adoption.row_identity.new_rows import insert_token, keys_without_base, mesh_key, new_base
 from meshnode.app_files.adoption.row_identity.rewrites import Write
@@ -28,7 +28,6 @@ from meshnode.app_files.adoption.starters.capturing import NewRows
 from meshnode.app_files.adoption.state import base_rows, exemptions, store_rows
 from meshnode.app_files.adoption.state.base_rows import Action, BaseRow, Hidden, Role, Unsigned
 from meshnode.app_files.adoption.state.bindings import BoundTable, Scan
-from meshnode.app_files.adoption.state.shown_parents import ShownParents, holders
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
 from meshnode.app_files.sqlite.app_file import FileRow, Key, KeyChange, Note
@@ -36,7 +35,6 @@ from meshnode.app_files.sqlite.tables import Values, differing, same_value
 from meshnode.codec.digest import blake3_256
 from meshnode.codec.encoders import msgpack_encoder
 from meshnode.store.tables import migration_marks, pending_rows, skipped_versions, whole_rows
-from meshnode.store.tables.adopted_files import Queue
 from meshnode.store.tables.pending_rows import RowId
 from meshnode.tables.definitions.versions import Order
 
@@ -85,6 +83,8 @@ class Capture:
         self._tx = workspace.tx
         self._table = table
         self._binding = workspace.bindings[table.no]
+        self._page = BasePage(workspace, table)
+        self._identified: dict[tuple[object, ...], tuple[RowId, Values]] = {}  # the results of `_identify`
         self._snapshot_migration = migration
         self._migration: VersionChanged | None = None  # the same, if it explains the write that is being captured
         shared = (table.app.columns[name] for name in self._binding.shared)
@@ -97,75 +97,59 @@ class Capture:
         `moved` has the keys that a row has left or taken in an UPDATE.
         """
         rows = [row for row in rows if limits.is_valid_key(row.key)]
-        if self._try_insert_all(rows):
-            return []
-        displaced = self._displaced(rows)
+        claims = {row.key: self._table.checks.claims(row.values) for row in rows if row.values}
+        if self._starters is None:  # those write bases themselves
+            self._load_page(rows, claims)
+        displaced = self._displaced(rows, claims)
         if self._starters is not None:
             self._starters.survey(self._workspace, rows)
         rows = sorted((_with_delete(row) if row.key in displaced else row for row in rows), key=_reinsertion_order)
         in_doubt = unwatched_rows.keys_in_doubt(self._workspace, self._table, rows if self._is_unwatched() else ())
-        for is_new, group in groupby(rows, _is_noted_as_new):
-            run = list(group)
-            if not (is_new and len(run) < len(rows) and self._try_insert_all(run)):
-                for row in run:
-                    found = self._holder(row.key)
-                    write = self._write_of(row, found, is_moved=row.key in moved, is_in_doubt=row.key in in_doubt)
-                    self._capture_key(row, found, write)
         for row in rows:
+            found = self._holder(row.key)
+            write = self._write_of(row, found, is_moved=row.key in moved, is_in_doubt=row.key in in_doubt)
+            self._capture_key(row, found, write, claims.get(row.key))
             displaced.pop(row.key, None)
+        self._page.unload()
         return [*displaced.values()]
 
-    def _displaced(self, rows: Sequence[FileRow]) -> dict[Key, FileRow]:
-        """Return the other rows that had one of the unique values which these have now."""
-        table, takers, displaced = self._table, list[tuple[bytes, FileRow]](), dict[Key, FileRow]()
-        for row in rows if table.app.indexes else ():
-            claims = table.checks.claims(row.values) if row.values else []
-            takers += [(claim, row) for index in table.app.indexes if (claim := index.claim_in(claims))]
-        keys = defaultdict[bytes, list[Key]](list)
-        for claim, holder in holders(self._tx, table.no, [claim for claim, _ in takers]):
-            keys[claim].append(table.app.key_of(holder.file_row))
-        for claim, row in takers:
-            note = Note((row.note or self._unnoted).written_ms)
-            displaced.update((key, FileRow(key, None, note)) for key in keys.get(claim, ()) if key != row.key)
+    def _load_page(self, rows: Sequence[FileRow], claims: Mapping[Key, list[bytes]]) -> None:
+        """Load what capturing these rows usually needs. `claims` has those of each."""
+        workspace, table, page = self._workspace, self._table, self._page
+        key_claims = [table.app.uniques[0].claim(row.key) or b"" for row in rows]
+        prefixes = tuple(index.prefix for index in table.app.indexes)
+        page.load_holders([*key_claims, *(claim for claim in chain(*claims.values()) if claim.startswith(prefixes))])
+        changed_claims, new_rows = set[bytes](), []
+        for (key, values, note), key_claim in zip(rows, key_claims, strict=True):
+            holders = page.holders(key_claim)
+            changed_claims |= set(claims.get(key, ())).symmetric_difference(holders[0][1].claims if holders else ())
+            if values and not holders:
+                new_rows.append((values, note or self._unnoted))
+        page.load_dependents(changed_claims)
+        if table.app.key_references:
+            page.load_parents(claim for values, _ in new_rows for claim in workspace.parent_claims(table, values))
+        keys = ((mesh_key(workspace, table, values, page.shown_parent), note) for values, note in new_rows)
+        page.load([self._identify(key, note)[0] for key, note in keys])
+
+    def _displaced(self, rows: Sequence[FileRow], claims: Mapping[Key, list[bytes]]) -> dict[Key, FileRow]:
+        """Return the other rows that had one of the unique values which these have now. `claims` has those of each."""
+        table, displaced = self._table.app, dict[Key, FileRow]()
+        prefixes = tuple(index.prefix for index in table.indexes)
+        for row in rows:
+            for claim in claims.get(row.key, ()):
+                for _, holder in self._page.holders(claim) if claim.startswith(prefixes) else ():
+                    if (key := table.key_of(holder.file_row)) != row.key:
+                        displaced[key] = FileRow(key, None, Note((row.note or self._unnoted).written_ms))
         return displaced
 
-    def _try_insert_all(self, rows: Sequence[FileRow]) -> bool:
-        """Capture new rows together. Return False, having written nothing, if they may concern any other row.
-
-        This is a shortcut with the same result as `_capture_key`.
-        """
-        workspace, table, tx = self._workspace, self._table, self._tx
-        is_own_parent = any(each.parent == table.app.name for each in table.app.key_references)
-        is_special = self._snapshot_migration or self._starters or table.app.undeclared or is_own_parent
-        if is_special or not all(map(_is_noted_as_new, rows)):
-            return False
-        new = [(values, note) for _, values, note in rows if values and note]
-        of_keys = (workspace.parent_claims(table, values) for values, _ in new if table.app.key_references)
-        parents = ShownParents(workspace, chain.from_iterable(of_keys), workspace.shown_parent)
-        bases, unsigned = dict[RowId, BaseRow](), Unsigned(Action.INSERT, list(table.app.columns))
-        for values, note in new:
-            key = self._with_token(mesh_key(workspace, table, values, parents.find), note)
-            bases[RowId(table.no, table.encode_key(key))] = new_base(workspace, table, key, values, unsigned)
-        claims = [claim for base in bases.values() for claim in base.claims]
-        if (
-            len(bases) < len(rows)
-            or len(set(claims)) < len(claims)
-            or any(base_rows.linked_to_any(tx, table.no, claims, Role.ALIAS, Role.CHILD))
-            or any(base_rows.stream(tx, table.no, [key for _, key in bases]))
-        ):
-            return False
-        notes = dict(zip(bases, (note for _, note in new), strict=True))
-        for row, note in notes.items():
-            self._record_write_span(row, note)
-        base_rows.replace_all(tx, ((row, None, base) for row, base in bases.items()))
-        workspace.enqueue_all((row, Queue.WRITTEN, note.written_ms) for row, note in notes.items())
-        return True
-
-    def _with_token(self, key: Values, note: Note) -> Values:
-        """Give a new row's key a birth token, if it needs one and has none."""
-        if (token := self._table.token) is not None and token not in key:
-            key[token] = insert_token(self._workspace, key, note.inserted_ms or note.written_ms)
-        return key
+    def _identify(self, key: Values, note: Note) -> tuple[RowId, Values]:
+        """Return a new row's id and its replicated key, which gets a birth token if it needs one and has none."""
+        table, born_ms = self._table, note.inserted_ms or note.written_ms
+        if (inputs := (born_ms, *key.items())) not in self._identified:
+            if table.token is not None and table.token not in key:
+                key = key | {table.token: insert_token(self._workspace, key, born_ms)}
+            self._identified[inputs] = RowId(table.no, table.encode_key(key)), key
+        return self._identified[inputs]
 
     def first_unchanged(self, rows: Sequence[FileRow]) -> int | None:
         """Return the index of the first row that equals its base, apart from any new columns."""
@@ -184,6 +168,7 @@ class Capture:
         for row in rows:
             if row.values and (found := self._holder(row.key)):
                 self._capture_key(row, found, write)
+                self._page.flush()
                 # It may also be the same row. Marking it as moved makes another device's delete a conflict.
                 key_changes.record(workspace, table, [KeyChange(row.key, [row.key], was_taken=False)])
 
@@ -194,7 +179,8 @@ class Capture:
             self._tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", row)
 
     def _holder(self, key: Key) -> tuple[bytes, BaseRow] | None:
-        return base_rows.holder(self._tx, self._table.no, self._table.app.uniques[0].claim(key))
+        holders = self._page.holders(self._table.app.uniques[0].claim(key))
+        return holders[0] if holders else None
 
     def _write_of(
         self, row: FileRow, found: tuple[bytes, BaseRow] | None, *, is_moved: bool, is_in_doubt: bool
@@ -204,6 +190,9 @@ class Capture:
         if values is None or found is None:
             return Write.NEW_ROW
         _, base = found
+        may_be_reinserted = self._is_released if note is None else note.inserted_ms or note.deleted_ms
+        if may_be_reinserted:  # `rewrites` looks up its parents, which may be in this page
+            self._page.flush()
         if note is None:  # a scan has read it
             if self._is_released and rewrites.has_new_parent(workspace, table.app.key_references, base, values):
                 return Write.NEW_ROW
@@ -221,8 +210,13 @@ class Capture:
             return self._binding.scan is Scan.REBUILT and not migration.is_declared
         return self._binding.scan is Scan.REBUILT and not self._is_released  # `read_reused_ids` has examined that
 
-    def _capture_key(self, file_row: FileRow, found: tuple[bytes, BaseRow] | None, write: Write) -> None:
-        """Capture one key as an update, or as a delete, an insert or both. `found` is the row that had the key."""
+    def _capture_key(
+        self, file_row: FileRow, found: tuple[bytes, BaseRow] | None, write: Write, claims: list[bytes] | None = None
+    ) -> None:
+        """Capture one key as an update, or as a delete, an insert or both.
+
+        `found` is the row that had the key. `claims` are those of the file's row, if they are known already.
+        """
         table, key, values, note = self._table, file_row.key, file_row.values, file_row.note or self._unnoted
         self._migration = self._migration_of(note, is_insert=found is None)
         if found is not None:
@@ -235,12 +229,12 @@ class Capture:
             if values is not None and self._migration is not None:  # a migration may empty a table and fill it again
                 note = Note(note.written_ms, seq=note.seq)  # so forget the delete and the insert
             if values is not None and same_key and write is not Write.NEW_ROW:
-                self._update(stored_key, base, values, note, write)
+                self._update(stored_key, base, values, note, write, claims)
                 return
             if values is not None or same_key:  # a missing key 'A' must not delete the row 'a'
                 self._delete(row, base, note.deleted_ms or note.written_ms)
         if values is not None:
-            self._insert(values, note)
+            self._insert(values, note, claims)
 
     def _delete(self, row: RowId, base: BaseRow, at_ms: int) -> None:
         gone = replace(base, hidden=Hidden.DELETED, claims=[], parents=[], unsigned=Unsigned(Action.DELETE))
@@ -252,11 +246,11 @@ class Capture:
         Suppose that tag 1 was merged into tag 9, so that the file shows the link `(1, 4)` as `(9, 4)`. If the
         application creates another tag 1 and links it, the first link must become `(9, 4)` in the mesh too.
         """
-        base = base_rows.get(self._tx, row)
+        base = self._page.get(row)
         if base is None or base.hidden or base.mapped.keys().isdisjoint(self._table.app.key_names):
             return base
         self._capture_as_shown(row, base, self._table.app.key_names, at_ms)
-        return base_rows.get(self._tx, row)
+        return self._page.get(row)
 
     def _capture_as_shown(self, row: RowId, base: BaseRow, columns: Collection[str], at_ms: int) -> None:
         """Capture the form that a checkout gave to some columns as if the application had written it."""
@@ -266,9 +260,11 @@ class Capture:
             unmapped = replace(base, mapped={name: each for name, each in base.mapped.items() if name not in columns})
             self._update(row.key, unmapped, values, Note(at_ms), Write.EDIT)
             return
+        self._page.unload()
         children = set(base_rows.linked_to_any(self._tx, table.no, base.claims, Role.CHILD, Role.CHILD))
         self._delete(row, base, at_ms)
         self._insert(values, Note(at_ms))
+        self._page.flush()
         for child in sorted(each for each in children if each.table_no in self._workspace.tables):
             Capture(self._workspace, self._workspace.tables[child.table_no])._follow_parent(child, table, at_ms)
 
@@ -279,35 +275,40 @@ class Capture:
             references = (each for each in self._table.app.references if each.parent == parent.app.name)
             if mapped := [name for each in references for name in each.columns if name in base.mapped]:
                 self._capture_as_shown(row, base, mapped, at_ms)
+                self._page.flush()
 
     def _migration_of(self, note: Note, *, is_insert: bool = False) -> VersionChanged | None:
         migration = self._snapshot_migration
         return migration if migration and migration.explains(note, is_insert=is_insert) else None
 
-    def _insert(self, values: Values, note: Note) -> None:
+    def _insert(self, values: Values, note: Note, claims: list[bytes] | None = None) -> None:
         workspace, table, starters = self._workspace, self._table, self._starters
+        if starters or self._migration:  # both look for a row of the store that has no base yet
+            self._page.flush()
         if starters and (twin := starters.take_twin(workspace, values)):
             self._save(twin[0], None, twin[1], note.written_ms)
             return
         is_listed = starters and starters.inserted_ms(values)
-        key = mesh_key(workspace, table, values)
+        key = mesh_key(workspace, table, values, self._page.shown_parent)
         # Each device's migration inserts the same rows. Take the key of another device's, so as not to add a copy.
         if self._migration is not None and table.is_numbered and not is_listed:
             key = self._migration.seeds.take(workspace, table, values) or key
-        key = self._with_token(key, note)
-        row = RowId(table.no, table.encode_key(key))
+        row, key = self._identify(key, note)
         self._record_write_span(row, note)
         if starters:
             starters.add(workspace, values, row)
         names = list(table.app.columns)
         unsigned = Unsigned(Action.INSERT, unproven=names) if self._migration else Unsigned(Action.INSERT, names)
-        before, after = self._free_key(row, note.written_ms), new_base(workspace, table, key, values, unsigned)
+        before = self._free_key(row, note.written_ms)
+        after = new_base(workspace, table, key, values, unsigned, claims)
         if before is not None and before.hidden is Hidden.DELETED:
             unsigned.action = Action.RECREATE
             after.set_clocks(before.clocks)  # the application saw those writes, so replacing them is no conflict
         self._save(row, before, after, note.written_ms)
 
-    def _update(self, key: bytes, before: BaseRow, values: Values, note: Note, write: Write) -> None:
+    def _update(
+        self, key: bytes, before: BaseRow, values: Values, note: Note, write: Write, claims: list[bytes] | None = None
+    ) -> None:
         table, binding = self._table, self._binding
         changed = differing(values, before.file_row, table.app.columns)
         # An editor has changed its stale cells, even if it has arrived at the number that the file had by then.
@@ -315,11 +316,13 @@ class Capture:
         if note.may_cancel_out:  # signing an unchanged total makes another device's concurrent change of it a conflict
             totals = {name: values[name] for name in sorted(table.app.totals - table.app.claimed - {*changed})}
             changed += self._workspace.counts_among(table, totals)
+        if claims is None or table.app.undeclared:
+            claims = table.checks.claims(values | exemptions.still_valid(table.app.undeclared, before, changed))
         after = replace(
             before,
             kept={**before.kept, **{name: values[name] for name in changed}},
             mapped={name: value for name, value in before.mapped.items() if name not in changed},
-            claims=table.checks.claims(values | exemptions.still_valid(table.app.undeclared, before, changed)),
+            claims=claims,
         )
         # A checkout may have redirected a foreign key, so index the parents in the file and those in the mesh.
         parent_claims = self._workspace.parent_claims
@@ -436,40 +439,36 @@ class Capture:
 
     def _save(self, row: RowId, before: BaseRow | None, after: BaseRow, at_ms: int) -> None:
         """Store a captured row's base, and queue the rows that depend on a unique value that it gains or loses."""
-        base_rows.replace(self._tx, row, before, after)
+        self._page.replace(row, before, after)
         if after.unsigned is not None:
-            self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
+            self._page.enqueue(row, at_ms)
             edits = self._snapshot_migration.edits if self._snapshot_migration else None
             if edits is not None and self._migration is None:
                 edits[row] = at_ms
         old_claims = set() if before is None or before.hidden else set(before.claims)
         for claim in sorted(old_claims.symmetric_difference(after.claims)):
-            for role, other in base_rows.dependents(self._tx, row.table_no, claim):
-                if other != row and role is Role.CHILD:
-                    self._queue_child(other, claim, at_ms)
-                elif other != row:
-                    pending_rows.add(self._tx, [other])  # it wants or had that value, so decide again if it is shown
+            if dependents := [(role, other) for role, other in self._page.dependents(claim) if other != row]:
+                self._queue_children([other for role, other in dependents if role is Role.CHILD], claim, at_ms)
+                # The others want or had that value, so decide again if they are shown.
+                pending_rows.add(self._tx, [other for role, other in dependents if role is not Role.CHILD])
         if before is not None and before.aliases:
+            self._page.flush()
             rivals = base_rows.linked_to_any(self._tx, row.table_no, before.aliases, Role.ALIAS, Role.RIVAL)
             pending_rows.add(self._tx, rivals)
 
-    def _queue_child(self, row: RowId, claim: bytes, at_ms: int) -> None:
-        """Queue a child whose parent has appeared or gone: for checkout if it is hidden, or else for signing."""
-        base = base_rows.get(self._tx, row)
-        if base is None or row.table_no not in self._workspace.tables:
-            return
-        if base.hidden:
-            pending_rows.add(self._tx, [row])
-        elif base.unsigned is None:  # a child now refers to another row, or to none
-            base_rows.replace(self._tx, row, base, replace(base, unsigned=Unsigned(Action.UPDATE)))
-            self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
-        elif base.unsigned.parents:  # so does one whose change is deferred
-            others = {cell: each for cell, each in base.unsigned.parents.items() if each.claim != claim}
-            base_rows.replace(self._tx, row, base, replace(base, unsigned=replace(base.unsigned, parents=others)))
-
-
-def _is_noted_as_new(row: FileRow) -> bool:
-    return bool(row.values and row.note and row.note.inserted_ms and row.note.deleted_ms is None)
+    def _queue_children(self, rows: list[RowId], claim: bytes, at_ms: int) -> None:
+        """Queue the children of a parent that has appeared or gone: for checkout if hidden, or else for signing."""
+        for row, base in self._page.get_each(rows):
+            if base is None or row.table_no not in self._workspace.tables:
+                continue
+            if base.hidden:
+                pending_rows.add(self._tx, [row])
+            elif base.unsigned is None:  # a child now refers to another row, or to none
+                self._page.replace(row, base, replace(base, unsigned=Unsigned(Action.UPDATE)))
+                self._page.enqueue(row, at_ms)
+            elif base.unsigned.parents:  # so does one whose change is deferred
+                others = {cell: each for cell, each in base.unsigned.parents.items() if each.claim != claim}
+                self._page.replace(row, base, replace(base, unsigned=replace(base.unsigned, parents=others)))
 
 
 def _with_delete(row: FileRow) -> FileRow:

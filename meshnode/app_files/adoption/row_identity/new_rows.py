@@ -32,13 +32,20 @@ def insert_token(workspace: Workspace, key: Values, at_ms: int) -> int:
     return token_keys.birth_token(at_ms, blake3_256(workspace.context.site + cbor.encode(key))[:4])
 
 
-def new_base(workspace: Workspace, table: BoundTable, key: Values, values: Values, unsigned: Unsigned) -> BaseRow:
-    """Return the base of a row of the file that is not signed yet."""
+def new_base(
+    workspace: Workspace,
+    table: BoundTable,
+    key: Values,
+    values: Values,
+    unsigned: Unsigned,
+    claims: list[bytes] | None = None,
+) -> BaseRow:
+    """Return the base of a row of the file that is not signed yet. `claims` are its own, if the caller has them."""
     return BaseRow(
         values=key,
         kept={name: values[name] for name in table.app.columns if values[name] is not None},
         mapped={name: values[name] for name in differing(values, key, table.app.key_names)},
-        claims=table.checks.claims(values),
+        claims=claims or table.checks.claims(values),
         parents=workspace.parent_claims(table, values),
         unsigned=unsigned,
     )

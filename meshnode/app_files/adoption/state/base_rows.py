@@ -7,9 +7,8 @@ Base rows are indexed by claim, which finds its holder, the hidden rows that wan
 Large values are stored apart from the records (`base_values`), and reading a row puts them back.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum, StrEnum
-from operator import length_hint
 from typing import Final, NamedTuple
 
 import msgspec
@@ -97,6 +96,9 @@ class Role(IntEnum):
     DUPLICATE = 3  # the claim is the key of the row that stands for this one
 
 
+DEPENDENTS: Final = (Role.ALIAS, Role.RIVAL, Role.CHILD)
+"""The roles that depend on a claim's holder. Under a rule that no index enforces, there may be very many holders."""
+
 _HOLDER, _RIVAL, _CHILD = int(Role.HOLDER), int(Role.RIVAL), int(Role.CHILD)  # looking up a member is slow
 
 
@@ -148,7 +150,12 @@ class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
     @property
     def size(self) -> int:
         """The length of its texts and blobs."""
-        return sum(map(length_hint, (*self.values.values(), *self.kept.values())))  # 0 for a number or a null
+        size = 0
+        for cells in (self.values, self.kept):
+            for value in cells.values():
+                if type(value) is str or type(value) is bytes:
+                    size += len(value)
+        return size
 
     def loaded(self) -> BaseRow:
         """Return the row with the content of its deferred values (`showing/deferred_values.py`)."""
@@ -254,13 +261,14 @@ def stream(tx: Tx, table_no: int, keys: Sequence[bytes]) -> Iterator[tuple[bytes
 
 
 def load_deferred(
-    tx: Tx, table_no: int, keys: Sequence[bytes], defer: Callable[[bytes, Values], None]
+    tx: Tx, table_no: int, keys: Sequence[bytes], defer: Callable[[bytes, Values], None] | None = None
 ) -> dict[bytes, BaseRow]:
-    """Like `load`, but leave it to `defer` to replace each `StoredValue` in a row's `values`."""
+    """Like `load`, but leave each `StoredValue` in a row's `values` unread. `defer` may replace them."""
     bases = {}
     for key, stored in _records(tx, table_no, keys):
         bases[key] = base = _read_record(tx, stored)
-        defer(key, base.values)
+        if defer is not None:
+            defer(key, base.values)
         _read_values(tx, base.kept)
     return bases
 
@@ -312,12 +320,13 @@ def replace_all(
             removed.append(row)
         if after is not None:
             record = _with_digests(tx, row, after)
-            stored.append((*row, stored_bases.short_form(references, astuple(record)) or stored_bases.encode(record)))
+            short = None if after.unsigned else stored_bases.short_form(references, astuple(record))
+            stored.append((*row, short or stored_bases.encode(record)))
         if before is not None and releases_values:
             replaced.append(row)
         if before is None:
             new_entries += _index_entries(row, after)
-        elif after is None or _indexed_fields(before) != _indexed_fields(after):
+        elif after is None or indexed_fields(before) != indexed_fields(after):
             old, new = _index_entries(row, before), _index_entries(row, after)
             stale_entries += old - new
             new_entries += new - old
@@ -340,17 +349,20 @@ def linked(tx: Tx, table_no: int, claim: bytes, role: Role) -> list[RowId]:
     return list(linked_to_any(tx, table_no, [claim], role, role))
 
 
-def dependents(tx: Tx, table_no: int, claim: bytes) -> list[tuple[Role, RowId]]:
-    """Return the rows that want a unique value or refer to it.
-
-    The rows that have it are left out, because under a rule that no index enforces there may be very many.
-    """
-    found = tx.execute(
-        "SELECT role, row_table_no, row_key FROM meshnode_claims"
-        " WHERE table_no = ? AND claim = ? AND role IN (?, ?, ?)",
-        (table_no, claim, Role.ALIAS.value, Role.RIVAL.value, Role.CHILD.value),
-    )
-    return [(Role(role), RowId(number, stored_keys.expand(key))) for role, number, key in found]
+def links(
+    tx: Tx, table_no: int, claims: Collection[bytes], roles: Sequence[Role]
+) -> dict[bytes, list[tuple[Role, RowId]]]:
+    """Return, for each of these claims, the rows that have one of these roles."""
+    found: dict[bytes, list[tuple[Role, RowId]]] = {claim: [] for claim in claims}
+    by_number = {role.value: role for role in roles}
+    for chunk in chunks([*found]):
+        sql = (
+            "SELECT claim, role, row_table_no, row_key FROM meshnode_claims WHERE table_no = ?"  # noqa: S608
+            f" AND claim IN ({','.join('?' * len(chunk))}) AND role IN ({','.join(map(str, by_number))})"
+        )
+        for claim, role, number, key in tx.execute(sql, (table_no, *chunk)):
+            found[claim].append((by_number[role], RowId(number, stored_keys.expand(key))))
+    return found
 
 
 def linked_to_any(tx: Tx, table_no: int, claims: Sequence[bytes], first: Role, last: Role) -> Iterator[RowId]:
@@ -381,7 +393,7 @@ def holder(tx: Tx, table_no: int, claim: bytes | None) -> tuple[bytes, BaseRow] 
     return next(iter(rows_with(tx, table_no, claim, Role.HOLDER)), None)
 
 
-def _indexed_fields(base: BaseRow) -> tuple[object, ...]:
+def indexed_fields(base: BaseRow) -> tuple[object, ...]:
     """Return the fields that determine a row's index entries, so that an unchanged row need not be indexed again."""
     return base.claims, base.aliases, base.parents, base.hidden, base.rival
 

@@ -74,7 +74,7 @@ def end(tx: Tx, row: RowId, kind: str, *identity: Any) -> None:
 
 def keep_deleted_row(tx: Tx, row: RowId, values: dict[str, Any]) -> None:
     """Copy a row that leaves the file into its open conflicts. The log may not have all of it when one is resolved."""
-    for each in conflict_store.of_file_row(tx, row):
+    for each in conflict_store.of_file_row(tx, row) if has_had_any(tx, row) else ():  # that query is quicker
         if each.is_open and not each.active:
             detail = msgspec.structs.replace(each.detail, deleted_row=all_loaded(values))
             conflict_store.put(tx, replace(each, stored_detail=detail))

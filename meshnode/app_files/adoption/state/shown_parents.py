@@ -39,6 +39,7 @@ class ShownParents:
             for claim, base in holders(workspace.tx, table_no, wanted):
                 is_shared = (table_no, claim) in self._loaded
                 self._loaded[table_no, claim] = None if is_shared else self._as_parent(table_no, base)
+        self._table_nos = {table_no for table_no, _ in self._loaded}
 
     def find(self, reference: Reference, view: Mapping[str, Any]) -> BaseRow | None:
         """Like `Workspace.shown_parent`, but the result may have only what a reference to it needs."""
@@ -48,6 +49,8 @@ class ShownParents:
 
     def follow(self, table_no: int, before: BaseRow | None, after: BaseRow | None) -> None:
         """Forget what a change to a base row has outdated."""
+        if table_no not in self._table_nos:
+            return
         claims = ((table_no, claim) for base in (before, after) if base for claim in base.claims)
         known = [each for each in claims if each in self._loaded]
         if known and not (before and after and self._as_parent(table_no, before) == self._as_parent(table_no, after)):
