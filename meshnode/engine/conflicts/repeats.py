@@ -137,9 +137,8 @@ def _has_hidden_edit(tx: Tx, listed: Conflict, repeat: Conflict) -> bool:
         return listed is active and _offers_same_row(tx, active, _edited_cells(tx, derived))
     if listed is active:
         offered, cells = active.detail.first.value, _edited_cells(tx, derived)
-        left = {name: value for name, value in offered.items() if name in state.columns}
-        # A null matches any cell that is missing from `left`, although `offered` may have another device's value there.
-        return cells is not None and _has_cells(left, cells) and _has_cells(offered, cells)
+        # After a key change, the active conflict offers only the columns that are left of the row.
+        return cells is not None and cells.keys() <= state.columns.keys() and _has_cells(offered, cells)
     # The derived conflict has more than what is left if its author also edited the row before the delete.
     table = open_replicated_table(tx, TableNumbers().numbered(tx, active.table_no))
     ranks = without_internal(state.columns).items()

@@ -187,3 +187,18 @@ def test_choosing_a_row_over_a_delete_that_missed_it_gives_the_listed_nulls_too(
             await mesh.choose(a, conflict, conflict.theirs)
 
     assert play(history).findings == []
+
+
+def test_a_cell_that_was_cleared_before_a_key_change_is_listed_with_the_edits_after_it():
+    async def history(mesh):
+        a, b = await apart(mesh, "INSERT INTO labels (name, tag, title) VALUES ('home', 101, 'Milk')")
+        for device, change in ((a, "title = NULL"), (b, "name = 'work'"), (a, "note = 'Cold'")):
+            await mesh.execute(device, f"UPDATE labels SET {change}")
+            await asyncio.sleep(2)
+        await actions.sync(mesh, a)
+        (conflict,) = await a.node.conflicts()
+        async with a.isolated():
+            await mesh.choose(a, conflict, conflict.ours)
+        assert [(row["name"], row["title"], row["note"]) for row in mesh.rows(a)["labels"]] == [("work", None, "Cold")]
+
+    assert play(history).findings == []
