@@ -1,5 +1,7 @@
 """Histories in which a file is released or put back, or its store is restored, and two rows have had one id."""
 
+from contextlib import suppress
+
 import pytest
 
 from meshnode.errors import UsageError
@@ -261,5 +263,23 @@ def test_a_delete_that_is_found_after_the_store_is_lost_conflicts_with_a_key_cha
         await b.stop()
         await mesh.execute(b, f"DELETE FROM {table}")
         await b.rebuild()
+
+    assert play(history).findings == []
+
+
+def test_a_listed_line_that_has_moved_with_its_list_is_not_given_to_a_later_list_with_that_id():
+    async def history(mesh):
+        a, b = await paired(mesh, INSERT.format(1, 101, "March"), LINE.format(1, 201))
+        await copy_file(mesh, b, None)
+        await mesh.execute(a, MOVE.format(1), "UPDATE lines SET list = 9")
+        await actions.sync(mesh, a)
+        await b.put_file_back()
+        await actions.sync(mesh, a)
+        await mesh.execute(a, "DELETE FROM lists", INSERT.format(9, 102, "April"))
+        await actions.sync(mesh, a)
+        (conflict,) = [each for each in await mesh.conflicts(b) if each.table == "lines"]
+        async with b.isolated():
+            with suppress(UsageError):
+                await mesh.choose(b, conflict, conflict.ours)
 
     assert play(history).findings == []

@@ -90,5 +90,8 @@ def _list_again(workspace: Workspace, conflict: Conflict, new_key: bytes) -> Non
         values = (conflict.detail.first.value or conflict.detail.second.value) | values
         conflict_store.set_status(workspace.tx, conflict.id, Status.RESOLVED)
     ours, theirs = (Version(side.rank, values if side.is_write else None) for side in conflict.sides)
-    row, parents = RowId(conflict.table_no, new_key), conflict.detail.parent_cells
+    # The new key may have other parents, which the row under it names.
+    in_key = {each.cell for each in workspace.tables[conflict.table_no].app.key_references}
+    parents = [{name: side[name] for name in side if name not in in_key} for side in conflict.detail.parent_cells]
+    row = RowId(conflict.table_no, new_key)
     file_conflicts.keep_value(workspace.tx, row, None, ours, theirs, workspace.now_ms, parent_cells=parents)
