@@ -283,3 +283,14 @@ def test_a_listed_line_that_has_moved_with_its_list_is_not_given_to_a_later_list
                 await mesh.choose(b, conflict, conflict.ours)
 
     assert play(history).findings == []
+
+
+def test_a_child_follows_an_edited_row_whose_key_change_is_found_after_the_store_is_lost():
+    async def history(mesh):
+        a, b = await apart(mesh, INSERT.format(1, 101, "March"))
+        await mesh.execute(a, "INSERT INTO items (tag, list) VALUES (201, 1)")
+        await b.stop()
+        await mesh.execute(b, MOVE.format(1), "UPDATE lists SET extra = 'Paid'")
+        await b.rebuild()
+
+    assert play(history, schema=Schema(on_delete=("ON DELETE SET NULL", "", ""))).findings == []

@@ -36,7 +36,7 @@ class CopiedRows:
         self, table: BoundTable, state: FileState, synced_ms: int, new_ids: Iterator[int], *, has_lost_writes: bool
     ) -> None:
         lacked_triggers = state.pristine or (state.gap is not None and table.app.name in state.gap.tables)
-        self._has_all_notes = state.existing is Existing.COPY and not (lacked_triggers or has_lost_writes)
+        self.has_all_notes = state.existing is Existing.COPY and not (lacked_triggers or has_lost_writes)
         self._may_be_separate = state.existing is Existing.ASK
         self._table = table
         self._synced_ms = synced_ms
@@ -68,7 +68,7 @@ class CopiedRows:
             return None
         # Where each device counts keys such as invoice numbers, two may have used one before they adopted the table.
         is_counted = table.app.renumbers_key and not table.is_numbered
-        is_same = births[0] <= self._synced_ms if self._has_all_notes else not (births[0] or is_counted)
+        is_same = births[0] <= self._synced_ms if self.has_all_notes else not (births[0] or is_counted)
         return keys[0] if is_same else None
 
     def new_key(

@@ -39,7 +39,7 @@ from meshnode.app_files.adoption.state.shown_parents import reference_cells
 from meshnode.app_files.adoption.state.store_rows import StoreRow, written_ms
 from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
-from meshnode.app_files.sqlite.app_file import FileRow, KeyChange, Note
+from meshnode.app_files.sqlite.app_file import FileRow, Key, KeyChange, Note
 from meshnode.app_files.sqlite.tables import Values, differing
 from meshnode.model.conflict import SITE_OF_RANK
 from meshnode.model.formatting import KEY_CHARACTERS, value_text
@@ -184,8 +184,8 @@ class Matcher:
             self._classify_write(workspace, row, base, own, stored, note)
         elif state.was_ahead:  # sign the nulls too, or another device's older values could fill those cells
             found.cleared = nulls
-        for old_key in old_keys if stored is None and not self._pairing else ():
-            self._list_if_deleted(workspace, self._keys_in_store(workspace, old_key), key, values)
+        if stored is None and old_keys and not self._pairing:
+            self._match_key_change(workspace, old_keys, key, values, found)
         queue, at_ms = (Queue.WRITTEN, note.written_ms) if note else (Queue.FOUND, state.modified_ms)
         self._unsaved.append((row, base, queue, at_ms))
 
@@ -205,9 +205,17 @@ class Matcher:
             self._list_returning(workspace, had, note.written_ms)
         return key
 
-    def _keys_in_store(self, workspace: Workspace, values: Sequence[Any]) -> list[Values]:
-        key = dict(zip(self._table.app.key_names, values, strict=True))
-        return self._table.keys_like(workspace.tx, key) if limits.is_valid_key(values) else []
+    def _match_key_change(
+        self, workspace: Workspace, old_keys: Sequence[Key], key: Values, values: Values, unsigned: Unsigned
+    ) -> None:
+        """Handle a row without a partner that may have had one of `old_keys`. `key_changes.record` then links them."""
+        tx, table = workspace.tx, self._table
+        for old_key in filter(limits.is_valid_key, old_keys):
+            old = dict(zip(table.app.key_names, old_key, strict=True))
+            self._list_if_deleted(workspace, table.keys_like(tx, old), key, values)
+        holders = [table.encode_key(each) for each in table.keys_like(tx, values)]
+        if self._copied.has_all_notes and not row_states.load(tx, table.no, holders):  # its key was certainly free
+            unsigned.action, unsigned.written, unsigned.unproven = Action.INSERT, unsigned.unproven, []
 
     def _list_if_deleted(self, workspace: Workspace, keys: Sequence[Values], new_key: Values, values: Values) -> None:
         """Record a conflict for a row without a partner, if it may be one of `keys` that the mesh has deleted."""
