@@ -2,7 +2,8 @@
 
 Notes are numbered, and an argument `after` is the number of the last one already read. `until` is the last to read.
 
-File paths in keys and rows are passed and returned in the mesh's form.
+File paths in keys and rows are passed and returned in the mesh's form. A value that is too large to sync is returned as
+`OVERSIZED`.
 """
 
 import sqlite3
@@ -14,13 +15,14 @@ from typing import Any, Final, NamedTuple
 
 from meshnode.app_files.sqlite import newer_sqlite
 from meshnode.app_files.sqlite.setup_calls import RecordingConnection, SetupCalls
-from meshnode.app_files.sqlite.tables import AppTable, Values
+from meshnode.app_files.sqlite.tables import OVERSIZED_MARK, AppTable, Values
 from meshnode.errors import BusyError, NotFoundError, StoreError
 from meshnode.home import application_setup, file_keys
 from meshnode.home.encrypted_sqlite3 import with_key
 from meshnode.model.problems import Problem
 from meshnode.store.sqlite.connection import allow_schema_edits, defer_checkpoints, flush_fully
 from meshnode.store.sqlite.database import UnreadableText, read_text
+from meshnode.store.sqlite.oversized import OVERSIZED
 from meshnode.store.tables.adopted_files import Position
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.table_writer import is_row_level
@@ -305,17 +307,29 @@ def add_note(db: sqlite3.Connection, table: AppTable, key: Sequence[Any], at_ms:
 def read_row(db: sqlite3.Connection | sqlite3.Cursor, table: AppTable, key: Sequence[Any]) -> Values | None:
     """Return the row with exactly this key, or None."""
     key = table.key_in_file(key)
-    rows = db.execute(table.select_by_key, key).fetchall()
+    rows = db.execute(f"{table.select_syncable} WHERE {table.key_condition}", key).fetchall()
     if not rows or rows[0][: len(key)] != key:  # with NOCASE, 'A' finds 'a'
         return None
-    return table.paths.in_mesh(dict(zip(table.names, rows[0], strict=True)))
+    return _named(db, table, rows[0])
+
+
+def _named(db: sqlite3.Connection | sqlite3.Cursor, table: AppTable, row: Sequence[Any]) -> Values:
+    """Return a result of `select_syncable` by column, in the mesh's form."""
+    values = dict(zip(table.names, row, strict=True))
+    marked = [name for name in table.columns if values[name] == OVERSIZED_MARK] if OVERSIZED_MARK in row else ()
+    for name in marked:
+        is_number = f"typeof({quote(name)}) IN ('integer', 'real')"  # then it is the application's own value
+        sql = f"SELECT 1 FROM {table.quoted} WHERE {table.key_condition} AND {is_number}"  # noqa: S608
+        if not db.execute(sql, row[: len(table.key)]).fetchall():
+            values[name] = OVERSIZED
+    return table.paths.in_mesh(values)
 
 
 def all_rows(db: sqlite3.Connection, table: AppTable, *, last_first: bool = False) -> Iterator[FileRow]:
     """Yield a table's rows, one for each key."""
-    for row in db.execute(f"{table.select} NOT INDEXED {table.without_repeats}{' ORDER BY 1 DESC' * last_first}"):
-        values = dict(zip(table.names, row, strict=True))
-        yield FileRow(table.key_in_mesh(row[: len(table.key)]), table.paths.in_mesh(values))
+    order = f"ORDER BY {table.quoted}.{quote(table.key_names[0])} DESC" if last_first else ""
+    for row in db.execute(f"{table.select_syncable} NOT INDEXED {table.without_repeats} {order}"):
+        yield FileRow(table.key_in_mesh(row[: len(table.key)]), _named(db, table, row))
 
 
 def has_rows(db: sqlite3.Connection, table: AppTable) -> bool:

@@ -12,6 +12,7 @@ from meshnode.app_files.sqlite.app_file import placeholder
 from meshnode.app_files.sqlite.tables import AppTable, Values, blank
 from meshnode.model.collations import Collation, define_collations
 from meshnode.store.sqlite.database import read_text
+from meshnode.store.sqlite.oversized import OVERSIZED
 from meshnode.store.tables.conversion import convert
 from meshnode.store.tables.definition import Column, quote
 from meshnode.util import own_connections
@@ -91,7 +92,9 @@ class RowChecks:
         """Make a row the only one in the copy, and return True. Without `checked`, ignore CHECK constraints."""
         db = self._scratch
         db.execute(f"DELETE FROM {self._table.quoted}")  # noqa: S608
-        values = [*map(self._table.paths.in_file({**row}).get, self._table.names), *self._table.blanks.values()]
+        unread = {name: blank(column) for name, column in self._table.columns.items() if row.get(name) is OVERSIZED}
+        cells = self._table.paths.in_file({**row, **unread})
+        values = [*map(cells.get, self._table.names), *self._table.blanks.values()]
         try:
             db.execute(self._insert, values)
         except sqlite3.IntegrityError, sqlite3.OperationalError:

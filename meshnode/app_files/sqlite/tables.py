@@ -14,10 +14,12 @@ from typing import Any, Final
 from meshnode.app_files.sqlite.paths import Paths
 from meshnode.codec.digest import blake3_256
 from meshnode.codec.encoders import msgpack_encoder
+from meshnode.limits import VALUE_BYTES
 from meshnode.model.collations import BUILT_IN, Collation, Compare, comparable_text, fold_case, simplest_equal
 from meshnode.model.profiles import OnClash
 from meshnode.model.schema_records import Firing
 from meshnode.model.tokens import parent_name
+from meshnode.store.sqlite.oversized import OversizedValue
 from meshnode.store.sqlite.stored_bases import StoredValue
 from meshnode.store.tables.affinity import Affinity, reads_as_number
 from meshnode.store.tables.definition import Column, quote
@@ -28,6 +30,9 @@ type Values = dict[str, Any]
 
 MERGED: Final = parent_name([":merged"])
 """The cell that lists the values which a merged row has passed on."""
+OVERSIZED_MARK: Final = -0x4F56_4552_5349_5A45
+"""What a query gives instead of a value that is too large to sync. An application's value can equal it, but rarely does."""
+_PLACEHOLDERS: Final = frozenset({StoredValue, OversizedValue})
 _CLAIM_BYTES: Final = 48  # a longer claim is hashed
 _encode = msgpack_encoder(enc_hook=bytes)
 _BLANKS: Final = {Affinity.TEXT: "", Affinity.BLOB: b""}
@@ -216,6 +221,23 @@ class AppTable:
         return f"SELECT {columns} FROM {self.quoted} WHERE {self.key_condition}"  # noqa: S608
 
     @cached_property
+    def select_syncable(self) -> str:
+        """Like `select_by_key` without its condition, but with `OVERSIZED_MARK` for a value that is too long to sync.
+
+        A value that a constraint needs is read in any case.
+        """
+        terms = {name: f"+{quote(name)}" for name in self.names}
+        for name in self.columns.keys() - self.related - self.checked:
+            is_oversized = f"length({quote(name)}) > {VALUE_BYTES}"  # SQLite does not read a blob for its length
+            terms[name] = f"CASE WHEN {is_oversized} THEN {OVERSIZED_MARK} ELSE {quote(name)} END"
+        return f"SELECT {', '.join(f'{term} AS value' for term in terms.values())} FROM {self.quoted}"  # noqa: S608
+
+    @cached_property
+    def related(self) -> frozenset[str]:
+        """The columns that are in the key, a unique index or a foreign key."""
+        return self.claimed.union(self.key_names, *(each.columns for each in self.references))
+
+    @cached_property
     def number(self) -> int:
         return table_number(self.name)
 
@@ -328,7 +350,8 @@ def table_number(name: str) -> int:
 
 def same_value(one: Any, other: Any) -> bool:
     """Return whether SQLite stores two values alike. In Python, 1 equals 1.0."""
-    return (type(one) is type(other) or StoredValue in (type(one), type(other))) and bool(one == other)
+    is_comparable = type(one) is type(other) or type(one) in _PLACEHOLDERS or type(other) in _PLACEHOLDERS
+    return is_comparable and bool(one == other)
 
 
 def same_after_conversion(one: Any, other: Any) -> bool:

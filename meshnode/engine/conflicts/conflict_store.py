@@ -28,6 +28,7 @@ from meshnode.store.blobs import references
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Queryable, Tx
 from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.sqlite.oversized import OVERSIZED
 from meshnode.store.tables.adopted_files import Accident
 from meshnode.store.tables.pending_rows import OF_FILE, RowId
 from meshnode.store.tables.renames import with_current_names
@@ -52,7 +53,7 @@ _PATTERN: Final = f"""printf(
     iif(our_value = their_value, hex(substr(our_value, 1, 1)), NULL),
     iif(detail IS NULL, NULL, iif(column_name IS NULL, hex(substr(detail, 1, 14)), no)))"""
 _RESOLVED_KEPT: Final = 10_000  # changes after which a resolved conflict with a `Detail` is deleted
-encode_detail: Final = msgpack_encoder(enc_hook=bytes)
+encode_detail: Final = msgpack_encoder(enc_hook=lambda value: None if value is OVERSIZED else bytes(value))
 
 
 def add(tx: Tx, conflict: Conflict) -> bool:

@@ -18,10 +18,11 @@ from meshnode.codec.encoders import msgpack_encoder
 from meshnode.store.sqlite import layouts
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.layouts import REFERENCE_BYTES, TAG
+from meshnode.store.sqlite.oversized import OVERSIZED
 
 type Content = str | bytes
 
-_UNREADABLE_TEXT, _STORED_VALUE = range(2)  # MessagePack extension types
+_UNREADABLE_TEXT, _STORED_VALUE, _OVERSIZED = range(3)  # MessagePack extension types
 _STORED_VALUE_HEAD: Final = bytes([0xC7, DIGEST_BYTES, _STORED_VALUE])
 _TEXT_CONTEXT: Final = "meshnode 2027 base text v1"
 _HLC_BYTES: Final = 16  # a clock is an HLC and a site id
@@ -92,13 +93,15 @@ def may_have_stored_value(record: bytes) -> bool:
 
 
 def _encode_cell(value: Any) -> msgspec.msgpack.Ext:
-    """Encode a digest, or text that is not UTF-8, as an extension type, so that it does not come back as a blob."""
+    """Encode a placeholder or invalid UTF-8 as an extension type, so that it does not come back as a blob."""
     if type(value) is StoredValue:
         return msgspec.msgpack.Ext(_STORED_VALUE, value.digest)
-    return msgspec.msgpack.Ext(_UNREADABLE_TEXT, bytes(value))
+    return msgspec.msgpack.Ext(_OVERSIZED if value is OVERSIZED else _UNREADABLE_TEXT, bytes(value))
 
 
-def decode_cell(code: int, data: memoryview) -> UnreadableText | StoredValue:
+def decode_cell(code: int, data: memoryview) -> bytes | StoredValue:
+    if code == _OVERSIZED:
+        return OVERSIZED
     return StoredValue(bytes(data)) if code == _STORED_VALUE else UnreadableText(data)
 
 

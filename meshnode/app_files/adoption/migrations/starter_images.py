@@ -16,6 +16,7 @@ from meshnode.app_files.sqlite.migration_record import MigrationRecord
 from meshnode.app_files.sqlite.tables import AppTable, Values
 from meshnode.codec.encoders import msgpack_encoder
 from meshnode.limits import MIB
+from meshnode.store.sqlite.oversized import OVERSIZED
 
 _IMAGE_BYTES: Final = MIB  # for each table; a row without an image counts as the user's once it is edited
 
@@ -29,7 +30,7 @@ def keep_images(
     noted = (row for row in app_file.noted_rows(db, table, last_note) if row.note and row.note.is_seeded)
     size = sum(map(len, record.images.get(table.name, ())))
     for row in app_file.all_rows(db, table) if table.name in created else noted:
-        if row.values is not None:
+        if row.values is not None and OVERSIZED not in row.values.values():
             image = msgpack_encoder(enc_hook=bytes)(row.values)
             if (size := size + len(image)) > _IMAGE_BYTES:
                 return

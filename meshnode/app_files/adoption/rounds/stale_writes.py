@@ -28,6 +28,7 @@ from meshnode.app_files.adoption.state.workspace import Workspace
 from meshnode.app_files.sqlite import limits
 from meshnode.app_files.sqlite.app_file import FileRow, Key
 from meshnode.app_files.sqlite.tables import Reference, Values, differing
+from meshnode.store.sqlite.oversized import OVERSIZED
 from meshnode.store.tables.pending_rows import RowId
 
 _Shown = tuple[RowId, BaseRow]
@@ -87,8 +88,9 @@ class _Write:
     def _examine_update(self, row: RowId, old: BaseRow, new: BaseRow) -> None:
         changed = differing(old.file_row, new.file_row, self._table.app.columns)
         if self._is_stale(self._table, old):
-            for name in (each for each in changed if each not in self._converted):
-                self._list(row, name, new.file_row, old.file_row)
+            for name in changed:
+                if name not in self._converted and old.file_row.get(name) is not OVERSIZED:  # that one is gone
+                    self._list(row, name, new.file_row, old.file_row)
         self._examine_references(row, new, changed)
 
     def _examine_references(self, row: RowId, base: BaseRow, written: Sequence[str]) -> None:

@@ -667,6 +667,7 @@ class WorkingCopy:
         if self._writer is None or self._writer[0] != inputs:
             # This turns off capture on the connection, so that the edits are not noted as the application's.
             self._writer = inputs, PageWriter(db, tables, profile)
+        page = [file_only_values.with_oversized(db, edit) for edit in page]
         file_only_values.keep(session, db, page)
         edits = [edit.in_file() for edit in page]
         rejected, unlinked = self._writer[1].write(edits)
