@@ -24,6 +24,7 @@ from meshnode.codec.cose import signature_input
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.event import split_event_untrusted
 from meshnode.model.site import SiteKey
+from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Database
 from meshnode.util.disk_sync import sync_to_disk
 
@@ -71,6 +72,14 @@ class Baseline:
                 self._call(number)
             self._samples.append(self._now() - begun)
             seconds -= self._samples[-1]
+
+
+def signature_cpu_s(seconds: float) -> float:
+    """Return the CPU time of one signature and its verification, sampled for this long."""
+    signatures = Signatures(wall_ms())
+    baseline = Baseline(lambda number: (signatures.sign(number), signatures.verify(number)), time.process_time)
+    baseline.sample(seconds)
+    return 1 / baseline.per_s
 
 
 def measure_ceilings(folder: Path, seconds: float, now_ms: int) -> Ceilings:

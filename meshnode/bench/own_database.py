@@ -1,7 +1,6 @@
 """The CPU time and disk space that `node.database` costs. Both nodes run in this process, and both are counted."""
 
 import asyncio
-import os
 import sqlite3
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -11,18 +10,17 @@ from statistics import median
 from typing import Final
 
 from meshnode.bench import database_workload as workload
-from meshnode.bench.ceilings import Baseline, Signatures
+from meshnode.bench.ceilings import signature_cpu_s
 from meshnode.bench.homes import create_founder_home, create_member_homes, database_bytes, open_read_only
 from meshnode.bench.nodes import LOOPBACK, embedded, fail_on_timeout, free_port, run_module
 from meshnode.bench.plan import BenchPlan
-from meshnode.bench.process import cpu_s, family
+from meshnode.bench.process import own_cpu_s
 from meshnode.bench.results import OwnDatabase
 from meshnode.bench.workload import TABLE
 from meshnode.errors import StoreError
 from meshnode.home.directory import Home
 from meshnode.node.database.database import Database
 from meshnode.node.node import Node
-from meshnode.runtime.storage import wall_ms
 
 MANY_TABLES: Final = 60
 _STARTS: Final = 5
@@ -35,10 +33,10 @@ async def own_database(folder: Path, plan: BenchPlan) -> OwnDatabase:
         async with embedded(home.path, free_port()) as node:
             database = await _create(node, workload.TABLES)
             with closing(database.connect()) as connection:
-                start = _cpu_s()
+                start = own_cpu_s()
                 workload.fill(connection, rows)
                 await node.wait_synced(timeout_s=_TIMEOUT_S)
-                import_s, size = _cpu_s() - start, _bytes(database.path) + _bytes(home.database_path)
+                import_s, size = own_cpu_s() - start, _bytes(database.path) + _bytes(home.database_path)
                 open_percent = await _idle_percent(plan)
             closed_percent = await _idle_percent(plan)
         python_s, start_s = await _start_s(home, database.path)
@@ -46,16 +44,16 @@ async def own_database(folder: Path, plan: BenchPlan) -> OwnDatabase:
             plain.executescript(workload.schema())
             workload.fill(plain, rows)
         async with _pair(home) as (_, receiver):
-            start = _cpu_s()
+            start = own_cpu_s()
             await _arrival(await _create(receiver, workload.TABLES), {name: len(each) for name, each in rows.items()})
-            first_sync_s = _cpu_s() - start
+            first_sync_s = own_cpu_s() - start
         async with _pair(await create_founder_home(folder / "typed")) as nodes:
             typed_live_ms = await _typed_live_ms(*nodes, plan)
         async with _small_databases(folder / "many", MANY_TABLES) as databases:
             many_tables_live_ms = await _live_ms(*databases, plan)
         async with _small_databases(folder / "few", workload.TABLES) as databases:
             live_ms = await _live_ms(*databases, plan)
-            signature_ms = _signature_ms(plan)
+            signature_ms = 1000 * signature_cpu_s(plan.ceiling_s)
             transaction_s = await _inserts_s(*databases, "t1", plan, commit_each=False)
             commits_s = await _inserts_s(*databases, "t2", plan, commit_each=True)
     return OwnDatabase(
@@ -76,12 +74,6 @@ async def own_database(folder: Path, plan: BenchPlan) -> OwnDatabase:
         commits_cpu_s=commits_s,
         transaction_cpu_s=transaction_s,
     )
-
-
-def _cpu_s() -> float:
-    """Return the CPU time of this process and its verifier processes, whether or not they have ended."""
-    ended = os.times()
-    return time.process_time() + ended.children_user + ended.children_system + sum(map(cpu_s, family(os.getpid())[1:]))
 
 
 def _bytes(path: Path) -> int:
@@ -141,13 +133,6 @@ async def _start_s(home: Home, file: Path) -> tuple[float, float]:
     return median(python_s for python_s, _ in runs), median(start_s for _, start_s in runs)
 
 
-def _signature_ms(plan: BenchPlan) -> float:
-    signatures = Signatures(wall_ms())
-    baseline = Baseline(lambda number: (signatures.sign(number), signatures.verify(number)), time.process_time)
-    baseline.sample(plan.ceiling_s)
-    return 1000 / baseline.per_s
-
-
 async def _idle_percent(plan: BenchPlan) -> float:
     await asyncio.sleep(plan.database_idle_s)  # a node is more watchful for a while after a write
     start = time.process_time()
@@ -197,7 +182,7 @@ async def _inserts_s(here: Database, there: Database, table: str, plan: BenchPla
                     connection.commit()
 
     await asyncio.sleep(workload.LIVE_GAP_S)
-    start = _cpu_s()
+    start = own_cpu_s()
     await asyncio.to_thread(insert)
     await _arrival(there, {table: plan.database_commits})
-    return _cpu_s() - start
+    return own_cpu_s() - start

@@ -32,6 +32,8 @@ class BenchPlan:
     database_commits: int = 400
     database_changes: int = 20  # live changes per kind of table
     database_idle_s: float = 12.0
+    operation_rows: int = 3_000
+    wide_rows: int = 1_000  # each with a large value
     growth_events: int = 0  # size of a separate catch-up for the growth curve; 0 reuses the normal one
 
 

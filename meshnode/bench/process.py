@@ -1,7 +1,9 @@
 """Reads a process's CPU and memory use. `/proc` supplies the two figures that psutil lacks on Linux."""
 
+import os
 import re
 import sys
+import time
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +22,12 @@ def cpu_s(pid: int) -> float:
 def family(pid: int) -> list[int]:
     """Return a process and its children, so that verifier processes count towards their node."""
     return [pid, *(child.pid for child in psutil.Process(pid).children())]
+
+
+def own_cpu_s() -> float:
+    """Return the CPU time of this process and its verifier processes, whether or not they have ended."""
+    ended = os.times()
+    return time.process_time() + ended.children_user + ended.children_system + sum(map(cpu_s, family(os.getpid())[1:]))
 
 
 def fine_cpu_s(pid: int) -> float:

@@ -38,6 +38,14 @@ _RATIOS: Final = {
     "live_to_typed": ("CPU of a live change, own database to typed table", "≤ 1.4"),
     "live_60_to_10_tables": ("CPU of a live change, 60 tables to 10", "≤ 1.1"),
     "bytes_to_plain": ("bytes on disk, own database to plain file", "≤ 10"),
+    "insert_to_signature": ("author's CPU for an inserted row to a signature and its check", "≤ 2.8"),
+    "update_to_signature": ("author's CPU for an updated row to a signature and its check", "≤ 3.8"),
+    "delete_to_signature": ("author's CPU for a deleted row to a signature and its check", "≤ 4"),
+    "undo_to_signature": ("author's CPU for undoing that delete to a signature and its check", "≤ 6.5"),
+    "wide_author_to_signature": ("author's CPU for a wide row's edit to a signature and its check", "≤ 18"),
+    "wide_receiver_to_signature": ("receiver's CPU for that edit to a signature and its check", "≤ 16"),
+    "wide_memory_to_table": ("growth of the receiver's memory to the wide table's size", "≤ 0.5"),
+    "wide_store_to_table": ("growth of the receiver's store to the wide table's size", "≤ 0.05"),
 }
 """The label and target of each ratio."""
 _READS: Final = {

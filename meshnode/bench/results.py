@@ -187,6 +187,22 @@ class OwnDatabase(Figure, frozen=True, kw_only=True):
     transaction_cpu_s: float  # for as many in one transaction
 
 
+class RowOperations(Figure, frozen=True, kw_only=True):
+    """The cost of transactions with many rows. CPU times are for one row, and by default the author's."""
+
+    rows: int
+    signature_cpu_s: float  # one signature and its verification
+    insert_cpu_s: float
+    update_cpu_s: float
+    delete_cpu_s: float
+    undo_cpu_s: float  # of that delete
+    wide_bytes: int  # the size of a table with large values, in which a small column is edited
+    wide_author_cpu_s: float
+    wide_receiver_cpu_s: float
+    wide_memory_bytes: float  # the growth of the receiver's peak memory
+    wide_store_bytes: float  # and of its store
+
+
 class Figures(Figure, frozen=True, kw_only=True):
     """The results of a run. Skipped scenarios are None."""
 
@@ -207,6 +223,7 @@ class Figures(Figure, frozen=True, kw_only=True):
     idle: Idle | None = None
     iroh: TransportRates | None = None
     database: OwnDatabase | None = None
+    rows: RowOperations | None = None
     growth: tuple[Window, ...] = ()
     growth_run: CatchUpResult | None = None  # the separate catch-up behind `growth`, if any
 
@@ -237,7 +254,24 @@ def ratios(figures: Figures) -> dict[str, float]:
     steady_windows = [window for window in figures.growth if window.events >= GROWTH_FROM]
     if len(steady_windows) > 1:
         by_name["growth_last_to_first"] = safe_ratio(steady_windows[-1].per_s, steady_windows[0].per_s)
-    return by_name | (database_ratios(figures.database) if figures.database else {})
+    if figures.database is not None:
+        by_name |= database_ratios(figures.database)
+    if figures.rows is not None:
+        by_name |= _row_ratios(figures.rows)
+    return by_name
+
+
+def _row_ratios(found: RowOperations) -> dict[str, float]:
+    return {
+        "insert_to_signature": safe_ratio(found.insert_cpu_s, found.signature_cpu_s),
+        "update_to_signature": safe_ratio(found.update_cpu_s, found.signature_cpu_s),
+        "delete_to_signature": safe_ratio(found.delete_cpu_s, found.signature_cpu_s),
+        "undo_to_signature": safe_ratio(found.undo_cpu_s, found.signature_cpu_s),
+        "wide_author_to_signature": safe_ratio(found.wide_author_cpu_s, found.signature_cpu_s),
+        "wide_receiver_to_signature": safe_ratio(found.wide_receiver_cpu_s, found.signature_cpu_s),
+        "wide_memory_to_table": safe_ratio(found.wide_memory_bytes, found.wide_bytes),
+        "wide_store_to_table": safe_ratio(found.wide_store_bytes, found.wide_bytes),
+    }
 
 
 def database_ratios(found: OwnDatabase) -> dict[str, float]:

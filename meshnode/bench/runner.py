@@ -25,6 +25,7 @@ from meshnode.bench.plan import BenchPlan
 from meshnode.bench.rates import apply, author
 from meshnode.bench.reads import reads
 from meshnode.bench.results import Figure, Figures, Machine, median_result
+from meshnode.bench.row_operations import row_operations
 from meshnode.bench.two_nodes import catch_up, compare_transports, live, pair, start
 from meshnode.errors import UsageError
 from meshnode.home.config import Config
@@ -47,9 +48,10 @@ SCENARIOS: Final = (
     "growth",
     "iroh",
     "database",
+    "rows",
 )
-# `iroh` needs an extra, and may ask the router to map a port. `database` takes longer than all the others together.
-_ONLY_IF_NAMED: Final = frozenset({"iroh", "database"})
+# `iroh` needs an extra, and may ask the router to map a port. `database` and `rows` take longer than the rest.
+_ONLY_IF_NAMED: Final = frozenset({"iroh", "database", "rows"})
 _PAIR_SCENARIOS: Final = frozenset({"start", "catch-up", "live", "growth"})
 
 ProgressCallback = Callable[[str], None]
@@ -109,6 +111,7 @@ class _Run:
             "fan-out": lambda folder: fan_out(folder, plan.fan_out_peers, plan.fan_out_events),
             "iroh": lambda folder: compare_transports(folder, plan),
             "database": lambda folder: own_database(folder, plan),
+            "rows": lambda folder: row_operations(folder, plan),
             "idle": lambda folder: idle(folder, plan.idle_peers, plan.idle_s),
         }
         for name in SCENARIOS:

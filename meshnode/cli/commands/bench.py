@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     "--only",
     "NAME",
     "scenario to run (repeatable): ceilings, goodput, author, apply, reads, start, catch-up, live, "
-    "attachment, fan-out, idle, growth, iroh or database",
+    "attachment, fan-out, idle, growth, iroh, database or rows",
 )
 @argument("--dir", metavar="DIR", help="working folder, on the disk to measure (default: a temporary folder)")
 @argument("--svg", metavar="FILE", help="write a plot of catch-up rate against log size to this file")
