@@ -52,7 +52,7 @@ class EditPages:
     def _pack(self, edits: object) -> bytes:
         data = io.BytesIO()
         pickler = pickle.Pickler(data)
-        pickler.persistent_id = self._set_aside  # type: ignore[method-assign, assignment]
+        pickler.persistent_id = self._set_aside  # type: ignore[method-assign]
         pickler.dump(edits)
         return zlib.compress(data.getbuffer(), level=1)
 
@@ -64,7 +64,7 @@ class EditPages:
 
     def _unpack(self, packed: bytes) -> Any:
         unpickler = pickle.Unpickler(io.BytesIO(zlib.decompress(packed)))  # noqa: S301  # made by `_pack`
-        unpickler.persistent_load = self._deferred.__getitem__  # type: ignore[method-assign, assignment]
+        unpickler.persistent_load = self._deferred.__getitem__  # type: ignore[method-assign]
         return unpickler.load()
 
 
