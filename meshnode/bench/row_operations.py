@@ -15,12 +15,13 @@ from typing import Final, NamedTuple
 
 from meshnode.bench.ceilings import signature_cpu_s
 from meshnode.bench.homes import create_founder_home, create_member_homes, database_bytes, open_read_only
-from meshnode.bench.nodes import LOOPBACK, embedded, fail_on_timeout, free_port, run_module
+from meshnode.bench.nodes import LOOPBACK, fail_on_timeout, free_port, run_module
 from meshnode.bench.plan import BenchPlan
 from meshnode.bench.process import memory_mb, own_cpu_s
 from meshnode.bench.results import RowOperations
 from meshnode.errors import StoreError
 from meshnode.node.database.database import Database
+from meshnode.node.node import Node
 
 _TIMEOUT_S: Final = 600.0
 _PREVIEW_BYTES: Final = 100_000
@@ -115,7 +116,7 @@ async def _devices(author: Path, receiver: Path, port: int) -> AsyncIterator[_De
 
 async def _serve(folder: str, port: str, *addresses: str) -> None:
     """Run one device until its input ends."""
-    async with embedded(Path(folder), int(port), *addresses) as node:
+    async with Node.open(folder, listen=LOOPBACK, port=int(port), peers=list(addresses), mdns_enabled=False) as node:
         database = await node.database(node.home.path.with_suffix(".db"))
         with closing(database.connect()) as connection:
             async with database.migration():

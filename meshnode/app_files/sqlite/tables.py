@@ -31,7 +31,7 @@ type Values = dict[str, Any]
 MERGED: Final = parent_name([":merged"])
 """The cell that lists the values which a merged row has passed on."""
 OVERSIZED_MARK: Final = -0x4F56_4552_5349_5A45
-"""What a query gives instead of a value that is too large to sync. An application's value can equal it, but rarely does."""
+"""What a query gives instead of a value that is too large to sync. An application's number may equal it."""
 _PLACEHOLDERS: Final = frozenset({StoredValue, OversizedValue})
 _CLAIM_BYTES: Final = 48  # a longer claim is hashed
 _encode = msgpack_encoder(enc_hook=bytes)
