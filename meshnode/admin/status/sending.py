@@ -63,16 +63,19 @@ async def send_last_save(runtime: Runtime, mesh: Mesh) -> None:
 
 async def _has_sent_last_save(mesh: Mesh) -> bool:
     """Return whether each connected member has everything or, during a bulk transfer, this device's newest event."""
+    # This includes a member that has yet to send its hello, as when its connection has just been replaced.
     acked_live = {each.peer: each.session.newest_live_acked for each in mesh.require_network().open_drivers()}
 
     def has_last_save(snapshot: MeshSnapshot, peer: PeerView) -> bool:
+        site = bytes.fromhex(peer.site)
+        if site not in acked_live or peer.stuck:
+            return True
         if peer.behind <= BULK_EVENTS:
             return not (_lacks_changes(peer) or peer.in_flight)
-        site = bytes.fromhex(peer.site)
-        return _newest_unacked(snapshot, site) <= acked_live.get(site, 0)
+        return _newest_unacked(snapshot, site) <= acked_live[site]
 
     def read(snapshot: MeshSnapshot) -> bool:
-        return all(has_last_save(snapshot, peer) for peer in peer_views(snapshot) if peer.linked and not peer.stuck)
+        return all(has_last_save(snapshot, peer) for peer in peer_views(snapshot))
 
     return await mesh.read(read)
 

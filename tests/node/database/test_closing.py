@@ -1,14 +1,17 @@
 """Closing does not wait for a bulk transfer, and still sends a last small save."""
 
+import asyncio
 import sqlite3
 import threading
 from contextlib import closing
 
 import pytest
+from support.nodes import PATIENCE_S
 from support.own_database import ENTRIES, held_back, insert, signed, sql, until
 
 from meshnode.admin.status import sending
 from meshnode.app_files.adoption.showing import checkout
+from meshnode.mesh.replication.network import Network
 from meshnode.testing import BlockingLocalMesh
 
 pytestmark = pytest.mark.slow
@@ -37,18 +40,19 @@ def count(db, condition="1"):
     return sql(db, f"SELECT count(*) FROM entries WHERE {condition}")[0][0]
 
 
-def start_transfer(desk, here):
+def start_transfer(mesh, here):
+    desk, lap = mesh
     desk.set_online(False)
     sql(here, IMPORT)
     signed(here)
     desk.set_online(True)
-    until(lambda: desk.peers()[0].linked)
+    until(lambda: lap.status().events)
 
 
 def test_a_bulk_transfer_resumes_later_and_the_last_save_arrives_now(pair):
     mesh, here, there = pair
     desk, lap = mesh
-    start_transfer(desk, here)
+    start_transfer(mesh, here)
     sql(here, insert("last"))
     desk.close()
     assert lap.status().events < ROWS
@@ -56,6 +60,30 @@ def test_a_bulk_transfer_resumes_later_and_the_last_save_arrives_now(pair):
     mesh.restart(desk)
     mesh.wait_synced()
     assert count(there) == ROWS + 1
+
+
+def test_the_last_save_reaches_a_device_that_is_just_connecting(pair, monkeypatch):
+    mesh, here, there = pair
+    desk, _ = mesh
+    on_start, has_sent, is_closing = Network._on_start, sending._has_sent_last_save, threading.Event()
+
+    async def delay_hello(network, driver):
+        await asyncio.to_thread(is_closing.wait, PATIENCE_S)
+        await on_start(network, driver)
+
+    async def check_and_allow_hello(mesh):
+        result = await has_sent(mesh)
+        is_closing.set()
+        return result
+
+    desk.set_online(False)
+    sql(here, insert("last"))
+    monkeypatch.setattr(Network, "_on_start", delay_hello)
+    monkeypatch.setattr(sending, "_has_sent_last_save", check_and_allow_hello)
+    desk.set_online(True)
+    until(lambda: desk._node._network.open_drivers())
+    desk.close()
+    until(lambda: count(there))
 
 
 def test_a_short_backlog_is_sent_whole(pair):
@@ -69,7 +97,7 @@ def test_a_short_backlog_is_sent_whole(pair):
 def test_a_save_that_cannot_overtake_the_backlog_is_waited_for(pair):
     mesh, here, there = pair
     desk, _ = mesh
-    start_transfer(desk, here)
+    start_transfer(mesh, here)
     sql(here, f"UPDATE entries SET memo = 'last' WHERE memo = '{ROWS - 500}'")
     desk.close()
     until(lambda: count(there, "memo = 'last'"))
