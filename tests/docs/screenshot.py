@@ -53,7 +53,7 @@ def capture(target: Path) -> None:
         (folder / "desk" / "recovery.key").rename(folder / "recovery.key")
         desk.do(desk.node.set_role("nas", "authority"))
         browser = stack.enter_context(chromium(stack.enter_context(sync_playwright())))
-        with visiting(browser, desk, viewport={"width": 1280, "height": 492}) as (page, _):
+        with visiting(browser, desk, viewport={"width": 1280, "height": 530}) as (page, _):
             page.wait_for_timeout(5000)  # peers report their watermarks after a few idle seconds
             peer.close()  # show one device as offline, before dialing it fails
             page.wait_for_timeout(2000)
