@@ -1,5 +1,6 @@
 """Histories in which a file is released or put back, or its store is restored, and two rows have had one id."""
 
+import asyncio
 from contextlib import suppress
 
 import pytest
@@ -294,3 +295,21 @@ def test_a_child_follows_an_edited_row_whose_key_change_is_found_after_the_store
         await b.rebuild()
 
     assert play(history, schema=Schema(on_delete=("ON DELETE SET NULL", "", ""))).findings == []
+
+
+def test_a_deleted_row_is_listed_whole_after_its_history_is_compacted_and_its_backup_is_put_back_again():
+    async def history(mesh):
+        a, b = await paired(mesh, INSERT.format(1, 101, "March"))
+        await copy_file(mesh, a, None)
+        await mesh.execute(a, "DELETE FROM lists")
+        await mesh.execute(b, "DELETE FROM lists")
+        await actions.sync(mesh, a)
+        await asyncio.sleep(300)  # until the watermarks cover the delete
+        await actions.compact(mesh, a, None)
+        mesh.cut(a)
+        for _ in range(3):
+            await actions.put_file_back(mesh, a, Chance(0, "file"))
+        await actions.sync(mesh, a)
+        assert {(x.ours.value or x.theirs.value).get("note") for x in await mesh.conflicts(a)} == {"March"}
+
+    assert play(history).findings == []

@@ -290,9 +290,10 @@ class FileView:
     def _is_unlogged(self, column: str, value: Any) -> bool:
         """Return whether a non-null value is in none of the column's events, which suggests that it is an edit.
 
-        A value that the log also has may merely be an outdated one that the file still shows.
+        A value that the log also has, even as a lost one, may merely be an outdated one that the file still shows.
         """
-        logged = ((each.columns or {}).get(column) for each in self._history)
+        logged = [(each.columns or {}).get(column) for each in self._history]
+        logged += [(each.columns or {}).get(lost_name(column)) for each in self._own_annotations]
         return value is not None and not any(same_value(value, each) for each in logged)
 
     @cached_property
